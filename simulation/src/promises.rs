@@ -37,14 +37,17 @@ pub const ALL: &[(&str, &str)] = &[
     ),
     ("replaced-nodes-keep-their-data", "A node that was replaced by another process removes nothing from its disk."),
     // Of the run as a whole.
-    ("a-cluster-is-founded", "Without any fault, all nodes found a cluster or join it."),
+    ("cluster-bootstraps", "Without any fault, all nodes bootstrap a cluster or join it."),
     ("logs-are-created", "Without any fault, logs can be created."),
     ("live-after-healing", "Once all faults are over, every log accepts an append within ten election timeouts."),
     ("calls-end", "Every client call ends, if only with an unknown outcome."),
     ("all-replicas-come-back", "Once all faults are over, every replica runs, votes and has everything again."),
     ("every-copy-can-be-read", "Once all faults are over, every replica's copy can be read."),
     ("a-leader-stays", "Without any fault, no leader is replaced, and none starts a new term."),
-    ("followers-are-told", "Without any fault, a reader that waits at a log's end soon receives the next record."),
+    (
+        "waiting-readers-are-notified",
+        "Without any fault, a reader that waits at a log's end soon receives the next record.",
+    ),
     ("tasks-end", "Once there are no more requests, a node has only the tasks of its replicas and peers."),
     ("equal-states", "Replicas that have applied the same entries have the same state, byte for byte."),
     // Of the clients' calls and the final contents of the replicas.
@@ -56,7 +59,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("no-lost-record", "An acknowledged record is never lost."),
     ("no-doubled-record", "A record that was appended once exists once, however often the append was retried."),
     ("no-invented-record", "A log holds only records that were appended to it."),
-    ("failed-never-lands", "An append that was reported as failed never lands."),
+    ("failed-append-is-not-stored", "An append that was reported as failed is never stored."),
     ("batch-is-atomic", "A batch is in the log completely and in order, or not at all."),
     ("range-fits-batch", "An acknowledgement has as many offsets as the batch has records."),
     ("offset-never-changes-meaning", "A record stays at its acknowledged offset."),
@@ -68,14 +71,17 @@ pub const ALL: &[(&str, &str)] = &[
     ("end-never-goes-back", "A log's end offset never decreases."),
     ("barrier-sees-all", "A read after a barrier returns everything before the barrier, from any replica."),
     (
-        "freshness-is-true",
+        "staleness-is-an-upper-bound",
         "A replica has all records that were acknowledged before the time for which it reports to be up to date.",
     ),
     ("epoch-is-given-once", "No two acquisitions of a log's writer get the same epoch."),
-    ("fenced-never-lands", "Once a newer writer epoch was acknowledged, no append under an older one lands."),
     (
-        "resolve-never-lies",
-        "An append that was resolved as landed is in the log, and one that was resolved as never landing is not.",
+        "fenced-append-is-not-stored",
+        "Once a newer writer epoch was acknowledged, no append under an older one is stored.",
+    ),
+    (
+        "resolutions-are-final",
+        "An append that was resolved as appended is in the log, and one that was resolved as not appended is not.",
     ),
     ("writer-is-required", "A log with exclusive writers accepts no append without a writer epoch."),
     (

@@ -203,7 +203,7 @@ impl Run<'_> {
         }
         if whole {
             self.copy_status = CopyStatus::Good;
-            self.recorder.mark(self.now(), "rot-was-judged-mended");
+            self.recorder.mark(self.now(), "corruption-repaired");
         } else {
             self.replace_disk(node);
         }
@@ -297,7 +297,7 @@ impl Run<'_> {
         if !self.active.is_empty() || !witnesses.iter().any(was_there) {
             return;
         }
-        self.recorder.mark(self.now(), "old-copy-judged");
+        self.recorder.mark(self.now(), "old-copy-started");
         if self.cluster.nodes[&node].serves() {
             let details = format!("node {node} serves, and {witnesses:?} (nodes and starts) remember later commits");
             self.violated("old-copies-take-no-part", details);

@@ -28,7 +28,7 @@ pub(crate) const POINTS: &[&str] = &[
     "entry-applied",
     "state-saved",
     "replica-started",
-    "cluster-founded",
+    "cluster-bootstrapped",
     "cluster-joined",
     "membership-step",
 ];

@@ -17,7 +17,7 @@ const SETTLING_TIME: Duration = Duration::from_millis(500);
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Waits at the end of `log` while a record is appended.
-pub(super) async fn are_told(context: &Context, log: &str) {
+pub(super) async fn are_notified(context: &Context, log: &str) {
     let name: LogName = log.parse().expect("a good name");
     loop {
         let Some((node, end, mut reader)) = follower(context, &name).await else {
@@ -28,13 +28,13 @@ pub(super) async fn are_told(context: &Context, log: &str) {
         if context.environment.clock.timeout(SETTLING_TIME, reader.next()).await.is_ok() {
             continue;
         }
-        judge::append_until_taken(context, log).await;
+        judge::append_until_acknowledged(context, log).await;
         match context.environment.clock.timeout(DELIVERY_TIMEOUT, reader.next()).await {
             Ok(Ok(_)) => return,
             Ok(Err(_)) => {}
             Err(_) => {
                 let details = format!("log {log}: nothing came at {node} from {end} on within {DELIVERY_TIMEOUT:?}");
-                context.shared.recorder.violated(now(), Violation::new("followers-are-told", details), None);
+                context.shared.recorder.violated(now(), Violation::new("waiting-readers-are-notified", details), None);
                 return;
             }
         }

@@ -115,17 +115,17 @@ async fn execute(context: &Context, question: JudgeTask) -> JudgeResult {
             JudgeResult::Done
         }
         JudgeTask::Append(logs) => {
-            join_all(logs.iter().map(|log| append_until_taken(context, log))).await;
+            join_all(logs.iter().map(|log| append_until_acknowledged(context, log))).await;
             JudgeResult::Done
         }
         JudgeTask::Follow(logs) => {
-            join_all(logs.iter().map(|log| followers::are_told(context, log))).await;
+            join_all(logs.iter().map(|log| followers::are_notified(context, log))).await;
             JudgeResult::Done
         }
         JudgeTask::ReadTheRest => {
             let last = groups::read_the_rest(context).await;
             let logs = groups::shared_logs(context);
-            join_all(logs.iter().map(|log| append_until_taken(context, log.as_str()))).await;
+            join_all(logs.iter().map(|log| append_until_acknowledged(context, log.as_str()))).await;
             for last in last {
                 last.read_on(context).await.leave().await;
             }
@@ -135,7 +135,7 @@ async fn execute(context: &Context, question: JudgeTask) -> JudgeResult {
     }
 }
 
-pub(super) async fn append_until_taken(context: &Context, log: &str) {
+pub(super) async fn append_until_acknowledged(context: &Context, log: &str) {
     let name: LogName = log.parse().expect("a good name");
     let config = ProducerConfig { delivery_timeout: Duration::from_secs(5), ..ProducerConfig::default() };
     let exclusive = context.shared.logs.iter().any(|plan| plan.name == log && plan.exclusive);

@@ -217,7 +217,7 @@ impl<'a> Run<'a> {
 
     fn form_cluster(&mut self) -> bool {
         if !self.until(FOUNDING_LIMIT, |run| run.cluster.nodes.values().all(|node| node.serves())) {
-            self.violated("a-cluster-is-founded", format!("not within {FOUNDING_LIMIT:?}, without any fault"));
+            self.violated("cluster-bootstraps", format!("not within {FOUNDING_LIMIT:?}, without any fault"));
             return false;
         }
         match self.ask(JudgeTask::Create(self.scenario.logs.clone()), FOUNDING_LIMIT) {
@@ -312,7 +312,7 @@ impl<'a> Run<'a> {
         let logs: Vec<String> = self.scenario.logs.iter().filter(keeps).map(|plan| plan.name.clone()).collect();
         if self.ask(JudgeTask::Follow(logs), FOLLOWING_LIMIT).is_none() {
             self.violated(
-                "followers-are-told",
+                "waiting-readers-are-notified",
                 format!("no reader could wait at a log's end within {FOLLOWING_LIMIT:?}"),
             );
         }

@@ -141,12 +141,12 @@ impl<'a> Primary<'a> {
         let operation = self.context.invoke(self.log.as_str(), Call::Resolve { values });
         let (outcome, goes_on) = match self.context.client.resolve(self.log, append).await {
             Ok(Resolution::Appended(range)) => {
-                self.context.shared.recorder.mark(now(), "resolved-as-landed");
+                self.context.shared.recorder.mark(now(), "resolved-as-appended");
                 self.end = range.end().get();
                 (Outcome::Resolved { landed: Some((range.start().get(), self.end)) }, true)
             }
             Ok(Resolution::NotAppended) => {
-                self.context.shared.recorder.mark(now(), "resolved-as-never");
+                self.context.shared.recorder.mark(now(), "resolved-as-not-appended");
                 (Outcome::Resolved { landed: None }, false)
             }
             Ok(Resolution::Forgotten) => (Outcome::Failed { why: "it is forgotten".to_owned() }, false),

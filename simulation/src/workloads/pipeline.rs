@@ -94,7 +94,7 @@ impl Pipeline<'_> {
             let moved = self.cursor.at(next).of(self.input_id).under(self.generation).expecting(position);
             let outcome = match producer.append_with(records, [moved]).await {
                 Err(error @ AppendError::CursorRefused { .. }) => {
-                    self.context.shared.recorder.mark(now(), "a-pipeline-gave-way");
+                    self.context.shared.recorder.mark(now(), "pipeline-cursor-conflict");
                     Outcome::Failed { why: error.to_string() }
                 }
                 answer => append::outcome(answer),

@@ -219,7 +219,7 @@ async fn late_append(context: &Context, known_as: &str, producer: &Producer, num
     let (operation, records) = invoke(context, known_as, number);
     let answer = match outcome(producer.append(records).await) {
         Outcome::Appended { .. } => {
-            context.shared.recorder.mark(now(), "deleted-log-took-an-append");
+            context.shared.recorder.mark(now(), "deleted-log-accepted-an-append");
             Outcome::Unknown { why: "a log that was deleted took it".to_owned() }
         }
         other => other,

@@ -39,7 +39,7 @@ pub(super) async fn remember(context: &Context, log: &str) {
                 });
             }
             Err(ReadError::BelowStart { start, .. }) if context.has_retention(log) => {
-                context.shared.recorder.mark(now(), "forgotten-before-it-was-read");
+                context.shared.recorder.mark(now(), "trimmed-before-it-was-read");
                 return context.trimmed(log, |trimmed| trimmed.next = trimmed.next.max(start.get()));
             }
             Ok(None) | Err(_) => return,

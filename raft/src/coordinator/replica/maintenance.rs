@@ -80,7 +80,7 @@ impl Maintenance {
         if let Some((group, logs)) = due.overdue.first_key_value() {
             tracing::info!(%group, logs = logs.len(), "taking back logs that members have not returned in time");
             shared.done(commands::take_logs(group, logs)).await?;
-            quipu_protocol::point!("reader-shares-taken");
+            quipu_protocol::point!("reader-assignments-revoked");
             return Ok(Some(shared.now()));
         }
         self.match_logs().await?;

@@ -225,7 +225,7 @@ impl CoordinatorReplica {
         };
         if shared.look(name, is_held)? {
             shared.done(commands::return_logs(name, member, returned)).await?;
-            quipu_protocol::point!("reader-shares-returned");
+            quipu_protocol::point!("reader-assignments-released");
         }
         let until = shared.now() + wait.min(session / 3);
         let mut applied = shared.group.applied();

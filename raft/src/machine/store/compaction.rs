@@ -117,7 +117,7 @@ impl<M: Machine> Shared<M> {
         let encoded = state.encode();
         self.snapshot_bytes.store(encoded.len() as u64, Ordering::Relaxed);
         log_store::save_snapshot(&self.journal, self.key, state.applied, encoded.into()).await?;
-        quipu_protocol::point!("floor-advanced");
+        quipu_protocol::point!("compaction-point-advanced");
         self.remove_obsolete_rows(&state.snapshot)?;
         Ok(state.applied)
     }

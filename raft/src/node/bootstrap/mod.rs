@@ -186,7 +186,7 @@ fn cluster_id(founders: &Founders) -> ClusterId {
 }
 
 fn create_cluster(inner: &Inner, cluster: ClusterId, founders: &Founders) -> Result<(), Fatal> {
-    quipu_protocol::point!("cluster-founded");
+    quipu_protocol::point!("cluster-bootstrapped");
     let nodes = bootstrap_nodes(founders);
     tracing::info!(%cluster, founders = founders.len(), "creating a cluster");
     inner.remember_cluster(|identity| {

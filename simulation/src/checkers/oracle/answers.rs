@@ -128,7 +128,7 @@ fn freshness_is_true(
     });
     if let Some(append) = missing {
         let details = format_args!("{} was acknowledged before {as_of:?}: {}", CallText(append), CallText(operation));
-        findings.add("freshness-is-true", [append.id, operation.id], details);
+        findings.add("staleness-is-an-upper-bound", [append.id, operation.id], details);
     }
 }
 

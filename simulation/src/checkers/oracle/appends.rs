@@ -112,7 +112,7 @@ fn failed_never_lands(appends: &[Append<'_>], reference: &ReferenceCopy, finding
             let call_text = CallText(append.operation);
             let details =
                 format_args!("{} are there, at {place} first, though they failed: {call_text}", List(&landed));
-            findings.add("failed-never-lands", [append.operation.id], details);
+            findings.add("failed-append-is-not-stored", [append.operation.id], details);
         }
     }
 }

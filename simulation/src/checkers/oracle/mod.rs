@@ -8,7 +8,7 @@
 //! | `no-lost-record` | acknowledged records exist |
 //! | `no-doubled-record` | no value exists twice |
 //! | `no-invented-record` | a log holds only records that were appended to it |
-//! | `failed-never-lands` | no record of a failed append exists |
+//! | `failed-append-is-not-stored` | no record of a failed append exists |
 //! | `batch-is-atomic` | a batch is complete and in order, or absent |
 //! | `range-fits-batch` | an acknowledgement has as many offsets as records |
 //! | `offset-never-changes-meaning` | a record stays at its acknowledged offset |
@@ -19,10 +19,10 @@
 //! | `end-within-log` | the end offset is not beyond the log |
 //! | `end-never-goes-back` | the end offset never decreases |
 //! | `barrier-sees-all` | a read after a barrier returns everything before the barrier |
-//! | `freshness-is-true` | a replica has everything acknowledged before the time of its state |
+//! | `staleness-is-an-upper-bound` | a replica has everything acknowledged before the time of its state |
 //! | `epoch-is-given-once` | no two acquisitions have the same writer epoch |
-//! | `fenced-never-lands` | nothing lands under an older epoch once a newer one is acknowledged |
-//! | `resolve-never-lies` | a resolved append has landed, or never lands, as the answer said |
+//! | `fenced-append-is-not-stored` | nothing lands under an older epoch once a newer one is acknowledged |
+//! | `resolutions-are-final` | a resolved append has landed, or never lands, as the answer said |
 //!
 //! An append without an answer may have landed or not, but only as a whole and once.
 //!

@@ -39,7 +39,7 @@ fn fenced_never_lands(calls: &[&Operation], findings: &mut Findings<'_>) {
         let newer = acquired.filter(|(epoch, _)| conditions.epoch.is_some_and(|claimed| claimed < *epoch));
         if let Some((epoch, by)) = newer {
             let details = format_args!("#{by} had acquired epoch {epoch} before: {}", CallText(operation));
-            findings.add("fenced-never-lands", [by, operation.id], details);
+            findings.add("fenced-append-is-not-stored", [by, operation.id], details);
         }
     }
 }
@@ -60,7 +60,7 @@ fn resolve_never_lies(calls: &[&Operation], reference: &ReferenceCopy, findings:
                 Some(place) => format!("{values} are at {place}: {call_text}"),
                 None => format!("{values} are not there: {call_text}"),
             };
-            findings.add("resolve-never-lies", [operation.id], details);
+            findings.add("resolutions-are-final", [operation.id], details);
         }
     }
 }

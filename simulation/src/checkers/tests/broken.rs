@@ -163,7 +163,7 @@ fn end_goes_back(run: &mut Run, chance: Index) -> Option<&'static [&'static str]
 fn call_what_landed_failed(run: &mut Run, chance: Index) -> Option<&'static [&'static str]> {
     let (index, ..) = run.acknowledged(chance)?;
     run.operations[index].outcome = Outcome::Failed { why: "refused".to_owned() };
-    Some(&["failed-never-lands"])
+    Some(&["failed-append-is-not-stored"])
 }
 
 fn invent_a_record(run: &mut Run, chance: Index) -> Option<&'static [&'static str]> {

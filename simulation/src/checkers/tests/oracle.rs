@@ -112,8 +112,8 @@ fn batch_of_unknown_outcome_is_stored_completely_or_not_at_all() {
 fn failed_append_that_was_stored_is_found() {
     let mut story = Story::default();
     story.does(append(&[1, 2]), failed()).holds(&[]).is_well();
-    story.holds(&[1, 2]).breaks(&["failed-never-lands"]);
-    story.holds(&[2]).breaks(&["failed-never-lands"]);
+    story.holds(&[1, 2]).breaks(&["failed-append-is-not-stored"]);
+    story.holds(&[2]).breaks(&["failed-append-is-not-stored"]);
 }
 
 #[test]
@@ -227,7 +227,7 @@ fn reported_age_that_is_too_low_is_found() {
     let here = Call::LocalEnd { node: 1 };
     story.does(here.clone(), local(1, Some(2))).does(here.clone(), local(0, None));
     story.does(here.clone(), local(1, Some(6))).is_well();
-    story.does(here, local(1, Some(7))).breaks(&["freshness-is-true"]);
+    story.does(here, local(1, Some(7))).breaks(&["staleness-is-an-upper-bound"]);
 }
 
 #[test]
@@ -291,14 +291,14 @@ fn epoch_acquired_twice_is_found() {
 fn append_stored_under_an_older_epoch_is_found() {
     let mut story = Story::default();
     story.does(Call::Acquire, acquired(1, 0)).does(Call::Acquire, acquired(2, 0)).does(under(1, &[1]), at(0, 1));
-    story.holds(&[1]).breaks(&["fenced-never-lands"]);
+    story.holds(&[1]).breaks(&["fenced-append-is-not-stored"]);
 }
 
 #[test]
 fn fenced_append_that_was_stored_is_found() {
     let mut story = Story::default();
     story.does(Call::Acquire, acquired(1, 0)).does(Call::Acquire, acquired(2, 0));
-    story.does(under(1, &[1]), Outcome::Fenced { current: 2 }).holds(&[1]).breaks(&["failed-never-lands"]);
+    story.does(under(1, &[1]), Outcome::Fenced { current: 2 }).holds(&[1]).breaks(&["failed-append-is-not-stored"]);
 }
 
 #[test]
@@ -306,10 +306,10 @@ fn wrong_resolution_is_found() {
     let mut story = Story::default();
     story.does(append(&[1]), unknown()).does(Call::Resolve { values: vec![1] }, Outcome::Resolved { landed: None });
     story.holds(&[]).is_well();
-    story.holds(&[1]).breaks(&["resolve-never-lies"]);
+    story.holds(&[1]).breaks(&["resolutions-are-final"]);
     let mut story = Story::default();
     let landed = Outcome::Resolved { landed: Some((1, 2)) };
     story.does(append(&[1]), unknown()).does(Call::Resolve { values: vec![1] }, landed);
-    story.holds(&[1]).breaks(&["resolve-never-lies"]);
-    story.holds(&[]).breaks(&["resolve-never-lies"]);
+    story.holds(&[1]).breaks(&["resolutions-are-final"]);
+    story.holds(&[]).breaks(&["resolutions-are-final"]);
 }

@@ -124,7 +124,7 @@ impl Shared {
             return Ok(());
         }
         let Some(through) = self.worthwhile_round()? else { return Ok(()) };
-        point!("room-round");
+        point!("emergency-gc-round");
         self.background().gc.round = Round::Writing { through };
         if self.next_of_round(0) {
             self.relocate();
@@ -299,7 +299,7 @@ impl Shared {
                 tracing::error!(%error, segment = oldest.id, "cannot reclaim a journal segment");
                 return;
             }
-            point!("room-made");
+            point!("emergency-gc-reclaimed");
         }
         self.background().gc.round = Round::Idle;
         // A round that was too large before may fit now.

@@ -74,7 +74,7 @@ impl Shared {
         shortened.segments.retain(|segment| segment.id != old.id);
         shortened.write(self.disk.as_ref())?;
         background.manifest = shortened;
-        point!("segment-let-go");
+        point!("segment-reclaimed");
         let mut state = self.lock();
         state.segments.remove(&old.id);
         state.counters.recycled_segments += 1;

@@ -85,7 +85,7 @@ impl Shared {
 
     /// Counts a read that was wrong at first, and right when it was repeated.
     pub(in crate::journal) fn count_misread(&self, key: ReplicaKey) {
-        point!("misread-excused");
+        point!("misread-retried");
         tracing::warn!(%key, "a read returned wrong bytes, and the right ones when it was repeated");
         self.lock().counters.misreads += 1;
     }
@@ -99,7 +99,7 @@ impl Shared {
         replica.latest_damage = Some(damage);
         if !known {
             state.counters.damage_found += 1;
-            point!("rot-found");
+            point!("corruption-found");
             tracing::error!(path = path(damage.segment), %key, %damage, "the journal is damaged");
             // If there is no space for the record, the damage is detected again after a
             // start.

@@ -304,7 +304,7 @@ impl Shared {
                 // Data that could not be relocated because of the damage can be now.
                 state.may_free = true;
                 drop(state);
-                point!("frame-mended");
+                point!("frame-repaired");
             }
             done(outcome.map_err(RepairError::from));
         });

@@ -108,7 +108,7 @@ impl Shared {
     ) -> Result<(), ReadError> {
         match read {
             Err(ReadError::Damaged { damage, .. }) => {
-                point!("scrub-found-rot");
+                point!("scrub-found-corruption");
                 scrubbed.corrupt_frames += 1;
                 self.lock().counters.scrub_findings += 1;
                 self.record_damage(key, damage);
