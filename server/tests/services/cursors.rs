@@ -237,6 +237,19 @@ async fn waiting_commits_share_entries_with_each_other_and_with_appends() {
 }
 
 #[tokio::test]
+async fn commit_interval_of_a_log_overrides_that_of_its_node() {
+    let node = Node::start_as(config_with(1, &[("log.cursor_commit_interval_ms", 60_000)])).await;
+    let node = node.having(v1::LogConfig { cursor_commit_interval_ms: Some(1), ..v1::LogConfig::default() }).await;
+    // With the node's interval, these would take minutes.
+    within(async {
+        for cursor in ["a", "b", "c", "d"] {
+            node.commits(to(cursor, 0)).await.expect("is committed");
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn metrics_contain_the_lag_of_a_limited_number_of_cursors() {
     let settings = [("log.cursor_commit_interval_ms", 0), ("server.metrics_cursors", 2)];
     let node = Node::with_log_as(config_with(1, &settings)).await;

@@ -380,7 +380,8 @@ pub(super) async fn propose(
                     continue;
                 }
                 if !commands.is_empty() {
-                    turn = now + options.cursor_commit_interval;
+                    let interval = queue.settings.borrow().cursor_commit_interval_ms;
+                    turn = now + interval.map_or(options.cursor_commit_interval, Duration::from_millis);
                 }
                 let (stamp, expiry) = queue.cursor_expiry(&group, encoder.clock());
                 let append = stored::AppendBatches { batches, conditions, commands, cursor_expiry_ms: expiry };

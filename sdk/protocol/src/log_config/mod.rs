@@ -156,6 +156,12 @@ log_settings! {
         default: 0, "unlimited";
         help: "Longest time for which a lease is granted or renewed, in milliseconds.";
     }
+    cursor_commit_interval_ms: Option<u64> {
+        number: 52, in alterations 52;
+        range: 1 => 4_000, Milliseconds;
+        default: 0, "log.cursor_commit_interval_ms of the leader's node";
+        help: "Longest time for which a cursor commit waits to share an entry with others, in milliseconds.";
+    }
 }
 
 /// Clients that may append to a log.
