@@ -113,6 +113,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("writer-acquired", "a log's writer epoch was raised"),
     ("writer-acquired-again", "an acquisition of the writer epoch was repeated, and changed nothing"),
     ("writer-fenced", "an append under an older writer epoch was refused when it was applied"),
+    ("zeroed-ahead", "a small commit was written together with zeros for the next ones"),
 ];
 
 #[cfg(test)]

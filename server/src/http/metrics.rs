@@ -155,6 +155,7 @@ impl Snapshot {
             written_bytes,
             prepared_bytes,
             relocated_bytes,
+            created_segments,
             recycled_segments,
             damage_found,
             misreads,
@@ -171,6 +172,7 @@ impl Snapshot {
         page.counter("quipu_journal_written_bytes", "Bytes written by commits, headers included", written_bytes)?;
         page.counter("quipu_journal_prepared_bytes", "Bytes written ahead to prepare segments", prepared_bytes)?;
         page.counter("quipu_journal_relocated_bytes", "Bytes rewritten to free old segments", relocated_bytes)?;
+        page.counter("quipu_journal_created_segments", "Segments that needed a new file", created_segments)?;
         page.counter("quipu_journal_recycled_segments", "Segments freed", recycled_segments)?;
         page.counter("quipu_journal_damage_found", "Replicas found damaged while the node ran", damage_found)?;
         let misread = "Reads with a wrong checksum that were right when repeated";

@@ -222,6 +222,10 @@ impl Disk for SimulatedDisk {
         self.inner.write_at(file, offset, buffer)
     }
 
+    fn allocate(&self, file: FileId, length: u64) -> io::Result<()> {
+        self.inner.allocate(file, length)
+    }
+
     fn sync(&self, file: FileId) -> io::Result<()> {
         self.inner.sync(file)
     }

@@ -21,7 +21,8 @@ const BLOCK: u64 = ALIGNMENT as u64;
 /// # Panics
 /// If a check fails.
 pub fn run_all<G>(fresh: impl Fn() -> (Arc<dyn Disk>, G)) {
-    let checks: [fn(&Arc<dyn Disk>); 11] = [
+    let checks: [fn(&Arc<dyn Disk>); 12] = [
+        allocation_extends_a_file_with_zeros,
         reads_return_what_was_written,
         names_come_and_go,
         directories_are_made_with_their_parents,
@@ -65,6 +66,22 @@ pub fn reads_return_what_was_written(disk: &Arc<dyn Disk>) {
         disk.close(file);
         assert!(disk.length(file).is_err(), "a closed file was still open");
     }
+}
+
+/// An allocation keeps the content of a file, and never shortens it.
+pub fn allocation_extends_a_file_with_zeros(disk: &Arc<dyn Disk>) {
+    let file = disk.create("a", Access::Direct).unwrap();
+    disk.write_at(file, 0, &block(1)).unwrap();
+    assert_eq!(disk.allocate(file, BLOCK + 1).unwrap_err().kind(), ErrorKind::InvalidInput);
+    match disk.allocate(file, 2 * BLOCK) {
+        Err(error) if error.kind() == ErrorKind::Unsupported => return assert_eq!(disk.length(file).unwrap(), BLOCK),
+        allocated => allocated.unwrap(),
+    }
+    disk.allocate(file, BLOCK).unwrap();
+    let mut read = AlignedBuffer::padded(&[7; 3 * ALIGNMENT]);
+    assert_eq!(disk.read_at(file, 0, &mut read).unwrap(), 2 * ALIGNMENT);
+    assert_eq!(read[..ALIGNMENT], block(1)[..]);
+    assert_eq!(read[ALIGNMENT..2 * ALIGNMENT], [0; ALIGNMENT]);
 }
 
 /// A name exists from its creation to its removal, and only once.

@@ -77,6 +77,11 @@ pub trait Disk: Send + Sync + 'static {
     /// Writes the whole of `buffer` at `offset`, growing the file as needed.
     fn write_at(&self, file: FileId, offset: u64, buffer: &AlignedBuffer) -> io::Result<()>;
 
+    /// Extends `file` to at least `length` bytes, a positive multiple of [`ALIGNMENT`], and
+    /// reserves their space without writing them (`fallocate`). New bytes read as zeros.
+    /// Fails with [`io::ErrorKind::Unsupported`] if the file system cannot do that.
+    fn allocate(&self, file: FileId, length: u64) -> io::Result<()>;
+
     /// Makes all writes to `file`, and its length, durable. After an error the durable
     /// state is unknown: stop, never retry.
     fn sync(&self, file: FileId) -> io::Result<()>;

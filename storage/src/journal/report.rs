@@ -52,10 +52,12 @@ pub struct Counters {
     pub payload_bytes: u64,
     /// Bytes written by commits: payloads, headers, padding.
     pub written_bytes: u64,
-    /// Bytes written to prepare segments, ahead of use.
+    /// Bytes of zeros written to segments, ahead of use.
     pub prepared_bytes: u64,
     /// Payload bytes that were written again, to free old segments.
     pub relocated_bytes: u64,
+    /// Spare segments that got a new file instead of a reclaimed one.
+    pub created_segments: u64,
     /// Segments that were reclaimed.
     pub recycled_segments: u64,
     /// Replicas that were found damaged while the journal was open.

@@ -1,8 +1,8 @@
 //! Segment files: preparation, checks, and open handles.
 //!
-//! A segment is filled with zeros, header last, and synced before the manifest lists it.
-//! On the measured disks, small writes with fdatasync are fast only on blocks that were
-//! written before.
+//! A segment gets its full length and its header, and is synced, before the manifest lists
+//! it. Its space is reserved with `fallocate`, or by writing zeros if the file system lacks
+//! that. It is never sparse: a full disk would stop the journal in the middle of a commit.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,7 +17,7 @@ use super::format::{
 use super::manifest::{DIRECTORY, Segment};
 use crate::disk::{ALIGNMENT, Access, AlignedBuffer, Disk, FileId, is_unreadable};
 
-/// Size of one write when a segment is prepared, in bytes.
+/// Size of one write when a segment is filled with zeros, in bytes.
 const PREPARE_BYTES: usize = 1024 * 1024;
 
 /// Content of a new segment. Kept in memory: allocating and clearing it for each segment
@@ -41,14 +41,28 @@ pub(super) fn id_of(name: &str) -> Option<u64> {
     name.strip_suffix(".segment")?.parse().ok()
 }
 
-/// Writes a new segment file and makes it durable, name included. On an error the file is
+/// Method by which a new segment got its space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Preparation {
+    /// Its blocks are reserved, but were never written.
+    Allocated,
+    /// It was filled with zeros.
+    Zeroed,
+}
+
+/// Creates a segment file and makes it durable, name included. On an error the file is
 /// removed. Adds each completed write to `writes`.
-pub(super) fn prepare(disk: &dyn Disk, segment: &Segment, owner: &Owner, writes: &AtomicU64) -> io::Result<()> {
+pub(super) fn prepare(
+    disk: &dyn Disk,
+    segment: &Segment,
+    owner: &Owner,
+    writes: &AtomicU64,
+) -> io::Result<Preparation> {
     let path = path(segment.id);
     let file = disk.create(&path, Access::Direct)?;
-    let written = fill(disk, file, segment, owner, writes);
+    let written = initialize(disk, file, segment, owner, writes);
     disk.close(file);
-    let prepared = written.and_then(|()| disk.sync_directory(DIRECTORY));
+    let prepared = written.and_then(|preparation| disk.sync_directory(DIRECTORY).map(|()| preparation));
     if prepared.is_err() {
         // No manifest lists it. If this fails, the next start removes it.
         let _ = disk.remove(&path);
@@ -56,7 +70,27 @@ pub(super) fn prepare(disk: &dyn Disk, segment: &Segment, owner: &Owner, writes:
     prepared
 }
 
-fn fill(disk: &dyn Disk, file: FileId, segment: &Segment, owner: &Owner, writes: &AtomicU64) -> io::Result<()> {
+fn initialize(
+    disk: &dyn Disk,
+    file: FileId,
+    segment: &Segment,
+    owner: &Owner,
+    writes: &AtomicU64,
+) -> io::Result<Preparation> {
+    let preparation = match disk.allocate(file, segment.bytes) {
+        Ok(()) => Preparation::Allocated,
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+            fill(disk, file, segment, writes)?;
+            Preparation::Zeroed
+        }
+        Err(error) => return Err(error),
+    };
+    write_header(disk, file, segment, owner)?;
+    writes.fetch_add(1, Ordering::Relaxed);
+    Ok(preparation)
+}
+
+fn fill(disk: &dyn Disk, file: FileId, segment: &Segment, writes: &AtomicU64) -> io::Result<()> {
     let (chunk, mut byte) = (PREPARE_BYTES as u64, 0);
     while segment.bytes - byte >= chunk {
         disk.write_at(file, byte, &ZEROS)?;
@@ -67,8 +101,6 @@ fn fill(disk: &dyn Disk, file: FileId, segment: &Segment, owner: &Owner, writes:
     if rest > 0 {
         disk.write_at(file, byte, &AlignedBuffer::zeroed(rest))?;
     }
-    write_header(disk, file, segment, owner)?;
-    writes.fetch_add(1, Ordering::Relaxed);
     Ok(())
 }
 

@@ -269,6 +269,24 @@ impl Filesystem for Served {
         }
     }
 
+    fn fallocate(
+        &self,
+        _: &Request,
+        number: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        if mode != 0 {
+            return reply.error(Errno::EOPNOTSUPP);
+        }
+        let mut tree = self.tree();
+        let size = attributes(&tree, number.0).map(|attributes| attributes.size.max(offset + length));
+        empty(reply, size.and_then(|size| tree.set_length(number.0, index(size))));
+    }
+
     /// Closing a file syncs nothing.
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
         reply.ok();

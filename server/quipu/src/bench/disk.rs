@@ -77,7 +77,7 @@ pub(crate) fn run(arguments: &DiskArguments, environment: &Environment) -> Resul
     Ok(())
 }
 
-/// Creates a file and writes it from end to end, like the segments of a journal.
+/// Creates a file and writes it from end to end, like the reused segments of a journal.
 fn prepare(disk: &SystemDisk) -> io::Result<FileId> {
     let file = disk.create(FILE, Access::Direct)?;
     let piece = AlignedBuffer::zeroed(1 << 20);

@@ -66,10 +66,15 @@ impl File {
             // A real disk remaps a bad sector when it is written.
             self.unreadable.remove(&sector);
         }
-        if end > self.live.len() {
-            self.live.resize(end, 0);
-        }
+        self.extend(end);
         self.live[offset..end].copy_from_slice(bytes);
+    }
+
+    /// Appends zeros until the file has at least `length` bytes.
+    pub(super) fn extend(&mut self, length: usize) {
+        if length > self.live.len() {
+            self.live.resize(length, 0);
+        }
     }
 
     pub(super) fn sync(&mut self) {
@@ -133,12 +138,12 @@ impl File {
     }
 
     fn sector(&self, sector: usize) -> MediumSector {
-        if sector * SECTOR >= self.live.len() {
+        let start = (sector * SECTOR).min(self.live.len());
+        let end = (start + SECTOR).min(self.live.len());
+        if self.live[start..end] == [0; SECTOR][..end - start] {
             return None;
         }
         let mut held = Box::new([0; SECTOR]);
-        let start = (sector * SECTOR).min(self.live.len());
-        let end = (start + SECTOR).min(self.live.len());
         held[..end - start].copy_from_slice(&self.live[start..end]);
         Some(held)
     }

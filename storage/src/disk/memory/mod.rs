@@ -57,6 +57,7 @@ struct Faults {
     fail_next_sync: bool,
     limit_bytes: Option<u64>,
     refuse_direct: bool,
+    refuse_allocation: bool,
     /// Path and offset of the byte that the next read returns wrong.
     misread: Option<(String, usize)>,
 }
@@ -235,6 +236,11 @@ impl MemoryDisk {
         self.state().faults.refuse_direct = true;
     }
 
+    /// Refuses [`Disk::allocate`], as a file system without `fallocate` does.
+    pub fn refuse_allocation(&self) {
+        self.state().faults.refuse_allocation = true;
+    }
+
     /// Queues submitted operations until [`step`](Self::step) or
     /// [`release`](Self::release) runs them.
     pub fn hold(&self) {
@@ -338,6 +344,13 @@ enum Power {
 impl DiskState {
     fn check_power(&self) -> io::Result<()> {
         if self.powered { Ok(()) } else { Err(power_is_off()) }
+    }
+
+    /// Checks that a file may grow to `length` bytes.
+    fn check_space(&self, inode: Inode, length: usize) -> io::Result<()> {
+        let growth = self.image.file(inode).growth(length);
+        let exceeds = |limit| growth > 0 && (self.image.size() + growth) as u64 > limit;
+        if self.faults.limit_bytes.is_some_and(exceeds) { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
     /// Counts a change.
@@ -446,17 +459,26 @@ impl Disk for MemoryDisk {
         let power = state.begin()?;
         let open = state.handle(file)?;
         let (inode, path) = (open.inode, open.path.clone());
-        let growth = state.image.file(inode).growth(position(offset) + buffer.len());
-        let size = (state.image.size() + growth) as u64;
-        if growth > 0 && state.faults.limit_bytes.is_some_and(|limit| size > limit) {
-            return Err(failed("write", &path, io::ErrorKind::StorageFull.into()));
-        }
+        state.check_space(inode, position(offset) + buffer.len()).map_err(|error| failed("write", &path, error))?;
         // Written even if the power is cut: the cut then tears it.
         state.image.file_mut(inode).write(position(offset), buffer);
         match power {
             Power::Stays => Ok(()),
             Power::Goes => Err(failed("write", &path, power_is_off())),
         }
+    }
+
+    fn allocate(&self, file: FileId, length: u64) -> io::Result<()> {
+        check_position(length, 0)?;
+        let mut state = self.state();
+        let open = state.handle(file)?;
+        let (inode, path) = (open.inode, open.path.clone());
+        if state.faults.refuse_allocation {
+            return Err(failed("allocate", &path, io::ErrorKind::Unsupported.into()));
+        }
+        let has_space = state.check_space(inode, position(length));
+        let allocated = state.change(|image| has_space.map(|()| image.file_mut(inode).extend(position(length))));
+        allocated.map_err(|error| failed("allocate", &path, error))
     }
 
     fn sync(&self, file: FileId) -> io::Result<()> {

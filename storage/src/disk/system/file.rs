@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
+use rustix::fs::{FallocateFlags, OFlags, fallocate, fcntl_getfl, fcntl_setfl};
+use rustix::io::{Errno, retry_on_intr};
 
 use super::super::request::failed;
 use super::super::{ALIGNMENT, Access, AlignedBuffer};
@@ -108,6 +109,14 @@ impl OpenFile {
         written.map_err(|error| failed("write", &self.path, error))
     }
 
+    pub(super) fn allocate(&self, length: u64) -> io::Result<()> {
+        retry_on_intr(|| fallocate(&self.file, FallocateFlags::empty(), 0, length)).map_err(|errno| {
+            let is_unsupported = matches!(errno, Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL);
+            let error = if is_unsupported { io::Error::new(ErrorKind::Unsupported, errno) } else { errno.into() };
+            failed("allocate", &self.path, error)
+        })
+    }
+
     /// An error here is final: the kernel may have dropped the pages that it could not
     /// write, and would report success for the next sync.
     pub(super) fn sync(&self) -> io::Result<()> {
@@ -140,8 +149,8 @@ fn open_refused(options: &mut OpenOptions, absolute: &Path) -> io::Result<File> 
 }
 
 fn refuses_direct(error: &io::Error) -> bool {
-    let errno = rustix::io::Errno::from_io_error(error);
-    matches!(errno, Some(rustix::io::Errno::INVAL | rustix::io::Errno::OPNOTSUPP))
+    let errno = Errno::from_io_error(error);
+    matches!(errno, Some(Errno::INVAL | Errno::OPNOTSUPP))
 }
 
 /// Reads until `buffer` is full or the file ends. Returns the number of bytes read.
@@ -183,7 +192,7 @@ mod tests {
         let mut attempts = 0;
         let transferred = file.with_fallback(|| {
             attempts += 1;
-            if attempts == 1 { Err(rustix::io::Errno::INVAL.into()) } else { Ok(()) }
+            if attempts == 1 { Err(Errno::INVAL.into()) } else { Ok(()) }
         });
         assert!(transferred.is_ok() && attempts == 2);
         assert_eq!(file.access(), Access::Buffered);
@@ -200,7 +209,7 @@ mod tests {
         let mut attempts = 0;
         let transferred: io::Result<()> = file.with_fallback(|| {
             attempts += 1;
-            Err(rustix::io::Errno::IO.into())
+            Err(Errno::IO.into())
         });
         assert!(transferred.is_err() && attempts == 1);
     }

@@ -170,6 +170,11 @@ impl Disk for SystemDisk {
         self.file(file)?.write_at(offset, buffer)
     }
 
+    fn allocate(&self, file: FileId, length: u64) -> io::Result<()> {
+        check_position(length, 0)?;
+        self.file(file)?.allocate(length)
+    }
+
     fn sync(&self, file: FileId) -> io::Result<()> {
         self.file(file)?.sync()
     }

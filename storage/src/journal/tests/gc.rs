@@ -35,11 +35,7 @@ fn purged_journal_stays_small() {
     assert!(used.len() <= 5, "{} segments are there: {used:?}", used.len());
     let counters = journal.0.counters();
     assert!(counters.recycled_segments > 150, "only {} segments were reclaimed", counters.recycled_segments);
-    assert!(
-        counters.prepared_bytes <= 5 * SEGMENT_BYTES,
-        "{} bytes were written to prepare segments that could have been used again",
-        counters.prepared_bytes
-    );
+    assert!(counters.created_segments <= 5, "files are used again: {counters:?}");
     assert_eq!(journal.read_all(key(1)).unwrap(), entries(1, 1995..2000, 3000));
     for memory in [memory.restore(2), memory.restore(3).without_kv()] {
         let (journal, report) = memory.open(tiny(SEGMENT_BYTES));
@@ -194,8 +190,10 @@ fn journal_of_several_logs_uses_no_more_space_than_that_of_one() {
         let counters = stays_within(&Memory::new(seed), 4000, &kept, weighted(weights));
         assert!(counters.relocated_bytes < counters.payload_bytes * 2, "{kept:?}: {counters:?}");
         assert!(counters.recycled_segments > 200, "{kept:?}: {counters:?}");
-        let prepared = counters.prepared_bytes / (512 * 1024);
-        assert!(prepared < counters.recycled_segments / 2, "{kept:?}: files are used again: {counters:?}");
+        assert!(
+            counters.created_segments < counters.recycled_segments / 2,
+            "{kept:?}: files are used again: {counters:?}"
+        );
     }
 }
 

@@ -8,6 +8,7 @@ mod gc;
 mod golden;
 mod indexing;
 mod model;
+mod preparation;
 mod reads;
 mod repair;
 mod rig;

@@ -1,7 +1,7 @@
 //! Background work: preparing segments ahead of use, and indexing full ones.
 //!
 //! ```text
-//!   segment full ─► next spare: file, zeros, header, sync ─► manifest ─► ready
+//!   segment full ─► next spare: file, space, header, sync ─► manifest ─► ready
 //!                └► manifest: its end ─► index rows ─► seal hook ─► Kv::flush ─► memory released
 //!                     └► oldest segments relocated, reclaimed, reused (gc)
 //! ```
@@ -19,7 +19,7 @@ use crate::disk::{Lane, Operation, Outcome};
 use crate::journal::Shared;
 use crate::journal::index::{self, Indexed, LiveBytes, SealedSegment};
 use crate::journal::manifest::Segment;
-use crate::journal::segment::{self, SegmentFile};
+use crate::journal::segment::{self, Preparation, SegmentFile};
 use crate::kv::KvError;
 
 impl Shared {
@@ -65,7 +65,7 @@ impl Shared {
             Ok(Some(file)) => {
                 let mut state = self.lock();
                 state.preparing = false;
-                state.counters.prepared_bytes += file.segment.bytes;
+                state.counters.created_segments += 1;
                 let low = state.low_space.is_some();
                 drop(state);
                 self.spare_ready(file);
@@ -115,7 +115,11 @@ impl Shared {
         // The number is used up even if this fails: the manifest on the disk
         // may list the segment then.
         manifest.next_segment += 1;
-        segment::prepare(self.disk.as_ref(), &segment, &self.owner, &self.prepare_writes)?;
+        if segment::prepare(self.disk.as_ref(), &segment, &self.owner, &self.prepare_writes)? == Preparation::Zeroed {
+            let mut state = self.lock();
+            state.counters.prepared_bytes += bytes;
+            state.zero_ahead.disable();
+        }
         point!("segment-prepared");
         let short = self.lock().committer.short_spares();
         let mut extended = manifest.clone();

@@ -17,6 +17,7 @@ pub(super) mod space;
 pub(super) mod stall;
 pub(super) mod state;
 pub(super) mod tail_cache;
+mod zero_ahead;
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -126,14 +127,20 @@ impl Shared {
         let buffer = std::mem::take(&mut state.buffer);
         let file = state.writable.get(&commit.place.segment).cloned().expect("a segment that is written to is open");
         drop(state);
-        let (buffer, places) = encode(buffer, &commit, &items, file.segment.nonce);
+        let (mut buffer, places) = encode(buffer, &commit, &items, file.segment.nonce);
         let mut state = self.lock();
         state.placed(commit.place.segment, &items, &places);
         state.in_flight = items;
         state.counters.commits += 1;
         state.counters.fsyncs += 1;
         state.counters.written_bytes += buffer.len() as u64;
+        let zeros = state.zero_ahead.after_commit(&file.segment, commit.place.byte, buffer.len() as u64);
+        state.counters.prepared_bytes += zeros as u64;
         drop(state);
+        if zeros > 0 {
+            point!("zeroed-ahead");
+            buffer.resize(buffer.len() + zeros);
+        }
         point!("journal-commit");
         let (write, sync) = (self.clone(), self.clone());
         let (id, segment) = (file.id(), commit.place.segment);

@@ -30,6 +30,7 @@ use super::committer::{Command, Committer, Event};
 use super::space::LowSpace;
 use super::stall::Progress;
 use super::tail_cache::{self, TailCache, Ticket};
+use super::zero_ahead::ZeroAhead;
 use crate::disk::AlignedBuffer;
 use crate::journal::config::{JournalConfig, MAX_ENTRY_BYTES};
 use crate::journal::entry::{Entry, EntryId, ReplicaKey, ReplicaState, Vote};
@@ -104,6 +105,7 @@ pub(in crate::journal) struct JournalState {
     entry_bytes: u64,
     /// Buffer of the last commit, for the next one.
     pub(in crate::journal) buffer: AlignedBuffer,
+    pub(in crate::journal) zero_ahead: ZeroAhead,
     pub(in crate::journal) preparing: bool,
     /// Numbers of the reads that are running.
     reads: BTreeSet<u64>,
@@ -160,6 +162,7 @@ impl JournalState {
             segments: BTreeMap::new(),
             writable: BTreeMap::new(),
             buffer: AlignedBuffer::new(),
+            zero_ahead: ZeroAhead::default(),
             preparing: false,
             reads: BTreeSet::new(),
             next_read: 0,
