@@ -48,6 +48,7 @@ pub const ALL: &[(&str, &str)] = &[
         "waiting-readers-are-notified",
         "Without any fault, a reader that waits at a log's end soon receives the next record.",
     ),
+    ("killed-leader-is-replaced-early", "Without other faults, a killed leader is replaced before its lease ends."),
     ("tasks-end", "Once there are no more requests, a node has only the tasks of its replicas and peers."),
     ("equal-states", "Replicas that have applied the same entries have the same state, byte for byte."),
     // Of the clients' calls and the final contents of the replicas.

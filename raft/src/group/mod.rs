@@ -15,11 +15,13 @@ mod bootstrap;
 mod compaction;
 mod confirmation;
 mod errors;
+mod leader_wait;
 mod membership_change;
 mod options;
 mod purges;
 mod staleness;
 mod status;
+mod succession;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -52,6 +54,7 @@ pub(crate) use membership_change::MembershipChange;
 pub use options::{GroupOptions, OptionsError};
 pub use staleness::Staleness;
 pub use status::{GroupStatus, Membership, Role};
+pub(crate) use succession::{ElectionState, is_successor};
 
 const POISONED: &str = "a holder of this lock panicked";
 
@@ -76,6 +79,7 @@ struct Inner<M: Machine> {
     stopped: watch::Receiver<Option<StopReason>>,
     staleness: Mutex<staleness::StalenessTracker>,
     acks: Arc<AckTracker>,
+    leader_wait: Mutex<leader_wait::LeaderWait>,
     /// Longest wait for a majority.
     quorum_timeout: Duration,
     _supervisor: Task,
@@ -133,6 +137,7 @@ impl<M: Machine> Group<M> {
             stopped,
             staleness,
             acks,
+            leader_wait: Mutex::default(),
             quorum_timeout: options.election_max,
             _supervisor: supervisor,
             _compaction: compaction,

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 
-/// Options of a group. [`Default`] suits four processes on two cores: a lost leader is replaced
-/// in about a second.
+/// Options of a group. [`Default`] suits four processes on two cores: a silent leader is replaced
+/// within two seconds.
 #[derive(Clone, Debug)]
 pub struct GroupOptions {
     /// Interval between two heartbeats of a leader.

@@ -12,7 +12,7 @@ use quipu_storage::journal::ReplicaKey;
 use tokio::sync::{Notify, oneshot};
 
 use super::inner::POISONED;
-use super::{Fatal, Inner, bootstrap, disk_watch, errors, reconcile, repair, scrub};
+use super::{Fatal, Inner, bootstrap, disk_watch, errors, failover, reconcile, repair, scrub};
 use crate::catalog::{self, Catalog, Place};
 use crate::group::{Group, Role, StartError, StopReason};
 use crate::peers::{GroupNetwork, LocalReplica};
@@ -64,6 +64,7 @@ impl Inner {
         });
         let registering = Arc::clone(self);
         self.spawn("registration", async move { registering.register().await });
+        self.spawn("failover", failover::run(Arc::clone(self)));
         self.spawn("repair", repair::run(Arc::downgrade(self)));
         reconcile::run(self).await;
         Ok(())

@@ -19,6 +19,7 @@ mod cursor_lags;
 mod disk_usage;
 mod disk_watch;
 mod errors;
+mod failover;
 mod footprint;
 mod inner;
 mod inspection;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use futures_util::Stream;
 use quipu_protocol::peer::peers_server::Peers as PeersRpc;
 use quipu_protocol::peer::{
-    FetchReply, FetchRequest, Fetched, Frame, HelloReply, HelloRequest, JoinReply, JoinRequest, ProposeReply,
-    ProposeRequest, StatusReply, StatusRequest, fetch_reply, join_reply, propose_reply, refusal as refused,
-    status_reply,
+    ConfirmDownReply, ConfirmDownRequest, FetchReply, FetchRequest, Fetched, Frame, HelloReply, HelloRequest,
+    JoinReply, JoinRequest, ProposeReply, ProposeRequest, StatusReply, StatusRequest, fetch_reply, join_reply,
+    propose_reply, refusal as refused, status_reply,
 };
 use quipu_protocol::{Index, LogId, NodeId, peer};
 use tokio::sync::mpsc;
@@ -111,6 +111,18 @@ impl PeersRpc for PeersService {
             Err(refusal) => fetch_reply::Outcome::Refusal(refusal),
         };
         Ok(Response::new(FetchReply { outcome: Some(outcome) }))
+    }
+
+    async fn confirm_down(&self, request: Request<ConfirmDownRequest>) -> Result<Response<ConfirmDownReply>, Status> {
+        let request = request.into_inner();
+        let confirmed = async {
+            self.admit(request.from.as_ref(), request.to)?;
+            self.node.confirm_down(NodeId::new(request.node), &request.groups).await
+        };
+        Ok(Response::new(match confirmed.await {
+            Ok(replicas) => ConfirmDownReply { replicas, refusal: None },
+            Err(refusal) => ConfirmDownReply { replicas: Vec::new(), refusal: Some(refusal) },
+        }))
     }
 
     async fn control(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frames>, Status> {

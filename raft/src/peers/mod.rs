@@ -22,6 +22,7 @@ pub(crate) mod bounds;
 mod disk_history;
 mod framing;
 mod inbound;
+mod liveness;
 mod outbound;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,6 +85,8 @@ pub(crate) struct Peers {
     registry: Registry,
     /// Streams that peers have opened to this node.
     served: load::ServedStreams,
+    /// Peers whose last stream has ended, until they are checked.
+    disconnected: watch::Sender<BTreeSet<NodeId>>,
     /// True once the streams of peers to this node have to end.
     is_closed: watch::Sender<bool>,
     /// The peer that refused this node's disk, and why.
@@ -113,6 +116,7 @@ impl Peers {
             addresses: RwLock::new(addresses),
             disk_history: Mutex::default(),
             served: Mutex::default(),
+            disconnected: watch::Sender::default(),
             is_closed: watch::channel(false).0,
             disk_refused: watch::channel(None).0,
             links: Mutex::default(),

@@ -114,6 +114,12 @@ impl Cluster {
         self
     }
 
+    /// Sets election timeouts that are longer than any test, for nodes that start from now on.
+    pub(crate) fn without_election_timeouts(mut self) -> Self {
+        self.group = GroupOptions { election_min: TIMEOUT * 10, election_max: TIMEOUT * 20, ..self.group };
+        self
+    }
+
     /// Starts all nodes, and waits until they are ready.
     pub(crate) async fn found(mut self) -> Self {
         self.start_all().await;

@@ -8,6 +8,7 @@ mod coordinators;
 mod damage;
 mod deletion;
 mod failing_kv;
+mod failover;
 mod large;
 mod lost_disks;
 mod metadata;

@@ -27,7 +27,7 @@ pub struct ConnectionArguments {
     /// records; 3 for quipu top.
     ///
     /// After a timeout, exit code 4 means that nothing was changed, and 3 that something may have
-    /// been. The election of a new leader takes about two seconds. If there is no response for one
+    /// been. The election of a new leader takes up to two seconds. If there is no response for one
     /// or two seconds, standard error names the addresses that are tried.
     #[arg(long, global = true, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     timeout: Option<u64>,

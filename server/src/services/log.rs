@@ -36,11 +36,12 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Finds a log for an operation of its leader.
+    /// Finds a log for an operation of its leader. Waits a short time during an election.
     pub(crate) async fn find(shared: &SharedNode, log: LogRef) -> Result<Self, v1::Error> {
         let LogRef { name, id } = log;
         let found = shared.node.log_as(&name, id).await;
         let replica = found.map_err(|error| error_mapping::of_lookup_for_leader(&name, error))?;
+        replica.group().wait_for_leader().await;
         Ok(Self { name, replica, shared: Arc::clone(shared) })
     }
 

@@ -141,3 +141,25 @@ async fn small_records_are_stored_in_order_whatever_the_maximum_batch_size() {
     let offsets = node.offsets_of("small", v1::Consistency::Linearizable).await.expect("the offsets");
     assert_eq!(offsets.end, 2_000, "each record landed once");
 }
+
+// With paused time, the limit of the wait cannot pass while the node has work.
+#[tokio::test(start_paused = true)]
+async fn append_waits_for_a_running_election() {
+    let node = Node::start().await;
+    node.disk.hold();
+    let append = async {
+        node.create(LOG, v1::LogConfig::default()).await.expect("the log is created");
+        node.append(LOG, batch(&["first"])).await
+    };
+    // The request arrives while the first vote waits for the disk.
+    let slow_disk = async {
+        loop {
+            node.environment.clock.sleep(Duration::from_millis(5)).await;
+            node.disk.step(quipu_storage::Lane::Commit);
+        }
+    };
+    tokio::select! {
+        appended = append => assert_eq!(appended.expect("it is not refused").start, 0),
+        () = slow_disk => {}
+    }
+}

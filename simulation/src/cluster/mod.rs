@@ -30,7 +30,7 @@ use crate::environment::Host;
 use crate::environment::clock::{Suspensions, now};
 use crate::environment::disk::{DiskBehaviour, SimulatedDisk};
 use crate::environment::kv::KvBehaviour;
-use crate::environment::network::{PassedAddresses, Resets};
+use crate::environment::network::{ClosedPorts, PassedAddresses, Resets};
 use crate::environment::pause::Pausable;
 use crate::environment::random::SeededRandom;
 use crate::event::{EventKind, Stop};
@@ -307,12 +307,18 @@ impl Cluster<'_> {
             .simulation_duration(Duration::MAX)
             .build();
         let suspensions: Arc<Suspensions> = Arc::default();
+        // For nodes only. Connections of clients stay unanswered, which is harder for them.
+        let closed: Arc<ClosedPorts> = Arc::default();
         let mut nodes = BTreeMap::new();
         for number in 1..=scenario.nodes {
             let message_faults =
                 scenario.has_relays().then(|| MessageFaults::new(scenario.seed, number, recorder.clone()));
-            let host =
-                Host { message_faults, suspensions: Arc::clone(&suspensions), ..Host::new(scenario.seed, number) };
+            let host = Host {
+                message_faults,
+                closed: Arc::clone(&closed),
+                suspensions: Arc::clone(&suspensions),
+                ..Host::new(scenario.seed, number)
+            };
             let node = Arc::new(Node {
                 number,
                 behaviour: DiskBehaviour::new(Arc::clone(&host.random), scenario.timing.disk_us),
@@ -422,6 +428,8 @@ impl Cluster<'_> {
         if how == Stop::PowerLost {
             // A machine without power sends nothing more.
             self.links.unplug(&self.sim, &name);
+        } else {
+            self.nodes[&number].host.closed.addresses().insert(address(number));
         }
         self.sim.crash(name.as_str());
         // A process that has ended is not paused any more.
@@ -433,6 +441,7 @@ impl Cluster<'_> {
     /// Starts a process on a node that has none.
     pub(crate) fn start(&mut self, number: u64) {
         let name = host_name(number);
+        self.nodes[&number].host.closed.addresses().remove(&address(number));
         self.links.plug(&self.sim, &name);
         self.sim.bounce(name.as_str());
     }

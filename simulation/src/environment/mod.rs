@@ -25,7 +25,7 @@ use std::sync::Arc;
 use quipu_protocol::environment::Environment;
 
 use clock::{SimulatedClock, Suspensions, WallClock};
-use network::{PassedAddresses, Resets, SimulatedNetwork};
+use network::{ClosedPorts, PassedAddresses, Resets, SimulatedNetwork};
 use pause::Pause;
 use random::SeededRandom;
 use tasks::{HostTasks, RunningTasks};
@@ -40,6 +40,8 @@ pub(crate) struct Host {
     pub(crate) resets: Arc<Resets>,
     /// Addresses that lead elsewhere for this host.
     pub(crate) passed: Arc<PassedAddresses>,
+    /// Addresses that refuse connections of this host.
+    pub(crate) closed: Arc<ClosedPorts>,
     /// Faults of messages from a node's peers, if these pass through relays.
     pub(crate) message_faults: Option<Arc<MessageFaults>>,
     pub(crate) pause: Arc<Pause>,
@@ -56,6 +58,7 @@ impl Host {
             random: Arc::new(SeededRandom::new(seed, number)),
             resets: Arc::default(),
             passed: Arc::default(),
+            closed: Arc::default(),
             message_faults: None,
             pause: Arc::default(),
             running_tasks: Arc::default(),
@@ -65,7 +68,8 @@ impl Host {
 
     /// Environment of a process on this host.
     pub(crate) fn environment(&self) -> Environment {
-        let network = || SimulatedNetwork::new(Arc::clone(&self.resets), Arc::clone(&self.passed));
+        let network =
+            || SimulatedNetwork::new(Arc::clone(&self.resets), Arc::clone(&self.passed), Arc::clone(&self.closed));
         let environment = Environment {
             clock: Arc::new(SimulatedClock::new(Arc::clone(&self.wall), Arc::clone(&self.suspensions))),
             random: Arc::clone(&self.random) as _,

@@ -6,7 +6,7 @@ use std::future::Future;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
 use quipu_protocol::environment::{BoxFuture, Connection, Listener, Network};
@@ -60,16 +60,28 @@ impl PassedAddresses {
     }
 }
 
+/// Addresses of machines that run without a process, and therefore refuse connections. turmoil
+/// would leave these connections unanswered.
+#[derive(Debug, Default)]
+pub(crate) struct ClosedPorts(Mutex<BTreeSet<String>>);
+
+impl ClosedPorts {
+    pub(crate) fn addresses(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// Network of a host: connects and listens.
 pub(crate) struct SimulatedNetwork {
     resets: Arc<Resets>,
     relays: Option<Relays>,
     passed: Arc<PassedAddresses>,
+    closed: Arc<ClosedPorts>,
 }
 
 impl SimulatedNetwork {
-    pub(crate) fn new(resets: Arc<Resets>, passed: Arc<PassedAddresses>) -> Self {
-        Self { resets, relays: None, passed }
+    pub(crate) fn new(resets: Arc<Resets>, passed: Arc<PassedAddresses>, closed: Arc<ClosedPorts>) -> Self {
+        Self { resets, relays: None, passed, closed }
     }
 
     /// Lets messages from nodes to this host pass through `relays`.
@@ -81,6 +93,9 @@ impl SimulatedNetwork {
 impl Network for SimulatedNetwork {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Connection>>> {
         Box::pin(async move {
+            if self.closed.addresses().contains(address) {
+                return Err(io::ErrorKind::ConnectionRefused.into());
+            }
             let stream = TcpStream::connect(self.passed.resolve(address)).await?;
             Ok(self.resets.wrap(stream))
         })

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use futures_util::Stream;
 use quipu_protocol::peer::peers_server::Peers;
 use quipu_protocol::peer::{
-    FetchReply, FetchRequest, Frame, HelloReply, HelloRequest, Introduction, JoinReply, JoinRequest, Piece,
-    ProposeReply, ProposeRequest, StatusReply, StatusRequest, frame,
+    ConfirmDownReply, ConfirmDownRequest, FetchReply, FetchRequest, Frame, HelloReply, HelloRequest, Introduction,
+    JoinReply, JoinRequest, Piece, ProposeReply, ProposeRequest, StatusReply, StatusRequest, frame,
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
@@ -78,6 +78,10 @@ impl Peers for Echo {
 
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
         Ok(Response::new(StatusReply::default()))
+    }
+
+    async fn confirm_down(&self, _: Request<ConfirmDownRequest>) -> Result<Response<ConfirmDownReply>, Status> {
+        Err(Status::unimplemented("not asked"))
     }
 
     async fn control(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frames>, Status> {

@@ -12,6 +12,7 @@
 //! the run observes all nodes, ends and begins faults, and starts nodes in place of an operator.
 
 mod ends;
+mod failover;
 mod followers;
 mod judge;
 mod observations;
@@ -304,6 +305,7 @@ impl<'a> Run<'a> {
         self.judge_copies(&copies);
         self.check_leaders();
         self.check_leftover_tasks();
+        self.check_failover();
     }
 
     /// Checks that a reader at a log's end soon gets the next record, if nothing is wrong.

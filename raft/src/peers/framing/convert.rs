@@ -14,10 +14,10 @@ use openraft::raft::{
 use openraft::{Snapshot, SnapshotMeta};
 use prost::Message;
 use quipu_protocol::{Index, Term, peer, stored};
-use quipu_storage::journal::EntryId;
+use quipu_storage::journal::{EntryId, ReplicaKey};
 
 use crate::entry;
-use crate::group::MAX_TERM_STEP;
+use crate::group::{ElectionState, MAX_TERM_STEP};
 use crate::types::{self, RaftLogId, TypeConfig, Vote};
 
 /// Terms and indexes increase one by one and never reach this.
@@ -222,6 +222,15 @@ pub(crate) fn send_vote_reply(response: &VoteResponse<TypeConfig>) -> peer::Vote
 pub(crate) fn receive_vote_reply(reply: peer::VoteReply) -> Result<VoteResponse<TypeConfig>, Unreadable> {
     let last_log_id = reply.last.map(log_id).transpose()?;
     Ok(VoteResponse { vote: vote(reply.ballot)?, vote_granted: reply.granted, last_log_id })
+}
+
+pub(crate) fn send_election_state(key: ReplicaKey, state: &ElectionState) -> peer::ElectionState {
+    let (group, replica) = (key.group.get(), key.replica.get());
+    peer::ElectionState { group, replica, ballot: Some(ballot(&state.vote)), last: state.last.as_ref().map(sent_id) }
+}
+
+pub(crate) fn receive_election_state(state: peer::ElectionState) -> Result<ElectionState, Unreadable> {
+    Ok(ElectionState { vote: vote(state.ballot)?, last: state.last.map(log_id).transpose()? })
 }
 
 /// Snapshot of openraft. Its data is the encoded state of the machine.

@@ -112,6 +112,12 @@ impl Drop for ServedStream<'_> {
     }
 }
 
+/// Returns true if a stream of `node` is served.
+pub(in crate::peers) fn has_streams(all: &ServedStreams, node: NodeId) -> bool {
+    let all = all.lock().expect(POISONED);
+    [StreamKind::Control, StreamKind::Data].into_iter().any(|stream_kind| all.contains_key(&(node, stream_kind)))
+}
+
 /// Ends the streams of `node`.
 pub(in crate::peers) fn end(all: &ServedStreams, node: NodeId) {
     let mut all = all.lock().expect(POISONED);

@@ -18,10 +18,10 @@ use openraft::raft::{
 };
 use quipu_protocol::environment::{BoxFuture, Clock};
 use quipu_protocol::peer::{Heartbeat, Refusal, refusal as refused};
-use quipu_protocol::{LogId, ReplicaId};
+use quipu_protocol::{LogId, ReplicaId, Term};
 use tokio::sync::watch;
 
-use crate::group::{Group, GroupStatus, MembershipChange};
+use crate::group::{ElectionState, Group, GroupStatus, MembershipChange};
 use crate::machine::Machine;
 use crate::peers::bounds::UNKNOWN_GROUP_WAIT;
 use crate::peers::framing::convert::RaftSnapshot;
@@ -58,6 +58,10 @@ pub(crate) trait Endpoint: Send + Sync {
     fn hand_over(&self, to: ReplicaId) -> ReplyFuture<()>;
     /// Allows or forbids the replica to start elections.
     fn stand_for_elections(&self, stands: bool);
+    /// Vote and last entry, after all requests that the replica has received.
+    fn election_state(&self) -> ReplyFuture<ElectionState>;
+    /// Records that the process of the leader of `term` has ended.
+    fn on_leader_lost(&self, term: Term);
 }
 
 /// Future of a replica's answer, or of the reason for which it cannot answer any more.
@@ -178,6 +182,19 @@ impl<M: Machine> Endpoint for Group<M> {
 
     fn stand_for_elections(&self, stands: bool) {
         self.raft().runtime_config().elect(stands);
+    }
+
+    fn election_state(&self) -> ReplyFuture<ElectionState> {
+        let raft = self.raft().clone();
+        Box::pin(self.scope(async move {
+            let state =
+                raft.with_raft_state(|it| ElectionState { vote: *it.vote_ref(), last: it.log_ids.last().copied() });
+            state.await.map_err(|fatal| fatal.to_string())
+        }))
+    }
+
+    fn on_leader_lost(&self, term: Term) {
+        Self::on_leader_lost(self, term);
     }
 
     fn hand_over(&self, to: ReplicaId) -> ReplyFuture<()> {

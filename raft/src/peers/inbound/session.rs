@@ -82,6 +82,8 @@ async fn serve_stream(
                 why = session.run() => why,
             };
             tracing::debug!(node, %why, "stream of peer ended");
+            drop(served);
+            peers.on_stream_end(NodeId::new(node));
         }
         Err(refusal) => tracing::warn!(reason = %refusal.message, "peer refused"),
     }

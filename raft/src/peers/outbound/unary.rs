@@ -1,4 +1,4 @@
-//! Unary calls to a peer: hello, join, propose, status, fetch.
+//! Unary calls to a peer: hello, join, propose, status, fetch, confirm down.
 //!
 //! They are rare and small, and work before either side has a cluster. Therefore each call
 //! contains an introduction, and the calls share a connection apart from the streams.
@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use quipu_protocol::peer::peers_client::PeersClient;
 use quipu_protocol::peer::{
-    FetchRequest, FetchedEntry, HelloRequest, Introduction, JoinReply, JoinRequest, NodeReport, ProposeReply,
-    ProposeRequest, StatusRequest, fetch_reply, status_reply,
+    ConfirmDownRequest, ElectionState, FetchRequest, FetchedEntry, HelloRequest, Introduction, JoinReply, JoinRequest,
+    NodeReport, ProposeReply, ProposeRequest, StatusRequest, fetch_reply, status_reply,
 };
 use quipu_protocol::transport::{self, ChannelOptions};
 use quipu_protocol::{ClusterId, Index, LogId, NodeId, Term};
@@ -17,7 +17,7 @@ use quipu_storage::journal::{Entry, EntryId};
 use tonic::transport::Channel;
 
 use crate::peers::bounds::MAX_MESSAGE_BYTES;
-use crate::peers::{POISONED, Peers};
+use crate::peers::{POISONED, Peers, StreamKind};
 
 /// A unary call to a peer failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -101,6 +101,28 @@ impl Peers {
             Some(fetch_reply::Outcome::Refusal(refusal)) => Err(UnaryError::Refused(refusal.message)),
             None => Err(UnaryError::Unreachable(format!("node {node}'s answer is empty"))),
         }
+    }
+
+    /// States of the replicas of `groups` on `node`. Empty unless `node` confirms that the
+    /// process of `down` has ended.
+    pub(crate) async fn confirm_down(
+        &self,
+        node: NodeId,
+        down: NodeId,
+        groups: Vec<u64>,
+        deadline: Duration,
+    ) -> Result<Vec<ElectionState>, UnaryError> {
+        let address = self.address_of(node)?;
+        let mut client = self.client(&address)?;
+        let request = ConfirmDownRequest { from: Some(self.me()), to: node.get(), node: down.get(), groups };
+        let reply = self.within(&address, deadline, client.confirm_down(request)).await?;
+        // Requests for votes follow. They must not fail because `node` was down a moment ago.
+        for stream_kind in [StreamKind::Control, StreamKind::Data] {
+            if let Some(link) = self.links.lock().expect(POISONED).get(&(node, stream_kind)) {
+                link.resume();
+            }
+        }
+        reply.refusal.map_or(Ok(reply.replicas), |refusal| Err(UnaryError::Refused(refusal.message)))
     }
 
     /// Waits for the reply to a call. After a timeout the connection is dropped, because it may

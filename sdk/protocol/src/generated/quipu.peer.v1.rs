@@ -493,6 +493,40 @@ pub struct FetchedEntry {
     #[prost(bytes = "bytes", tag = "3")]
     pub payload: ::prost::bytes::Bytes,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConfirmDownRequest {
+    #[prost(message, optional, tag = "1")]
+    pub from: ::core::option::Option<Introduction>,
+    #[prost(uint64, tag = "2")]
+    pub to: u64,
+    /// Node that refuses the caller's connections.
+    #[prost(uint64, tag = "3")]
+    pub node: u64,
+    /// Groups that it led, at most 1024.
+    #[prost(uint64, repeated, tag = "4")]
+    pub groups: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConfirmDownReply {
+    /// Replicas of the requested groups. Empty unless the node refuses connections of the
+    /// answering node, too.
+    #[prost(message, repeated, tag = "1")]
+    pub replicas: ::prost::alloc::vec::Vec<ElectionState>,
+    #[prost(message, optional, tag = "2")]
+    pub refusal: ::core::option::Option<Refusal>,
+}
+/// State of a replica that decides an election.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ElectionState {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(uint64, tag = "2")]
+    pub replica: u64,
+    #[prost(message, optional, tag = "3")]
+    pub ballot: ::core::option::Option<Ballot>,
+    #[prost(message, optional, tag = "4")]
+    pub last: ::core::option::Option<EntryId>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicaReport {
     #[prost(uint64, tag = "1")]
@@ -1128,6 +1162,32 @@ pub mod peers_client {
             req.extensions_mut().insert(GrpcMethod::new("quipu.peer.v1.Peers", "Fetch"));
             self.inner.unary(req, path, codec).await
         }
+        /// Checks that the process of a third node has ended, and returns the state of replicas
+        /// that followed it. Changes no vote.
+        pub async fn confirm_down(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConfirmDownRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConfirmDownReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.peer.v1.Peers/ConfirmDown",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.peer.v1.Peers", "ConfirmDown"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Small and urgent messages of all groups: votes, pre-votes, heartbeats and leadership
         /// transfers. Both streams begin with an Introduction in each direction. Requests then
         /// go one way and replies the other, in any order.
@@ -1220,6 +1280,15 @@ pub mod peers_server {
             &self,
             request: tonic::Request<super::FetchRequest>,
         ) -> std::result::Result<tonic::Response<super::FetchReply>, tonic::Status>;
+        /// Checks that the process of a third node has ended, and returns the state of replicas
+        /// that followed it. Changes no vote.
+        async fn confirm_down(
+            &self,
+            request: tonic::Request<super::ConfirmDownRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConfirmDownReply>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the Control method.
         type ControlStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::Frame, tonic::Status>,
@@ -1521,6 +1590,49 @@ pub mod peers_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FetchSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.peer.v1.Peers/ConfirmDown" => {
+                    #[allow(non_camel_case_types)]
+                    struct ConfirmDownSvc<T: Peers>(pub Arc<T>);
+                    impl<T: Peers> tonic::server::UnaryService<super::ConfirmDownRequest>
+                    for ConfirmDownSvc<T> {
+                        type Response = super::ConfirmDownReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ConfirmDownRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peers>::confirm_down(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ConfirmDownSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

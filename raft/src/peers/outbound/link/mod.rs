@@ -23,7 +23,7 @@ use futures_util::future::{self, Either};
 use quipu_protocol::NodeId;
 use quipu_protocol::environment::{Clock, Task};
 use quipu_storage::journal::LastCommit;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::clocks::NodeClock;
 use crate::peers::Peers;
@@ -60,6 +60,7 @@ pub(crate) struct Link {
     deadline: Duration,
     queued: Arc<QueueUsage>,
     progress: Arc<Moment>,
+    resume: Arc<Notify>,
     _task: Arc<Task>,
 }
 
@@ -89,6 +90,8 @@ struct LinkTask {
     deadline: Duration,
     calls: mpsc::Receiver<Call>,
     progress: Arc<Moment>,
+    /// Ends a pause.
+    resume: Arc<Notify>,
     journal: LastCommit,
 }
 
@@ -151,6 +154,7 @@ impl Link {
             StreamKind::Data => peers.deadlines.data,
         };
         let progress = Arc::new(Moment::default());
+        let resume = Arc::new(Notify::new());
         let state = LinkTask {
             peers: Arc::downgrade(peers),
             node,
@@ -160,10 +164,16 @@ impl Link {
             deadline,
             calls: receiver,
             progress: Arc::clone(&progress),
+            resume: Arc::clone(&resume),
             journal: peers.journal.clone(),
         };
         let task = peers.environment.tasks.spawn("peer-link", Box::pin(state.run()));
-        Self { calls, clock, deadline, queued: Arc::default(), progress, _task: Arc::new(task) }
+        Self { calls, clock, deadline, queued: Arc::default(), progress, resume, _task: Arc::new(task) }
+    }
+
+    /// Ends the pause after a failure, because the peer is known to answer again.
+    pub(in crate::peers) fn resume(&self) {
+        self.resume.notify_waiters();
     }
 
     /// Number of waiting calls, and their total size in bytes.

@@ -102,7 +102,8 @@ impl LinkTask {
         let Some(peers) = self.peers.upgrade() else { return false };
         let wait = peers.environment.random.jittered(longest);
         drop(peers);
-        let mut wait = self.clock.sleep(wait);
+        let resumed = std::pin::pin!(self.resume.notified());
+        let mut wait = future::select(self.clock.sleep(wait), resumed);
         loop {
             let call = std::pin::pin!(self.calls.recv());
             match future::select(&mut wait, call).await {

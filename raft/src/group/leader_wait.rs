@@ -1,0 +1,81 @@
+//! Holds requests for a short time while a group elects its leader.
+//!
+//! A refused client backs off, often for longer than the election takes. The time counts once
+//! for each term, not for each request: a replica without a majority soon refuses at once, and
+//! clients try other nodes.
+
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{RaftMetrics, ServerState};
+use quipu_protocol::Term;
+
+use super::{Group, POISONED};
+use crate::machine::Machine;
+use crate::types::TypeConfig;
+
+/// Longest time for which requests are held in one term.
+const MAX_WAIT: Duration = Duration::from_millis(250);
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct LeaderWait {
+    /// Term whose leader's process has ended.
+    lost: Option<u64>,
+    /// Last term in which a request was held, and the time until which requests are held in it.
+    deadline: Option<(u64, Duration)>,
+}
+
+impl LeaderWait {
+    /// Time for which a request may wait that finds no leader in `term`.
+    fn time_left(&mut self, term: u64, now: Duration) -> Duration {
+        self.deadline.take_if(|(held_in, _)| *held_in < term);
+        self.deadline.get_or_insert((term, now + MAX_WAIT)).1.saturating_sub(now)
+    }
+}
+
+impl<M: Machine> Group<M> {
+    /// Waits until this replica accepts commands or knows another leader, for at most 250 ms.
+    pub async fn wait_for_leader(&self) {
+        let mut metrics = self.inner.raft.metrics();
+        if self.knows_leader(&metrics.borrow_and_update()) {
+            return;
+        }
+        let (clock, term) = (&self.inner.environment.clock, metrics.borrow_watched().current_term);
+        let left = self.inner.leader_wait.lock().expect(POISONED).time_left(term, clock.monotonic());
+        if left.is_zero() {
+            return;
+        }
+        let elected =
+            async { while metrics.changed().await.is_ok() && !self.knows_leader(&metrics.borrow_and_update()) {} };
+        // Without a leader, the caller's request is refused as usual.
+        let _ = clock.timeout(left, elected).await;
+    }
+
+    /// Records that the process of the leader of `term` has ended.
+    pub(crate) fn on_leader_lost(&self, term: Term) {
+        let deadline = Some((term.get(), self.inner.environment.clock.monotonic() + MAX_WAIT));
+        *self.inner.leader_wait.lock().expect(POISONED) = LeaderWait { lost: Some(term.get()), deadline };
+    }
+
+    fn knows_leader(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
+        let term = metrics.current_term;
+        match metrics.state {
+            // A new leader refuses commands until a majority has acknowledged it.
+            ServerState::Leader => metrics.local_committed.is_some_and(|entry| entry.leader_id.term == term),
+            _ => metrics.current_leader.is_some() && self.inner.leader_wait.lock().expect(POISONED).lost != Some(term),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_of_a_term_share_one_deadline() {
+        let mut wait = LeaderWait::default();
+        let mut left = |term, now| wait.time_left(term, Duration::from_millis(now)).as_millis();
+        assert_eq!([left(3, 1000), left(3, 1100), left(3, 5000), left(4, 5000)], [250, 150, 0, 250]);
+    }
+}
