@@ -82,6 +82,13 @@ impl Directory {
         self.nodes = nodes.map(|node| (NodeId::new(node.id), node.address.clone())).collect();
     }
 
+    /// Addresses of all nodes but the one at `address`. Empty if no node reports that address: it
+    /// may be another name of any of them.
+    pub(super) fn other_nodes(&self, address: &str) -> Vec<String> {
+        let others: Vec<String> = self.nodes.values().filter(|other| *other != address).cloned().collect();
+        if others.len() < self.nodes.len() { others } else { Vec::new() }
+    }
+
     pub(super) fn has_nodes(&self) -> bool {
         !self.nodes.is_empty()
     }

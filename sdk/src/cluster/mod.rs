@@ -20,6 +20,7 @@ mod channels;
 mod contact;
 mod directory;
 pub(crate) mod error_class;
+mod new_leader;
 mod retry;
 mod round;
 mod silence;
@@ -31,7 +32,7 @@ use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::v1;
 use quipu_protocol::v1::cluster_client::ClusterClient;
 use quipu_protocol::{ClusterId, NodeId};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tonic::{Response, Status};
 
 pub(crate) use binding::Channel;
@@ -59,6 +60,8 @@ pub(crate) struct Cluster {
     directory: Mutex<Directory>,
     discovery: watch::Sender<Discovery>,
     discovering: Mutex<Option<Task>>,
+    /// Limits the searches for new leaders.
+    searches: Semaphore,
     pub(crate) silence: Arc<SilenceTimer>,
 }
 
@@ -94,8 +97,18 @@ impl Cluster {
         }
         let directory = Mutex::new(Directory::new(config.bootstrap.clone()));
         let (discovery, discovering) = (watch::Sender::default(), Mutex::default());
-        let silence = Arc::default();
-        Ok(Arc::new(Self { environment, config, binding, channels, directory, discovery, discovering, silence }))
+        let (searches, silence) = (Semaphore::new(new_leader::MAX_SEARCHES), Arc::default());
+        Ok(Arc::new(Self {
+            environment,
+            config,
+            binding,
+            channels,
+            directory,
+            discovery,
+            discovering,
+            searches,
+            silence,
+        }))
     }
 
     /// Sends a request to the node that `target` describes. Tries other nodes and retries until

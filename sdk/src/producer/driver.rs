@@ -29,6 +29,10 @@ use crate::cluster::error_class::{self, ErrorClass, Failure};
 use crate::cluster::{CallError, Cluster, MAX_MESSAGE_BYTES, RetryLoop, Target};
 use crate::{AppendError, FailedAttempt, ProducerConfig, RequestError, SendError};
 
+/// Time without a response after which the other nodes are asked for a new leader. With the
+/// default timeouts, no election ends earlier.
+const SEARCH_AFTER: Duration = Duration::from_secs(1);
+
 pub(super) struct Driver {
     cluster: Arc<Cluster>,
     shared: Arc<Shared>,
@@ -169,7 +173,7 @@ impl Driver {
         if let Some(trace) = self.trace.and_then(|trace| trace.to_string().parse().ok()) {
             request.metadata_mut().insert(TRACEPARENT, trace);
         }
-        let mut stalled = pin!(self.stalled());
+        let mut stalled = pin!(self.unanswered(address));
         let answers = match select(pin!(client.append(request)), stalled.as_mut()).await {
             Either::Left((Ok(response), _)) => response.into_inner(),
             Either::Left((Err(status), _)) => {
@@ -179,11 +183,11 @@ impl Driver {
                 }
                 return StreamEnd::Failed(failure);
             }
-            Either::Right(((), _)) => return self.timed_out(address),
+            Either::Right((failure, _)) => return StreamEnd::Failed(failure),
         };
         match select(pin!(self.answers(answers, address, retry)), stalled).await {
             Either::Left((end, _)) => end,
-            Either::Right(((), _)) => self.timed_out(address),
+            Either::Right((failure, _)) => StreamEnd::Failed(failure),
         }
     }
 
@@ -268,9 +272,43 @@ impl Driver {
         landed.map_err(|answer| answer.to_string())
     }
 
-    /// Completes if the response to a batch is overdue.
-    async fn stalled(&self) {
+    /// Completes if `address` does not respond within `request_timeout`, or earlier if another node
+    /// leads by then.
+    async fn unanswered(&self, address: &str) -> Failure {
         let limit = self.cluster.config.request_timeout;
+        let failure = match select(pin!(self.stalled(limit)), pin!(self.replaced(address))).await {
+            Either::Left(((), _)) => error_class::timed_out(address, limit),
+            Either::Right((leader, _)) => Failure {
+                class: ErrorClass::NotLeader { leader: Some(leader), others: Vec::new() },
+                ..error_class::timed_out(address, SEARCH_AFTER)
+            },
+        };
+        // The connection may be dead: open a new one next time.
+        self.cluster.discard_channel(address);
+        failure
+    }
+
+    /// Completes with the address of another leader while `address` does not respond.
+    async fn replaced(&self, address: &str) -> String {
+        let clock = &self.cluster.environment.clock;
+        let time_left = || SEARCH_AFTER.saturating_sub(self.shared.change(|queue| queue.silent_for(clock.monotonic())));
+        loop {
+            let left = time_left();
+            if !left.is_zero() {
+                clock.sleep(left).await;
+                continue;
+            }
+            // Limited, so that the search ends soon after responses arrive again.
+            if let Ok(leader) = clock.timeout(SEARCH_AFTER, self.cluster.find_new_leader(&self.log, address)).await
+                && time_left().is_zero()
+            {
+                return leader;
+            }
+        }
+    }
+
+    /// Completes if the response to a batch is overdue.
+    async fn stalled(&self, limit: Duration) {
         loop {
             let now = self.cluster.now();
             let time_until_stalled = self.shared.change(|queue| queue.time_until_stalled(limit, now));
@@ -279,12 +317,6 @@ impl Driver {
             }
             self.cluster.environment.clock.sleep(time_until_stalled).await;
         }
-    }
-
-    fn timed_out(&self, address: &str) -> StreamEnd {
-        // The connection may be dead: open a new one next time.
-        self.cluster.discard_channel(address);
-        StreamEnd::Failed(error_class::timed_out(address, self.cluster.config.request_timeout))
     }
 }
 

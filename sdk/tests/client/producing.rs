@@ -416,3 +416,22 @@ async fn producer_stays_with_the_log_that_existed_when_it_got_its_id() {
     pending.await.expect_err("the log that it was for is gone");
     assert_eq!(cluster.values(), Vec::<String>::new());
 }
+
+#[tokio::test]
+async fn producer_finds_the_successor_of_a_silent_leader_before_its_timeout() {
+    let cluster = FakeCluster::start(3).await;
+    // Longer than the time after which an append fails.
+    let config = ClientConfig { request_timeout: Duration::from_secs(3600), ..cluster.client_config() };
+    let client = Client::new(config, system::environment()).expect("a good configuration");
+    let producer = producer(&client, ProducerConfig::default());
+    append(&producer, "a").await.expect("the leader is found");
+    let before = cluster.appends();
+    cluster.on_append([OnAppend::Hold]);
+    let unanswered = enqueue(&producer, "b").await;
+    cluster.until(|cluster| cluster.appends() > before).await;
+
+    cluster.lead(2);
+    assert_eq!(unanswered.await.expect("acknowledged"), range(1, 2));
+    cluster.let_stragglers_land();
+    assert_eq!(cluster.values(), ["a", "b"]);
+}

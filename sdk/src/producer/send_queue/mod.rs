@@ -332,6 +332,11 @@ impl SendQueue {
         (self.progress_at + limit + transfer).saturating_sub(now)
     }
 
+    /// Time for which a response has been awaited without any progress.
+    pub(super) fn silent_for(&self, now: Duration) -> Duration {
+        if self.awaits_answer() { now.saturating_sub(self.progress_at) } else { Duration::ZERO }
+    }
+
     /// True if a response is awaited.
     pub(super) const fn awaits_answer(&self) -> bool {
         self.in_flight > 0
