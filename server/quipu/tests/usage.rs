@@ -75,6 +75,7 @@ fn help_lists_connection_options_only_for_commands_that_connect() {
         &["config", "check"],
         &["config", "show"],
         &["bench", "disk"],
+        &["bench", "failover"],
     ] {
         let text = help(&[command, &["--help"]].concat());
         assert!(!text.contains("--bootstrap") && !text.contains("--timeout"), "{text}");

@@ -6,6 +6,7 @@
 
 mod administration;
 mod appending;
+mod benchmarks;
 mod command_line;
 mod configuration;
 mod cursors;

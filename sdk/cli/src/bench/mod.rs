@@ -1,16 +1,19 @@
-//! `quipu bench append` and `quipu bench read`, and the calculations of all benchmarks.
+//! `quipu bench append`, `read` and `logs`, and the calculations of all benchmarks.
 
 mod append;
 mod latency;
+mod logs;
 mod read;
 
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
+use indicatif::{ProgressBar, ProgressState, ProgressStyle};
 use quipu_sdk::Environment;
 
 pub use self::append::AppendArguments;
 pub use self::latency::Latencies;
+pub use self::logs::LogsArguments;
 pub use self::read::ReadArguments;
 use crate::connection::ConnectionArguments;
 use crate::failure::Failure;
@@ -45,6 +48,20 @@ pub fn read<'a>(
     Box::pin(async move { read::run(&arguments, &connection.client(environment)?, environment).await })
 }
 
+/// Creates, uses and deletes many logs, measures, and prints the result.
+///
+/// Boxed for the reason that [`ClientCommand::run`](crate::ClientCommand::run) names.
+///
+/// # Errors
+/// [`Failure`] of the first request that fails.
+pub fn logs<'a>(
+    arguments: LogsArguments,
+    connection: &'a ConnectionArguments,
+    environment: &'a Environment,
+) -> LocalBoxFuture<'a, Result<(), Failure>> {
+    Box::pin(async move { logs::run(&arguments, &connection.client(environment)?, environment).await })
+}
+
 /// Returns a rate per second.
 #[expect(clippy::cast_precision_loss, reason = "a rate of 2⁵³ needs no last digit")]
 pub fn per_second(count: u64, elapsed: Duration) -> f64 {
@@ -60,4 +77,15 @@ fn per(count: u64, of: u64) -> f64 {
 /// Rounds to three digits after the point.
 pub fn rounded(value: f64) -> f64 {
     (value * 1000.0).round() / 1000.0
+}
+
+/// Progress bar on standard error, shown only if that is a terminal.
+pub fn progress_bar(total: u64, unit: &'static str) -> ProgressBar {
+    let style = ProgressStyle::with_template("{bar:40} {human_pos}/{human_len} {msg}, {rate}, {eta} left");
+    let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
+    // The `per_sec` of indicatif has four digits after the point.
+    let style = style.with_key("rate", |state: &ProgressState, output: &mut dyn std::fmt::Write| {
+        let _ = write!(output, "{:.0}/s", state.per_sec());
+    });
+    ProgressBar::new(total).with_style(style).with_message(unit)
 }

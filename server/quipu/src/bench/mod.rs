@@ -1,20 +1,23 @@
 //! `quipu bench`: benchmarks of clusters and disks.
 
 mod disk;
+mod failover;
 
 use clap::Subcommand;
-use quipu_cli::bench::{self, AppendArguments, ReadArguments};
+use quipu_cli::bench::{self, AppendArguments, LogsArguments, ReadArguments};
 use quipu_cli::connection::ConnectionArguments;
 use quipu_cli::failure::Failure;
 use quipu_sdk::Environment;
 
-/// Measure appends, reads and disks.
+/// Measure appends, reads, many logs, failovers and disks.
 ///
 /// The speed of the disks limits that of the cluster: compare with `quipu bench disk` on each node.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BenchCommand {
     Append(AppendArguments),
     Read(ReadArguments),
+    Logs(LogsArguments),
+    Failover(failover::FailoverArguments),
     Disk(disk::DiskArguments),
 }
 
@@ -23,6 +26,8 @@ impl BenchCommand {
         match self {
             Self::Append(arguments) => bench::append(arguments, connection, environment).await,
             Self::Read(arguments) => bench::read(arguments, connection, environment).await,
+            Self::Logs(arguments) => bench::logs(arguments, connection, environment).await,
+            Self::Failover(arguments) => failover::run(arguments, environment).await,
             Self::Disk(arguments) => disk::run(&arguments, environment),
         }
     }

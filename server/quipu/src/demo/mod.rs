@@ -27,6 +27,7 @@ use quipu_sdk::Environment;
 use self::input::Input;
 use self::report::Report;
 use self::scenario::Scenario;
+use crate::local_cluster::Directory;
 
 /// Show how three nodes survive a killed leader and a deleted disk.
 ///
@@ -57,7 +58,7 @@ pub(crate) struct DemoArguments {
 
 pub(crate) async fn run(arguments: DemoArguments, environment: Environment) -> Result<(), Failure> {
     let mut signals = Signals::listen().map_err(|error| Failure::system("listen for Ctrl-C", &error))?;
-    let mut directory = Directory::new(arguments.data_dir)?;
+    let mut directory = Directory::new(arguments.data_dir, "demo")?;
     let path = directory.path.clone();
     let input = Input::gather(arguments.input.as_deref(), &path).await?;
     let mut report = Report::new();
@@ -75,33 +76,4 @@ pub(crate) async fn run(arguments: DemoArguments, environment: Environment) -> R
     // After a failure, the nodes' logs are kept: they contain the cause.
     directory.temporary &= outcome.is_ok();
     outcome.map_err(|failure| failure.context(format_args!("the demo failed (see {}/*.log)", path.display())))
-}
-
-/// Directory of the nodes' data. A temporary one is removed at the end.
-struct Directory {
-    path: PathBuf,
-    temporary: bool,
-}
-
-impl Directory {
-    fn new(given: Option<PathBuf>) -> Result<Self, Failure> {
-        let temporary = given.is_none();
-        let path = given.unwrap_or_else(|| std::env::temp_dir().join(format!("quipu-demo-{}", std::process::id())));
-        let failed = |error: std::io::Error| Failure::system(format_args!("use {}", path.display()), &error);
-        std::fs::create_dir_all(&path).map_err(failed)?;
-        if std::fs::read_dir(&path).map_err(failed)?.next().is_some() {
-            let message = format!("{} is not empty: choose an empty or a new directory", path.display());
-            return Err(Failure::Refused(message));
-        }
-        Ok(Self { path, temporary })
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        if self.temporary {
-            // Files that cannot be removed stay in the temporary directory.
-            let _ = std::fs::remove_dir_all(&self.path);
-        }
-    }
 }

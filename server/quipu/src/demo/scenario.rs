@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quipu_cli::failure::{Failure, with_causes};
+use quipu_cli::failure::Failure;
 use quipu_output::{counted, grouped};
 use quipu_sdk::{Client, ClientConfig, Environment, LogConfig, LogName, NodeId, ProducerConfig};
 
@@ -12,13 +12,13 @@ use super::comparing::compare;
 use super::input::Input;
 use super::report::{Report, megabytes, seconds};
 use super::watching::{Resync, Watcher};
-use crate::local_cluster::{LocalCluster, LocalClusterConfig, LocalClusterError};
+use crate::local_cluster::{LocalCluster, LocalClusterConfig, free_ports};
 
 const NODES: u16 = 3;
 const LOG: &str = "demo";
 /// Largest batch of the log, in bytes.
 pub(super) const MAX_BATCH_BYTES: u32 = 4 << 20;
-/// Size of a journal segment. It is small, so that three nodes on one disk have little to prepare.
+/// Size of a journal segment. It is small, so that three nodes on one disk need little space.
 const SEGMENT_BYTES: u32 = 32 << 20;
 /// Percentage of the input that is sent before the leader is killed.
 const KILL_AT_PERCENT: u64 = 40;
@@ -54,7 +54,7 @@ impl Scenario {
     ) -> Result<Self, Failure> {
         let base_port = match base_port {
             Some(port) => port,
-            None => free_ports(&environment).await?,
+            None => free_ports(NODES, &environment).await?,
         };
         let program = std::env::current_exe().map_err(|error| Failure::system("find the quipu binary", &error))?;
         let config = LocalClusterConfig {
@@ -65,7 +65,7 @@ impl Scenario {
             base_http_port: None,
             arguments: vec![format!("--set=journal.segment_bytes={SEGMENT_BYTES}")],
         };
-        let cluster = LocalCluster::new(config, environment.clone()).map_err(of_cluster)?;
+        let cluster = LocalCluster::new(config, environment.clone())?;
         let client = Client::new(ClientConfig::new(cluster.addresses()), environment.clone())?;
         Ok(Self { environment, input, cluster, client, log: LOG.parse()?, report })
     }
@@ -76,7 +76,7 @@ impl Scenario {
         self.restart(killed.node).await?;
         self.lose_a_disk(killed.node).await?;
         self.compare_every_copy().await?;
-        self.cluster.stop(STOP_TIMEOUT).await.map_err(of_cluster)?;
+        self.cluster.stop(STOP_TIMEOUT).await?;
 
         let (lines, bytes) = (grouped(self.input.lines), megabytes(self.input.bytes));
         let in_flight = counted(killed.in_flight, "append", "appends");
@@ -95,11 +95,11 @@ impl Scenario {
         self.report.step("Three nodes start, each a process with a data directory of its own");
         let started = self.now();
         for node in self.cluster.nodes() {
-            let pid = self.cluster.start(node).map_err(of_cluster)?;
+            let pid = self.cluster.start(node)?;
             self.report.info(format_args!("node {node}  pid {pid}  {}", self.cluster.address(node)));
         }
         for node in self.cluster.nodes() {
-            self.cluster.wait_until_serving(node, START_TIMEOUT).await.map_err(of_cluster)?;
+            self.cluster.wait_until_serving(node, START_TIMEOUT).await?;
         }
         self.report.success(format_args!("all nodes serve after {}", self.since(started)));
 
@@ -127,7 +127,7 @@ impl Scenario {
         appending.take_longest_silence();
         let (acknowledged, in_flight) = (appending.acknowledged(), appending.in_flight() as u64);
         let killed_at = self.environment.clock.monotonic();
-        self.cluster.kill(leader).await.map_err(of_cluster)?;
+        self.cluster.kill(leader).await?;
         let lines = counted(acknowledged, "line", "lines");
         let appends = counted(in_flight, "append", "appends");
         let text = format!("SIGKILL to node {leader} (pid {pid}), {lines} acknowledged, {appends} in flight");
@@ -163,8 +163,8 @@ impl Scenario {
     async fn restart(&mut self, node: NodeId) -> Result<(), Failure> {
         self.report.step(format_args!("Node {node} is started again, with its data"));
         let started = self.now();
-        let pid = self.cluster.start(node).map_err(of_cluster)?;
-        self.cluster.wait_until_serving(node, START_TIMEOUT).await.map_err(of_cluster)?;
+        let pid = self.cluster.start(node)?;
+        self.cluster.wait_until_serving(node, START_TIMEOUT).await?;
         let took = self.since(started);
         self.report.info(format_args!("pid {pid}; it serves after {took}"));
         self.watcher().caught_up(node).await?;
@@ -182,7 +182,7 @@ impl Scenario {
         let lost = self.watcher().replica_on(victim).await?;
         let directory = self.cluster.data_directory(victim);
         let pid = self.cluster.pid(victim).unwrap_or_default();
-        self.cluster.kill(victim).await.map_err(of_cluster)?;
+        self.cluster.kill(victim).await?;
         let bytes = megabytes(size_of(&directory));
         std::fs::remove_dir_all(&directory)
             .map_err(|error| Failure::system(format_args!("delete {}", directory.display()), &error))?;
@@ -190,7 +190,7 @@ impl Scenario {
             .fault(format_args!("SIGKILL to node {victim} (pid {pid}), and its data directory ({bytes}) is deleted"));
 
         let started = self.now();
-        let pid = self.cluster.start(victim).map_err(of_cluster)?;
+        let pid = self.cluster.start(victim)?;
         self.report.info(format_args!("started again without data, as pid {pid}"));
         let bar = Report::bar(self.input.lines, "records resynced");
         let (environment, report) = (&self.environment, &mut self.report);
@@ -207,7 +207,7 @@ impl Scenario {
             bar.suspend(|| report.info(text));
         };
         let resynced = watcher.resynced(victim, lost, &bar, on_stage);
-        let serves = async { self.cluster.wait_until_serving(victim, START_TIMEOUT).await.map_err(of_cluster) };
+        let serves = async { self.cluster.wait_until_serving(victim, START_TIMEOUT).await.map_err(Failure::from) };
         tokio::try_join!(resynced, serves)?;
         bar.finish_and_clear();
         let (records, took) = (counted(self.input.lines, "record", "records"), self.since(started));
@@ -239,26 +239,6 @@ impl Scenario {
     fn since(&self, start: Duration) -> String {
         seconds(self.now().saturating_sub(start))
     }
-}
-
-fn of_cluster(error: LocalClusterError) -> Failure {
-    Failure::Refused(with_causes(&error))
-}
-
-/// Returns the first of three consecutive free ports.
-async fn free_ports(environment: &Environment) -> Result<u16, Failure> {
-    for first in (7101..8000).step_by(10) {
-        let mut listeners = Vec::new();
-        for port in first..first + NODES {
-            listeners.extend(environment.network.listen(&format!("127.0.0.1:{port}")).await.ok());
-        }
-        if listeners.len() == usize::from(NODES) {
-            return Ok(first);
-        }
-    }
-    Err(Failure::Refused(
-        "no three consecutive ports are free from 7101 to 8000: choose some with --base-port".to_owned(),
-    ))
 }
 
 /// Returns the size of all readable files under `directory`, in bytes.

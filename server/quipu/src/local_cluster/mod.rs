@@ -1,7 +1,7 @@
 //! A cluster of real node processes on this machine.
 //!
-//! Starts, kills, awaits and stops `quipu serve` processes, for `quipu up` and `quipu demo`. Does
-//! not restart nodes: the caller decides that.
+//! Starts, kills, awaits and stops `quipu serve` processes, for `quipu up`, `quipu demo` and
+//! `quipu bench failover`. Does not restart nodes: the caller decides that.
 //!
 //! ```text
 //!   DIRECTORY/node-1      data of node 1, on 127.0.0.1:BASE_PORT; HTTP, if
@@ -13,6 +13,7 @@
 
 mod health;
 mod process;
+mod temporary;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,11 +23,14 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{self, Either};
+use quipu_cli::failure::{Failure, with_causes};
 use quipu_protocol::NodeId;
 use quipu_protocol::environment::Environment;
 use quipu_server::config::MAX_NODES;
+use rustix::process::Signal;
 
 use self::process::NodeProcess;
+pub(crate) use self::temporary::{Directory, free_ports};
 
 /// Configuration of a local cluster.
 #[derive(Clone, Debug)]
@@ -100,6 +104,12 @@ pub(crate) enum LocalClusterError {
         /// Its log file.
         log: PathBuf,
     },
+}
+
+impl From<LocalClusterError> for Failure {
+    fn from(error: LocalClusterError) -> Self {
+        Self::Refused(with_causes(&error))
+    }
 }
 
 impl LocalCluster {
@@ -257,6 +267,12 @@ impl LocalCluster {
         LocalClusterError::Ended { node, status, log, log_tail }
     }
 
+    /// Sends a signal to the process of a node.
+    pub(crate) fn signal(&self, node: NodeId, signal: Signal) -> Result<(), LocalClusterError> {
+        let process = self.running.get(&node).ok_or(LocalClusterError::State { node, state: "does not run" })?;
+        process.signal(signal).map_err(|source| system(format!("signal node {node}"), source))
+    }
+
     /// Ends a node with SIGKILL, as a crash of its process does, and waits
     /// until it is gone.
     pub(crate) async fn kill(&mut self, node: NodeId) -> Result<(), LocalClusterError> {
@@ -282,7 +298,7 @@ impl LocalCluster {
     pub(crate) async fn stop(&mut self, grace: Duration) -> Result<(), LocalClusterError> {
         let mut failed = None;
         for (node, process) in &self.running {
-            if let Err(source) = process.terminate() {
+            if let Err(source) = process.signal(Signal::TERM) {
                 failed = Some(system(format!("end node {node}"), source));
             }
         }

@@ -47,11 +47,11 @@ impl NodeProcess {
         self.child.id()
     }
 
-    /// Sends SIGTERM.
-    pub(super) fn terminate(&self) -> io::Result<()> {
+    /// Sends `signal`.
+    pub(super) fn signal(&self, signal: Signal) -> io::Result<()> {
         // The system does not reuse the id before this process was waited for.
         match self.child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw) {
-            Some(pid) => Ok(kill_process(pid, Signal::TERM)?),
+            Some(pid) => Ok(kill_process(pid, signal)?),
             None => Ok(()),
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   counters ─► the run ─► counters
-//!                  └ in_flight appends at any time, one producer, one log
+//!                  └ in_flight appends of each producer at any time, one log
 //! ```
 //!
 //! The module `report` prints the result.
@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use indicatif::{ProgressBar, ProgressState, ProgressStyle};
 use quipu_output as output;
 use quipu_sdk::{
     Client, Compression, Consistency, CreateLogError, Environment, LogConfig, LogName, NodeId, Offset, Producer,
@@ -23,6 +23,7 @@ use quipu_sdk::{
 };
 
 use super::latency::Latencies;
+use super::progress_bar;
 use crate::failure::Failure;
 use report::{Cost, Report};
 
@@ -39,8 +40,7 @@ const RANDOM_BYTES: usize = 1 << 20;
 /// from the start of a call to its acknowledgement.
 ///
 /// Also prints the cost on the nodes: CPU time per record, fsyncs per record and replica, and bytes
-/// written per byte of value and replica (journal and RocksDB). The preparation of journal segments
-/// is listed separately, because it happens ahead of use.
+/// written per byte of value and replica (journal, zeros ahead of small commits, and RocksDB).
 ///
 /// Appends are idempotent by default. To see the cost of --fenced or --conditional, compare with a
 /// run without it.
@@ -49,6 +49,7 @@ const RANDOM_BYTES: usize = 1 << 20;
 Examples:
   quipu bench append                                       1 KiB records, one per call, 64 in flight
   quipu bench append --in-flight 1 --records 5000          latency of a single writer
+  quipu bench append --producers 16                        1024 in flight
   quipu bench append --fenced --conditional                as the primary of a database writes
   quipu bench append --records-per-call 100 --compression zstd --json")]
 pub struct AppendArguments {
@@ -64,7 +65,10 @@ pub struct AppendArguments {
     /// Number of records per append call, from 1 to 1000000. A call is one batch.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     records_per_call: u32,
-    /// Number of append calls in flight, from 1 to 64.
+    /// Number of producers, from 1 to 1024.
+    #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "conditional", value_parser = clap::value_parser!(u32).range(1..=1024))]
+    producers: u32,
+    /// Number of append calls in flight for each producer, from 1 to 64.
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=64))]
     in_flight: u32,
     /// Acquire the log's writer epoch first, and append under it. This fences former holders.
@@ -112,12 +116,13 @@ pub(crate) async fn run(
         delivery_timeout: timeout.unwrap_or(defaults.delivery_timeout),
         ..defaults
     };
-    let producer = client.producer(&log, config)?;
+    let producers = (0..arguments.producers).map(|_| client.producer(&log, config.clone()));
+    let producers = producers.collect::<Result<Vec<_>, _>>()?;
 
     let before = client.status().await?;
-    let run = measure(&arguments, conditions.end, &producer, environment).await?;
+    let run = measure(&arguments, conditions.end, &producers, environment).await?;
     let after = client.status().await?;
-    producer.close().await;
+    join_all(producers.into_iter().map(Producer::close)).await;
 
     let report = Report {
         arguments: &arguments,
@@ -166,18 +171,22 @@ struct Run {
 async fn measure(
     arguments: &AppendArguments,
     mut end: Option<Offset>,
-    producer: &Producer,
+    producers: &[Producer],
     environment: &Environment,
 ) -> Result<Run, Failure> {
     let clock = &environment.clock;
     let mut values = Values::new(arguments.record_bytes as usize, environment);
     let mut calls = Latencies::new()?;
-    let bar = progress_bar(arguments.records);
+    let bar = progress_bar(arguments.records, "records");
     let mut left = arguments.records;
     let mut in_flight = FuturesUnordered::new();
+    // A producer for each call that may start.
+    let mut free: Vec<&Producer> = (0..arguments.in_flight).flat_map(|_| producers).collect();
     let started = clock.monotonic();
     loop {
-        while left > 0 && in_flight.len() < arguments.in_flight as usize {
+        while left > 0
+            && let Some(producer) = free.pop()
+        {
             let count = u64::from(arguments.records_per_call).min(left);
             left -= count;
             let records: Vec<Record> = (0..count).map(|_| producer.record(values.next())).collect();
@@ -190,10 +199,11 @@ async fn measure(
                     producer.enqueue_at(expected, records).await?
                 }
             };
-            in_flight.push(async move { (append.await, called, count) });
+            in_flight.push(async move { (append.await, called, count, producer) });
         }
-        let Some((appended, called, count)) = in_flight.next().await else { break };
+        let Some((appended, called, count, producer)) = in_flight.next().await else { break };
         appended?;
+        free.push(producer);
         calls.record(clock.monotonic().saturating_sub(called));
         bar.inc(count);
     }
@@ -221,15 +231,4 @@ impl Values {
         self.at = (self.at + self.size.max(1)) % RANDOM_BYTES;
         value
     }
-}
-
-/// Progress bar on standard error, shown only if that is a terminal.
-fn progress_bar(records: u64) -> ProgressBar {
-    let style = ProgressStyle::with_template("{bar:40} {human_pos}/{human_len} records, {rate}, {eta} left");
-    let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
-    // The `per_sec` of indicatif has four digits after the point.
-    let style = style.with_key("rate", |state: &ProgressState, output: &mut dyn std::fmt::Write| {
-        let _ = write!(output, "{:.0}/s", state.per_sec());
-    });
-    ProgressBar::new(records).with_style(style)
 }

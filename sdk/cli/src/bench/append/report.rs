@@ -30,6 +30,10 @@ pub(super) struct Cost {
 }
 
 impl Cost {
+    fn total_bytes(&self) -> u64 {
+        self.written_bytes + self.prepared_bytes + self.metadata_bytes
+    }
+
     /// Returns `None` if a node was down or was restarted during the run.
     pub(super) fn between(before: &ClusterStatus, after: &ClusterStatus, nodes: &BTreeSet<NodeId>) -> Option<Self> {
         let mut cost =
@@ -95,7 +99,7 @@ impl Report<'_> {
                 "commits": cost.commits,
                 "fsyncs": cost.fsyncs,
                 "written_per_payload_byte_and_replica":
-                    rounded(self.per_payload_byte_and_replica(cost.written_bytes + cost.metadata_bytes)),
+                    rounded(self.per_payload_byte_and_replica(cost.total_bytes())),
                 "prepared_per_payload_byte_and_replica":
                     rounded(self.per_payload_byte_and_replica(cost.prepared_bytes)),
                 "journal_bytes": cost.written_bytes,
@@ -108,6 +112,7 @@ impl Report<'_> {
             "records": arguments.records,
             "record_bytes": arguments.record_bytes,
             "records_per_call": arguments.records_per_call,
+            "producers": arguments.producers,
             "in_flight": arguments.in_flight,
             "compression": arguments.compression.as_str(),
             "idempotent": !arguments.no_idempotence,
@@ -135,7 +140,7 @@ impl Report<'_> {
     }
 
     pub(super) fn print(&self) -> Result<(), Failure> {
-        let AppendArguments { log, records, record_bytes, records_per_call, in_flight, .. } = self.arguments;
+        let AppendArguments { log, records, record_bytes, records_per_call, producers, in_flight, .. } = self.arguments;
         let mut output = output::for_people();
         writeln!(
             output,
@@ -143,7 +148,7 @@ impl Report<'_> {
             counted(*records, "record", "records"),
             counted((*record_bytes).into(), "byte", "bytes"),
             grouped((*records_per_call).into()),
-            counted((*in_flight).into(), "call", "calls"),
+            counted((producers * in_flight).into(), "call", "calls"),
             counted(self.replicas, "replica", "replicas"),
         )?;
         writeln!(output, "  mode           {}", self.mode())?;
@@ -171,15 +176,11 @@ impl Report<'_> {
         writeln!(output, "  fsyncs         {:.3} per record and replica", self.fsyncs_per_record_and_replica(cost))?;
         writeln!(
             output,
-            "  written        {:.3} bytes per payload byte and replica  (journal {:.3}, RocksDB {:.3})",
-            self.per_payload_byte_and_replica(cost.written_bytes + cost.metadata_bytes),
+            "  written        {:.3} bytes per payload byte and replica  (journal {:.3}, zeros {:.3}, RocksDB {:.3})",
+            self.per_payload_byte_and_replica(cost.total_bytes()),
             self.per_payload_byte_and_replica(cost.written_bytes),
-            self.per_payload_byte_and_replica(cost.metadata_bytes),
-        )?;
-        writeln!(
-            output,
-            "  prepared       {:.3} bytes per payload byte and replica, ahead of use",
             self.per_payload_byte_and_replica(cost.prepared_bytes),
+            self.per_payload_byte_and_replica(cost.metadata_bytes),
         )?;
         Ok(())
     }
