@@ -195,6 +195,24 @@ pub(crate) fn receive_appended(reply: peer::Appended) -> Result<AppendEntriesRes
     })
 }
 
+/// Checks the answer to an append that follows `previous` and ends with `last`. openraft panics
+/// at a conflict without a previous entry, and would count entries that it has not sent.
+pub(crate) fn check_appended(
+    response: &AppendEntriesResponse<TypeConfig>,
+    previous: Option<RaftLogId>,
+    last: Option<RaftLogId>,
+) -> Result<(), Unreadable> {
+    let index = |id: Option<RaftLogId>| id.map(|id| id.index);
+    let fits = match response {
+        AppendEntriesResponse::PartialSuccess(id) => {
+            (previous..=last).contains(id) && (index(previous)..=index(last)).contains(&index(*id))
+        }
+        AppendEntriesResponse::Conflict => previous.is_some(),
+        AppendEntriesResponse::Success | AppendEntriesResponse::HigherVote(_) => true,
+    };
+    if fits { Ok(()) } else { Err(unreadable("an answer to an append", "it is about an entry that was not sent")) }
+}
+
 pub(crate) fn send_vote(request: &VoteRequest<TypeConfig>) -> peer::Vote {
     peer::Vote {
         ballot: Some(ballot(&request.vote)),
@@ -308,6 +326,17 @@ mod tests {
         assert!(error.contains("above the bound"), "{error}");
         let answer = Vote::new(MAX_TERM_STEP + 2, 1);
         assert!(check_answer(&answer, 2).is_ok() && check_answer(&answer, 1).is_err());
+    }
+
+    #[test]
+    fn answer_about_an_entry_that_was_not_sent_is_refused() {
+        let id = |term, index| Some(RaftLogId::new_term_index(term, index));
+        let partly = |upto| check_appended(&AppendEntriesResponse::PartialSuccess(upto), id(3, 7), id(4, 9));
+        assert_eq!(partly(id(3, 8)), Ok(()));
+        for outside in [None, id(3, 6), id(3, 10), id(4, 10), id(5, 8)] {
+            assert!(partly(outside).is_err(), "{outside:?}");
+        }
+        assert!(check_appended(&AppendEntriesResponse::Conflict, None, id(1, 1)).is_err());
     }
 
     /// Entries without a command from index 8 on, one of each term.

@@ -141,7 +141,8 @@ impl ReplicaLink {
         let echo = Arc::clone(&self.echo);
         let reply = self.send(self.stream_kind, FlowKind::Append, request::Kind::Append(append));
         let failed = self.failed(RPCTypes::AppendEntries);
-        let term = request.vote.leader_id.term;
+        let (term, previous) = (request.vote.leader_id.term, request.prev_log_id);
+        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         async move {
             match reply.await {
                 Ok(reply::Kind::Appended(appended)) => {
@@ -150,6 +151,7 @@ impl ReplicaLink {
                     }
                     let boot = appended.boot;
                     let response = convert::receive_appended(appended).map_err(|error| unreachable(&error))?;
+                    convert::check_appended(&response, previous, last).map_err(|error| unreachable(&error))?;
                     if let AppendEntriesResponse::HigherVote(vote) = &response {
                         convert::check_answer(vote, term).map_err(|error| unreachable(&error))?;
                     }
