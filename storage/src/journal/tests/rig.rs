@@ -63,7 +63,8 @@ pub(super) fn id(term: u64, index: u64) -> EntryId {
 /// An entry whose payload tells it apart from every other one.
 pub(super) fn entry(term: u64, index: u64, bytes: usize) -> Entry {
     let mark = format!("{term}/{index} ");
-    let payload: Vec<u8> = mark.bytes().cycle().take(bytes).collect();
+    let mut payload = mark.as_bytes().repeat(bytes.div_ceil(mark.len()));
+    payload.truncate(bytes);
     Entry { id: id(term, index), payload: Bytes::from(payload) }
 }
 
