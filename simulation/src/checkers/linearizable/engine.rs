@@ -12,10 +12,13 @@
 //! call removes it and its answer; a dead end puts them back. Each set of taken calls is cached
 //! with its state, and never searched twice.
 //!
-//! One thing is added. A call that never changes anything (a read) is taken as soon as it is
+//! Two things are added. A call that never changes anything (a read) is taken as soon as it is
 //! possible, and never put back: if a valid order has it later, the order stays valid when the call
 //! moves here. Only other calls are worth trying in more than one order. It is not enough that a
 //! call changes nothing *here*: a write of the existing value may be needed later.
+//!
+//! Unanswered calls with the same effect are taken in the order of their requests: an earlier one
+//! can take the place of a later one in any order. n of them then give n + 1 sets instead of 2ⁿ.
 
 use std::collections::HashSet;
 use std::collections::hash_map::DefaultHasher;
@@ -42,6 +45,12 @@ pub trait Model {
     /// Returns true if `call` with `answer` leaves every state unchanged in which it is possible. A
     /// wrong `false` costs time; a wrong `true` makes the search miss orders.
     fn is_read_only(&self, call: &Self::Call, answer: Option<&Self::Answer>) -> bool;
+
+    /// Returns true for calls that all have the same effect if they are unanswered.
+    fn is_interchangeable(&self, call: &Self::Call) -> bool {
+        let _ = call;
+        false
+    }
 }
 
 /// One call with its answer.
@@ -121,6 +130,8 @@ struct Search<'a, M: Model> {
     state: M::State,
     taken: Vec<Taken<M::State>>,
     taken_set: Vec<u64>,
+    /// For each interchangeable attempt, the one that has to be taken before it.
+    predecessors: Vec<Option<usize>>,
     /// Number of answered attempts that are not taken yet.
     owed: usize,
     seen: HashSet<(Vec<u64>, M::State), BuildHasherDefault<DefaultHasher>>,
@@ -129,6 +140,11 @@ struct Search<'a, M: Model> {
 
 impl<'a, M: Model> Search<'a, M> {
     fn new(model: &'a M, attempts: &'a [Attempt<M::Call, M::Answer>], bound: Bound) -> Self {
+        let is_alike = |at: &usize| attempts[*at].answer.is_none() && model.is_interchangeable(&attempts[*at].call);
+        let mut alike: Vec<usize> = (0..attempts.len()).filter(is_alike).collect();
+        alike.sort_by_key(|at| attempts[*at].asked);
+        let mut predecessors = vec![None; attempts.len()];
+        alike.windows(2).for_each(|pair| predecessors[pair[1]] = Some(pair[0]));
         Self {
             model,
             attempts,
@@ -138,6 +154,7 @@ impl<'a, M: Model> Search<'a, M> {
             state: model.initial(),
             taken: Vec::new(),
             taken_set: vec![0; attempts.len().div_ceil(64)],
+            predecessors,
             owed: attempts.iter().filter(|attempt| attempt.answer.is_some()).count(),
             seen: HashSet::default(),
             deepest: None,
@@ -198,6 +215,9 @@ impl<'a, M: Model> Search<'a, M> {
 
     /// Takes `attempt` if it is possible next and leads to a new state.
     fn try_to_take(&mut self, attempt: usize) -> bool {
+        if self.predecessors[attempt].is_some_and(|before| !contains(&self.taken_set, before)) {
+            return false;
+        }
         let Some(after) = self.step(attempt) else { return false };
         let mut taken_set = self.taken_set.clone();
         toggle(&mut taken_set, attempt);
@@ -242,6 +262,10 @@ impl<'a, M: Model> Search<'a, M> {
             self.deepest = Some(Stuck { order: self.order(), state: self.state.clone(), candidates });
         }
     }
+}
+
+fn contains(set: &[u64], index: usize) -> bool {
+    set[index / 64] & (1 << (index % 64)) != 0
 }
 
 fn toggle(set: &mut [u64], index: usize) {

@@ -116,6 +116,10 @@ impl Model for LogModel<'_> {
         }
     }
 
+    fn is_interchangeable(&self, call: &Call) -> bool {
+        matches!(call, Call::Acquire)
+    }
+
     fn is_read_only(&self, call: &Call, answer: Option<&Outcome>) -> bool {
         match call {
             Call::Append { .. } => matches!(answer, Some(Outcome::Fenced { .. } | Outcome::Mismatch { .. })),
@@ -128,4 +132,25 @@ impl Model for LogModel<'_> {
 /// Returns true if an append with these conditions may land in a log with this writer epoch.
 fn claims(conditions: AppendConditions, epoch: u64) -> bool {
     conditions.epoch.is_none_or(|claimed| claimed == epoch)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checkers::linearizable::engine::{self, Attempt, Bound};
+
+    #[test]
+    fn many_unanswered_acquisitions_take_few_steps() {
+        let search = |epoch| {
+            let mut attempts: Vec<_> =
+                (0..60).map(|asked| Attempt { call: Call::Acquire, asked, answer: None }).collect();
+            let answer = Some((61, Outcome::Acquired { epoch, end: 0 }));
+            attempts.push(Attempt { call: Call::Acquire, asked: 60, answer });
+            engine::search(&LogModel::new(&[]), &attempts, Bound { steps: 1_000, ..Bound::default() })
+        };
+        for epoch in [1, 30, 61] {
+            assert!(matches!(search(epoch), engine::Outcome::Linearizable { .. }), "epoch {epoch}");
+        }
+        assert!(matches!(search(62), engine::Outcome::Not(_)));
+    }
 }
