@@ -165,6 +165,7 @@ fn placed(replica: &Replica, kind: request::Kind) -> request::Kind {
             last: transfer.last.map(id),
             ..transfer
         }),
+        other @ (request::Kind::Sleep(_) | request::Kind::Wake(_)) => other,
     }
 }
 

@@ -36,14 +36,14 @@ pub use group::{Group, GroupOptions, GroupStatus, ProposeError, Role, Staleness,
 pub use log::{
     AppendConditions, AppendError, Appended, BatchRefusal, CommandError, Cursor, CursorAction, CursorError,
     CursorTotals, CursorView, Lease, LeaseError, LeasePolicy, LeaseRefusal, LeaseTotals, LogMachine, LogOptions,
-    LogReplica, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, MAX_HOLDER_BYTES,
-    MAX_LEASE_HOLDER_BYTES, MAX_LEASES, Pinned, REMEMBERED_GRANTS, REMEMBERED_RENEWALS, REQUEST_ID_BYTES, ReadChunk,
-    ReadError, Retained, Retention, SeekResult, TrimError, WriterStatus, check_batch, limits_timestamps,
-    next_producer_id,
+    LogReplica, LogView, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES, MAX_CURSORS,
+    MAX_HOLDER_BYTES, MAX_LEASE_HOLDER_BYTES, MAX_LEASES, Pinned, REMEMBERED_GRANTS, REMEMBERED_RENEWALS,
+    REQUEST_ID_BYTES, ReadChunk, ReadError, Retained, Retention, SeekResult, TrimError, WeakReplica, WriterStatus,
+    check_batch, limits_timestamps, next_producer_id,
 };
 pub use log_store::LogStore;
 pub use machine::{CompactionPoint, LoadError, Machine, MachineError, MachineStore, Raft, Row};
-pub use node::{NodeConfig, PeersService, RaftNode};
+pub use node::{LogHandle, NodeConfig, PeersService, RaftNode};
 pub use types::{
     Acquired, BatchOutcome, Command, CommandOutcome, CursorAnswer, CursorRefusal, Member, Reply, Resolution, Trimmed,
     TypeConfig,

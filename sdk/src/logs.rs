@@ -123,6 +123,8 @@ pub enum ReplicaRole {
 pub enum ReplicaState {
     /// Works normally.
     Running,
+    /// Stopped because its log is idle. The next append or linearizable read wakes it.
+    Asleep,
     /// Its node did not answer.
     Unreachable,
     /// Stopped by damage or a storage error on its node.
@@ -133,6 +135,25 @@ pub enum ReplicaState {
     Damaged,
     /// A state that this version of the client does not know.
     Unknown,
+}
+
+impl ReplicaState {
+    /// Returns true if the replica runs or sleeps.
+    pub const fn is_healthy(self) -> bool {
+        matches!(self, Self::Running | Self::Asleep)
+    }
+}
+
+impl LogDescription {
+    /// Returns true if the log has no leader only because it is idle: a majority of its replicas is
+    /// healthy and votes, and one of them or more sleep.
+    pub fn is_asleep(&self) -> bool {
+        let voters =
+            || self.replicas.iter().filter(|it| it.state.is_healthy() && it.role == Some(ReplicaRole::Follower));
+        self.leader.is_none()
+            && voters().count() * 2 > self.replicas.len()
+            && voters().any(|replica| replica.state == ReplicaState::Asleep)
+    }
 }
 
 /// A lease, which protects the records of a log from its offset on.

@@ -92,6 +92,7 @@ impl FromMessage<v1::ReplicaDescription> for ReplicaDescription {
         };
         let state = match replica.state() {
             WireReplicaState::Running => ReplicaState::Running,
+            WireReplicaState::Asleep => ReplicaState::Asleep,
             WireReplicaState::Unreachable => ReplicaState::Unreachable,
             WireReplicaState::Failed => ReplicaState::Failed,
             WireReplicaState::Starting => ReplicaState::Starting,

@@ -5,6 +5,7 @@
 /// Names of promises with their meanings, by the kind of check.
 pub const ALL: &[(&str, &str)] = &[
     // At every moment, on every node.
+    ("stopped-leader-needs-a-new-term", "A leader that has slept or restarted never leads in its old term again."),
     ("one-leader-a-term", "No two replicas ever lead a group in the same term."),
     ("votes-are-kept", "A replica that voted for a leader never returns to an earlier term, even after a crash."),
     ("term-never-goes-back", "A replica's term never decreases while its process lives."),
@@ -49,6 +50,8 @@ pub const ALL: &[(&str, &str)] = &[
         "Without any fault, a reader that waits at a log's end soon receives the next record.",
     ),
     ("killed-leader-is-replaced-early", "Without other faults, a killed leader is replaced before its lease ends."),
+    ("sleeping-replicas-catch-up", "After the faults, every replica gets all committed entries without any request."),
+    ("idle-logs-sleep", "Once there are no more requests, all logs without retention fall asleep and stay so."),
     ("tasks-end", "Once there are no more requests, a node has only the tasks of its replicas and peers."),
     ("equal-states", "Replicas that have applied the same entries have the same state, byte for byte."),
     // Of the clients' calls and the final contents of the replicas.

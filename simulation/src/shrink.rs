@@ -120,7 +120,7 @@ fn logs_of(job: &mut Job) -> [Option<&mut usize>; 2] {
         | Job::Cursors { log, .. }
         | Job::Repeat { log, .. } => [Some(log), None],
         Job::Pipeline { from, log, .. } => [Some(from), Some(log)],
-        Job::Create { .. } | Job::Recreate { .. } | Job::Group { .. } => [None, None],
+        Job::Create { .. } | Job::Visit { .. } | Job::Recreate { .. } | Job::Group { .. } => [None, None],
     }
 }
 
@@ -147,7 +147,7 @@ fn with_nodes(scenario: &Scenario, nodes: u64) -> Scenario {
         *replicas = (*replicas).min(most);
     }
     for job in smaller.clients.iter_mut().flat_map(|client| &mut client.jobs) {
-        if let Job::Create { replicas, .. } | Job::Recreate { replicas, .. } = job {
+        if let Job::Create { replicas, .. } | Job::Visit { replicas, .. } | Job::Recreate { replicas, .. } = job {
             *replicas = (*replicas).min(most);
         }
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use futures_util::future::join_all;
 use quipu_protocol::{LogName, NodeId, ReplicaId};
-use quipu_sdk::{Client, ClientConfig, LogConfig, LogDescription, ReplicaRole, ReplicaState, system};
+use quipu_sdk::{Client, ClientConfig, Consistency, LogConfig, LogDescription, ReplicaRole, system};
 use tempfile::TempDir;
 
 use crate::binary::scratch;
@@ -258,11 +258,14 @@ impl Cluster {
         self.client.describe_log(&name).await.unwrap_or_else(|error| panic!("describe {log}: {error:?}"))
     }
 
-    /// Waits until a running node leads a log, and returns it.
+    /// Waits until a running node leads a log, and returns it. Wakes the log if it sleeps.
     pub async fn leader_of(&self, log: &str) -> &Node {
         let name: LogName = log.parse().expect("a log's name");
         let leader = eventually(&format!("{log} has a leader"), async || {
             let description = self.client.describe_log(&name).await.map_err(|error| format!("{error:?}"))?;
+            if description.is_asleep() {
+                self.client.offsets(&name, Consistency::Linearizable).await.map_err(|error| format!("{error:?}"))?;
+            }
             description.leader.filter(|id| self.node(id.get()).runs()).ok_or_else(|| format!("{description:?}"))
         })
         .await;
@@ -283,7 +286,7 @@ impl Cluster {
         description.replicas.iter().find(|replica| replica.node == node.id()).expect("a replica on the node").replica
     }
 
-    /// Waits until a log has `count` replicas, and each of them runs, votes, has every entry,
+    /// Waits until a log has `count` replicas, and each of them is healthy, votes, has every entry,
     /// and has an id that is not in `gone`.
     pub async fn is_whole(&self, log: &str, count: usize, gone: &BTreeSet<ReplicaId>) -> LogDescription {
         let name: LogName = log.parse().expect("a log's name");
@@ -292,8 +295,8 @@ impl Cluster {
             let replicas = &description.replicas;
             let votes = |role| matches!(role, Some(ReplicaRole::Leader | ReplicaRole::Follower));
             let whole = replicas.len() == count
-                && description.leader.is_some()
-                && replicas.iter().all(|r| votes(r.role) && r.state == ReplicaState::Running && r.lag == 0)
+                && (description.leader.is_some() || description.is_asleep())
+                && replicas.iter().all(|r| votes(r.role) && r.state.is_healthy() && r.lag == 0)
                 && replicas.iter().all(|r| !gone.contains(&r.replica));
             if whole { Ok(description) } else { Err(format!("{description:?}")) }
         })

@@ -8,13 +8,14 @@
 //! the same on every replica. A replica that lacks purged entries receives the snapshot and all
 //! entries after it.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use quipu_protocol::environment::Environment;
 use quipu_storage::journal::EntryId;
 
+use super::POISONED;
 use super::purges::PendingPurge;
 use crate::machine::{CompactionPoint, Machine, Raft, Shared};
 use crate::runtime::scope;
@@ -22,12 +23,16 @@ use crate::runtime::scope;
 /// Pause after a failed compaction.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// Applied entry up to which there is nothing to do; `None` while the task works.
+pub(super) type IdleAt = Arc<Mutex<Option<EntryId>>>;
+
 /// Compacts the log whenever that frees enough bytes, until the replica stops.
 pub(super) async fn run<M: Machine>(
     (raft, purges): (Raft, Arc<PendingPurge>),
     shared: Arc<Shared<M>>,
     environment: Environment,
     step: u64,
+    idle_at: IdleAt,
 ) {
     let mut applied = shared.applied();
     // A crash may have happened between a snapshot and its purge.
@@ -36,6 +41,8 @@ pub(super) async fn run<M: Machine>(
     }
     let mut checked = None;
     loop {
+        *idle_at.lock().expect(POISONED) = None;
+        let seen = *applied.borrow();
         if let Err(error) = shared.restore_rows().await {
             tracing::warn!(key = %shared.key(), %error, "cannot restore rows that the metadata store has lost; retrying");
             environment.clock.sleep(RETRY_DELAY).await;
@@ -62,6 +69,7 @@ pub(super) async fn run<M: Machine>(
                 }
             }
         }
+        *idle_at.lock().expect(POISONED) = seen;
         tokio::select! {
             biased;
             changed = applied.changed() => if changed.is_err() {

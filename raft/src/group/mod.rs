@@ -19,6 +19,7 @@ mod leader_wait;
 mod membership_change;
 mod options;
 mod purges;
+mod quiet;
 mod staleness;
 mod status;
 mod succession;
@@ -36,7 +37,7 @@ use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::peer::Heartbeat;
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 use quipu_storage::{Kv, KvError};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::log_store::LogStore;
 use crate::machine::{CompactionPoint, Machine, MachineStore, Raft, Shared};
@@ -78,12 +79,17 @@ struct Inner<M: Machine> {
     environment: Environment,
     stopped: watch::Receiver<Option<StopReason>>,
     staleness: Mutex<staleness::StalenessTracker>,
+    /// Notified after each heartbeat that reports the progress of a leader.
+    heartbeats: Notify,
     acks: Arc<AckTracker>,
     leader_wait: Mutex<leader_wait::LeaderWait>,
     /// Longest wait for a majority.
     quorum_timeout: Duration,
     _supervisor: Task,
-    _compaction: Task,
+    compaction: Mutex<Option<Task>>,
+    compaction_idle_at: compaction::IdleAt,
+    /// Closed once openraft's worker has ended.
+    worker: watch::Receiver<()>,
 }
 
 impl<M: Machine> Group<M> {
@@ -115,16 +121,20 @@ impl<M: Machine> Group<M> {
         let log_store = log_store.traced(Traces::of(key, environment));
         let shared = Shared::open(&log_store, machine, kv, options.checkpoint_bytes).await?;
         let store = MachineStore::of(Arc::clone(&shared));
+        let worker = store.dropped();
         let acks = Arc::new(AckTracker::new(Arc::clone(&environment.clock)));
         let purges = Arc::new(PendingPurge::new(Arc::clone(&environment.clock)));
         let network = AckNetwork::new(network, Arc::clone(&acks), Arc::clone(&purges));
         let raft = scope(environment, Raft::new(key.replica.get(), config, network, log_store, store))
             .await
             .map_err(|error| StartError::Raft(error.to_string()))?;
+        // The metrics are empty until openraft handles requests. The supervisor reports an error.
+        let _ = scope(environment, raft.with_raft_state(|_| ())).await;
         let (sender, stopped) = watch::channel(None);
         let supervisor = environment.tasks.spawn("group-supervisor", Box::pin(supervise(raft.clone(), key, sender)));
         let (replica, step) = ((raft.clone(), purges), options.floor_step_bytes);
-        let compaction = compaction::run(replica, Arc::clone(&shared), environment.clone(), step);
+        let idle_at = compaction::IdleAt::default();
+        let compaction = compaction::run(replica, Arc::clone(&shared), environment.clone(), step, Arc::clone(&idle_at));
         let compaction = environment.tasks.spawn("group-compaction", Box::pin(compaction));
         let environment = environment.clone();
         let staleness = Mutex::new(staleness::StalenessTracker::new(environment.random.next()));
@@ -136,11 +146,14 @@ impl<M: Machine> Group<M> {
             environment,
             stopped,
             staleness,
+            heartbeats: Notify::new(),
             acks,
             leader_wait: Mutex::default(),
             quorum_timeout: options.election_max,
             _supervisor: supervisor,
-            _compaction: compaction,
+            compaction: Mutex::new(Some(compaction)),
+            compaction_idle_at: idle_at,
+            worker,
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -198,6 +211,11 @@ impl<M: Machine> Group<M> {
         self.inner.shared.view(look)
     }
 
+    /// The applied state. It does not keep the replica running.
+    pub(crate) fn state(&self) -> &Arc<Shared<M>> {
+        &self.inner.shared
+    }
+
     /// Id of the last applied entry, and a notice of every later one. The state returned by
     /// [`view`](Self::view) is at least as new.
     pub fn applied(&self) -> watch::Receiver<Option<EntryId>> {
@@ -214,6 +232,24 @@ impl<M: Machine> Group<M> {
         Staleness { as_of: reported.as_of.max(led), ..reported }
     }
 
+    /// Waits until the age of the state is known.
+    pub(crate) async fn wait_for_age(&self) {
+        let (mut applied, mut acks) = (self.applied(), self.inner.acks.changes());
+        loop {
+            let heartbeat = self.inner.heartbeats.notified();
+            if self.staleness().as_of.is_some() {
+                return;
+            }
+            // The senders exist as long as this replica.
+            tokio::select! {
+                biased;
+                () = heartbeat => {}
+                _ = applied.changed() => {}
+                _ = acks.changed() => {}
+            }
+        }
+    }
+
     /// Returns a stamp of this moment, which the leader echoes.
     pub(crate) fn stamp(&self) -> u64 {
         let now = self.inner.environment.clock.monotonic();
@@ -224,6 +260,7 @@ impl<M: Machine> Group<M> {
     pub(crate) fn on_heartbeat(&self, heartbeat: Heartbeat) {
         let reach = self.view(M::reach);
         self.inner.staleness.lock().expect(POISONED).on_heartbeat(heartbeat, reach);
+        self.inner.heartbeats.notify_waiters();
     }
 
     /// Progress that this replica reports to a follower whose last stamp was `echo`. `None`

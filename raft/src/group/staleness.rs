@@ -72,6 +72,11 @@ impl StalenessTracker {
         stamp
     }
 
+    /// Time of the last stamp.
+    pub(super) fn last_stamp(&self) -> Option<Duration> {
+        self.stamps.back().map(|(_, given)| *given)
+    }
+
     /// Processes a leader's message. `reach` is the end of this replica's applied log.
     pub(super) fn on_heartbeat(&mut self, heartbeat: Heartbeat, reach: u64) {
         self.settle(reach);

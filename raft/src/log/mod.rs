@@ -9,6 +9,7 @@
 //! Only the state machine assigns offsets, when it applies an entry. A read returns what this
 //! replica has applied.
 
+mod activity;
 mod commands;
 mod cursors;
 mod errors;
@@ -23,9 +24,11 @@ mod retention;
 mod seek;
 mod settings;
 mod times;
+mod view;
 mod writer;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::ops::Deref;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -36,19 +39,20 @@ use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::stored::log_command::Command as LogCommand;
 use quipu_protocol::stored::waiting_command::Command;
 use quipu_protocol::trace::TraceContext;
-use quipu_protocol::{LogConfig, Offset, OffsetRange, RetentionDelay, Timestamp, stored};
+use quipu_protocol::{LogConfig, Offset, OffsetRange, Timestamp, stored};
+use quipu_storage::Kv;
 use quipu_storage::journal::{Journal, LowSpace, ReplicaKey};
-use quipu_storage::{Kv, KvError};
+use tokio::sync::Notify;
 
 use self::commands::Commands;
-use self::offsets::RowsError;
 use crate::clocks::NodeClock;
 use crate::group::{BarrierError, Group, GroupOptions, ProposeError, Role, Staleness, StartError, StopReason};
-use crate::machine::{GroupTime, MachineError};
+use crate::machine::GroupTime;
 use crate::traces::Traces;
 use crate::types::{Acquired, CommandOutcome, CursorAnswer, Reply, Resolution, Trimmed, TypeConfig};
 pub use crate::types::{Cursor, Lease, LeaseRefusal, MAX_LEASE_HOLDER_BYTES, MAX_LEASES, REMEMBERED_GRANTS};
 
+pub(crate) use activity::{Activity, KeepAwake};
 pub use commands::{IssuedProducers, ProducerBounds};
 pub use cursors::{
     CursorTotals, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, REMEMBERED_COMMITS,
@@ -65,6 +69,7 @@ pub use retained::{Pinned, Retained};
 pub use retention::Retention;
 pub use seek::SeekResult;
 pub use settings::{BatchRefusal, check_batch, limits_timestamps};
+pub use view::LogView;
 pub use writer::{MAX_HOLDER_BYTES, REMEMBERED_ACQUISITIONS, REQUEST_ID_BYTES, WriterStatus};
 
 /// An acknowledged append. A majority of the replicas has it on stable storage.
@@ -124,16 +129,37 @@ pub struct LogReplica {
     inner: Arc<Inner>,
 }
 
+/// A running replica offers everything that its view does.
+impl Deref for LogReplica {
+    type Target = LogView;
+
+    fn deref(&self) -> &LogView {
+        &self.inner.view
+    }
+}
+
+/// Handle that keeps a replica neither running nor in memory.
+pub struct WeakReplica(Weak<Inner>);
+
+impl WeakReplica {
+    /// Returns the replica for another request; `None` if it has fallen asleep or is gone.
+    pub fn reuse(&self) -> Option<LogReplica> {
+        self.0.upgrade().filter(|inner| inner.activity.touch()).map(|inner| LogReplica { inner })
+    }
+}
+
 struct Inner {
     group: Group<LogMachine>,
     queue: Arc<queue::AppendQueue>,
-    journal: Journal,
-    kv: Arc<dyn Kv>,
+    view: LogView,
+    activity: Activity,
     environment: Environment,
     commands: Commands,
     _proposer: Task,
     /// Retention task. Runs once the log's configuration limits its size or age.
     retention: Mutex<Option<Task>>,
+    /// Makes that task check the log at once.
+    retention_due: Arc<Notify>,
 }
 
 impl LogReplica {
@@ -157,14 +183,24 @@ impl LogReplica {
         let clock = log.clock.clone().unwrap_or_else(|| NodeClock::alone(Arc::clone(&environment.clock)));
         let machine = LogMachine::with_exclusive(log.exclusive);
         let group = Group::start(key, machine, journal.clone(), Arc::clone(&kv), environment, network, group).await?;
+        let view = LogView { state: Arc::clone(group.state()), journal: journal.clone(), kv, clock: clock.clone() };
         let commands = Commands::new(clock, log.issued_producers.clone());
         let queue = Arc::new(queue::AppendQueue::new(log));
         let traces = Traces::of(key, environment);
         let proposing = (Arc::clone(&environment.clock), commands.clone());
-        let proposer = queue::propose(Arc::clone(&queue), group.clone(), journal.clone(), proposing, traces);
+        let proposer = queue::propose(Arc::clone(&queue), group.clone(), journal, proposing, traces);
         let proposer = environment.tasks.spawn("append-queue", Box::pin(proposer));
-        let (environment, retention) = (environment.clone(), Mutex::default());
-        let inner = Inner { group, queue, journal, kv, environment, commands, _proposer: proposer, retention };
+        let inner = Inner {
+            group,
+            queue,
+            view,
+            activity: Activity::new(Arc::clone(&environment.clock)),
+            environment: environment.clone(),
+            commands,
+            _proposer: proposer,
+            retention: Mutex::default(),
+            retention_due: Arc::default(),
+        };
         let log = Self { inner: Arc::new(inner) };
         log.start_retention();
         Ok(log)
@@ -172,14 +208,39 @@ impl LogReplica {
 
     /// Starts the retention task if retention is configured.
     fn start_retention(&self) {
-        let Inner { group, queue, kv, environment, commands, retention, .. } = &*self.inner;
+        let Inner { group, queue, view, environment, commands, retention, retention_due, .. } = &*self.inner;
         // Every change under the lock is a single step, so that a panic leaves it valid.
         let mut retention = retention.lock().unwrap_or_else(PoisonError::into_inner);
         if retention.is_none() && Retention::of(&queue.settings().borrow()).is_some() {
-            let trimming = (Arc::clone(&environment.clock), commands.clone());
-            let kept = retention::enforce(queue.settings().subscribe(), group.clone(), Arc::clone(kv), trimming);
+            let trimming = (Arc::clone(&environment.clock), commands.clone(), Arc::clone(retention_due));
+            let kept = retention::enforce(queue.settings().subscribe(), group.clone(), Arc::clone(&view.kv), trimming);
             *retention = Some(environment.tasks.spawn("log-retention", Box::pin(kept)));
         }
+    }
+
+    /// Returns a handle that does not keep the replica in memory.
+    pub fn downgrade(&self) -> WeakReplica {
+        WeakReplica(Arc::downgrade(&self.inner))
+    }
+
+    /// True if both are handles to the same start of a replica.
+    pub(crate) fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.inner, &other.inner)
+    }
+
+    /// Use of this replica by clients.
+    pub(crate) fn activity(&self) -> &Activity {
+        &self.inner.activity
+    }
+
+    /// Returns true if this leader has something to propose. A trim that is due begins now.
+    pub(crate) fn has_proposals(&self) -> bool {
+        // Unreadable rows are being restored.
+        let must_trim = self.until_retention(&self.settings()).map_or(true, |left| left == Some(Duration::ZERO));
+        if must_trim {
+            self.inner.retention_due.notify_one();
+        }
+        must_trim || self.inner.queue.footprint() != QueueFootprint::default()
     }
 
     /// Raft group of this replica.
@@ -214,7 +275,7 @@ impl LogReplica {
     /// The shortage that forbids appends, if the disk is nearly full. `None` on a follower, which
     /// refuses appends for not being the leader.
     fn space_shortage(&self) -> Option<LowSpace> {
-        let low = self.inner.journal.low_space()?;
+        let low = self.journal.low_space()?;
         (self.inner.group.status().role == Role::Leader).then(|| {
             quipu_protocol::point!("low-space-refused");
             low
@@ -241,13 +302,6 @@ impl LogReplica {
             Reply::Strands(leases) => Err(TrimError::Strands(self.by_clock(leases))),
             reply => unreachable!("a trim was answered by {reply:?}"),
         }
-    }
-
-    /// Converts the expiry of `leases` to the leader's clock.
-    fn by_clock(&self, mut leases: Vec<Lease>) -> Vec<Lease> {
-        let time = self.inner.group.view(LogMachine::log_time);
-        leases.iter_mut().for_each(|lease| lease.until = time.by_clock(lease.until));
-        leases
     }
 
     /// Grants a lease to `lease.holder`, or renews the grant that `lease` names.
@@ -310,11 +364,6 @@ impl LogReplica {
         self.inner.group.barrier().await?;
         let (leases, grants, range) = self.inner.group.view(|log| (log.leases(), log.lease_grants(), log.range()));
         Ok((self.by_clock(leases), grants, range))
-    }
-
-    /// Number and size of the log's leases, as of the last entry applied here.
-    pub fn local_lease_totals(&self) -> LeaseTotals {
-        self.inner.group.view(LogMachine::lease_totals)
     }
 
     /// Raises the log's writer epoch for `holder`, and fences writers with older epochs. A
@@ -388,11 +437,6 @@ impl LogReplica {
         Ok(self.inner.group.view(|log| (look(CursorView::of(log)), log.range())))
     }
 
-    /// Calls `look` with the log's cursors as of the last entry applied here.
-    pub fn local_cursors<T>(&self, look: impl FnOnce(CursorView<'_>) -> T) -> T {
-        self.inner.group.view(|log| look(CursorView::of(log)))
-    }
-
     /// Maximum size of a batch in bytes.
     pub fn max_batch_bytes(&self) -> u64 {
         self.inner.queue.max_batch_bytes()
@@ -410,76 +454,10 @@ impl LogReplica {
         }
     }
 
-    /// Readable range of the log, as of the last entry applied here.
-    pub fn range(&self) -> OffsetRange {
-        self.inner.group.view(LogMachine::range)
-    }
-
     /// Staleness of the ranges and records that this replica returns from now on. Its reach is the
     /// log's end.
     pub fn staleness(&self) -> Staleness {
         self.inner.group.staleness()
-    }
-
-    /// Size of the readable range, as of the last entry applied here. Reads offset rows, but no
-    /// records.
-    ///
-    /// # Errors
-    /// When the rows cannot be read.
-    pub fn retained(&self) -> Result<Retained, ReadError> {
-        let Inner { group, kv, .. } = &*self.inner;
-        let applied = *group.applied().borrow();
-        self.view_rows(|log| log.retained(applied, &**kv, group.key()))
-    }
-
-    /// Part of the log that leases protect, as of the last entry applied here. Reads offset rows,
-    /// but no records.
-    ///
-    /// # Errors
-    /// When the rows cannot be read.
-    pub fn pinned(&self) -> Result<Pinned, ReadError> {
-        let Inner { group, kv, commands, .. } = &*self.inner;
-        let now = commands.clock().stamp();
-        self.view_rows(|log| log.pinned(log.log_time().at(now), &**kv, group.key()))
-    }
-
-    /// Size of the readable batches in bytes. If one lease protects more than half of that,
-    /// returns the protected size and the lease.
-    ///
-    /// # Errors
-    /// When the rows cannot be read.
-    pub(crate) fn disk_usage(&self) -> Result<(u64, Option<Lease>), ReadError> {
-        let Inner { group, kv, commands, .. } = &*self.inner;
-        let now = commands.clock().stamp();
-        let (bytes, lease) = self.view_rows(|log| log.disk_usage(log.log_time().at(now), &**kv, group.key()))?;
-        Ok((bytes, self.by_clock(lease.into_iter().collect()).pop()))
-    }
-
-    /// Set while records are past their retention age by this node's clock, but are kept because
-    /// part of that time does not count.
-    ///
-    /// # Errors
-    /// When the rows cannot be read.
-    pub fn retention_delay(&self) -> Result<Option<RetentionDelay>, ReadError> {
-        let Inner { group, kv, commands, .. } = &*self.inner;
-        let Some(age) = Retention::of(&self.settings()).age else { return Ok(None) };
-        let now = commands.clock().stamp();
-        self.view_rows(|log| log.retention_delay(age, now, &**kv, group.key()))
-    }
-
-    /// Reads the log's offset rows. Fails with [`KvError::Lost`] if the metadata store has lost
-    /// them: they are rewritten soon.
-    fn view_rows<T>(&self, look: impl FnOnce(&LogMachine) -> Result<T, MachineError>) -> Result<T, ReadError> {
-        let group = &self.inner.group;
-        group.view(look).map_err(|error| match group.lacks_rows() {
-            true => RowsError::Kv(KvError::Lost).into(),
-            false => ReadError::storage(error),
-        })
-    }
-
-    /// Size of all batches ever appended, in bytes.
-    pub(crate) fn appended_bytes(&self) -> u64 {
-        self.inner.group.view(LogMachine::bytes)
     }
 
     /// Readable range of the log. Includes everything that was acknowledged before the call. Only
@@ -487,23 +465,6 @@ impl LogReplica {
     pub async fn linearizable_range(&self) -> Result<OffsetRange, BarrierError> {
         self.inner.group.barrier().await?;
         Ok(self.range())
-    }
-
-    /// Reads applied batches, starting with the one that contains `from`. Returns about
-    /// `max_bytes` and at least one batch, or none at the end of the log.
-    pub async fn read(&self, from: Offset, max_bytes: u64) -> Result<ReadChunk, ReadError> {
-        let Inner { group, journal, kv, .. } = &*self.inner;
-        read::read(group, journal, &**kv, from, max_bytes).await
-    }
-
-    /// Finds the first record at or after the time `at`. A batch's records are decompressed to at
-    /// most `max_decompressed_bytes`.
-    ///
-    /// # Errors
-    /// When the stored records cannot be read.
-    pub async fn seek(&self, at: Timestamp, max_decompressed_bytes: usize) -> Result<SeekResult, ReadError> {
-        let Inner { group, journal, kv, .. } = &*self.inner;
-        seek::seek(group, journal, &**kv, at, max_decompressed_bytes).await
     }
 
     /// Waits until the record at `offset` can be read here. Fails once this replica has stopped.

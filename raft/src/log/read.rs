@@ -18,9 +18,8 @@ use super::LogMachine;
 use super::errors::ReadError;
 use super::offsets::{OffsetRow, RowsError, saved_from};
 use crate::entry;
-use crate::group::Group;
 use crate::log_store;
-use crate::machine::MachineError;
+use crate::machine::{MachineError, Shared};
 
 /// Maximum number of rows that one read examines.
 const MAX_ROWS: usize = 256;
@@ -37,21 +36,21 @@ pub struct ReadChunk {
 }
 
 pub(super) async fn read(
-    group: &Group<LogMachine>,
+    state: &Shared<LogMachine>,
     journal: &Journal,
     kv: &dyn Kv,
     from: Offset,
     max_bytes: u64,
 ) -> Result<ReadChunk, ReadError> {
-    let (range, rows) = rows_from(group, kv, from)?;
+    let (range, rows) = rows_from(state, kv, from)?;
     let mut chunk = ReadChunk { batches: Vec::new(), next: from, range };
     let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Ok(chunk) };
     let indexes = first.entry.index.get()..last.entry.index.next().get();
-    let entries = match log_store::read_for_client(journal, group.key(), indexes, max_bytes).await {
+    let entries = match log_store::read_for_client(journal, state.key(), indexes, max_bytes).await {
         Ok(entries) => entries,
         Err(error) => {
             // The entries may have been purged since the lookup.
-            let range = group.view(LogMachine::range);
+            let range = state.view(LogMachine::range);
             let gone = from < range.start();
             return Err(if gone { ReadError::OutOfRange { range } } else { error.into() });
         }
@@ -85,7 +84,7 @@ pub(super) async fn read(
 /// Readable range, and rows starting with the one that contains `from`. There are no rows at the
 /// end of the log.
 pub(super) fn rows_from(
-    group: &Group<LogMachine>,
+    state: &Shared<LogMachine>,
     kv: &dyn Kv,
     from: Offset,
 ) -> Result<(OffsetRange, Vec<OffsetRow>), ReadError> {
@@ -93,7 +92,7 @@ pub(super) fn rows_from(
         let recent = log.recent_rows();
         (log.range(), recent.from(from, MAX_ROWS), recent.first())
     };
-    let (range, rows, recent) = group.view(look);
+    let (range, rows, recent) = state.view(look);
     if from == range.end() {
         return Ok((range, Vec::new()));
     }
@@ -103,11 +102,11 @@ pub(super) fn rows_from(
     let rows = match rows {
         Some(rows) => Ok(rows),
         // Rows leave memory only after they have reached Kv.
-        None => saved_from(kv, group.key(), from, recent.unwrap_or(range.end()), MAX_ROWS),
+        None => saved_from(kv, state.key(), from, recent.unwrap_or(range.end()), MAX_ROWS),
     };
     match rows {
         Ok(rows) if rows.first().is_some_and(|first| first.base <= from && from < first.end()) => Ok((range, rows)),
-        _ if group.lacks_rows() => Err(RowsError::Kv(KvError::Lost).into()),
+        _ if state.lacks_rows() => Err(RowsError::Kv(KvError::Lost).into()),
         Ok(_) => Err(missing(from)),
         Err(error) => Err(error.into()),
     }

@@ -47,7 +47,7 @@ impl LogMachine {
         })
     }
 
-    /// See [`LogReplica::disk_usage`](super::LogReplica::disk_usage).
+    /// See [`LogView::disk_usage`](super::LogView::disk_usage).
     pub(super) fn disk_usage(
         &self,
         now: Timestamp,

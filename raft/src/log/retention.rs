@@ -11,7 +11,7 @@
 //! trim that every replica applies.
 //!
 //! Ages are in log time ([`GroupTime`]), so that a clock that is set ahead makes no record older.
-//! While the leader's clock may be wrong ([`NodeClock`](crate::clocks::NodeClock)), no record is
+//! While the leader's clock may be wrong ([`NodeClock`]), no record is
 //! deleted for its age.
 
 use std::sync::Arc;
@@ -23,11 +23,11 @@ use quipu_protocol::stored::log_command::Command;
 use quipu_protocol::{LogConfig, Offset, RetentionDelay, Timestamp, stored};
 use quipu_storage::Kv;
 use quipu_storage::journal::ReplicaKey;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::commands::Commands;
 use super::{Lease, LogMachine, offsets::OffsetRow};
-use crate::clocks::Stamp;
+use crate::clocks::{NodeClock, Stamp};
 use crate::group::{Group, Role};
 use crate::machine::{GroupTime, MachineError};
 use crate::types::{Reply, Trimmed};
@@ -97,6 +97,11 @@ impl Now {
     }
 }
 
+/// Longest time without an entry, for a log with this retention age.
+fn time_step(age: Duration) -> Duration {
+    (age / TIME_STEPS_PER_AGE).max(MIN_TIME_STEP)
+}
+
 fn milliseconds(passed: i64) -> Duration {
     u64::try_from(passed).map_or(Duration::ZERO, Duration::from_millis)
 }
@@ -127,6 +132,57 @@ impl LogMachine {
 }
 
 impl LogMachine {
+    /// Trim that a leader with this `clock` has to propose now, and its stamp.
+    fn next_trim(
+        &self,
+        config: &LogConfig,
+        clock: &NodeClock,
+        kv: &dyn Kv,
+        key: ReplicaKey,
+    ) -> Result<Option<(Stamp, stored::Trim)>, MachineError> {
+        let mut retention = Retention::of(config);
+        // While the clock may be wrong, log time stands still here: leases expire only by other
+        // entries.
+        let stamp = if clock.is_untrusted() {
+            retention.age = None;
+            self.log_time().standstill()
+        } else {
+            clock.stamp()
+        };
+        let trim = self.due_trim((retention, config.max_lease_bytes), stamp, kv, key)?;
+        // A trim that deletes nothing records the time.
+        let trim = trim.or_else(|| self.is_time_due(retention.age, stamp).then(stored::Trim::default));
+        Ok(trim.map(|trim| (stamp, trim)))
+    }
+
+    /// See [`LogView::until_retention`](super::LogView::until_retention).
+    pub(super) fn until_retention(
+        &self,
+        config: &LogConfig,
+        clock: &NodeClock,
+        kv: &dyn Kv,
+        key: ReplicaKey,
+    ) -> Result<Option<Duration>, MachineError> {
+        let (retention, start) = (Retention::of(config), self.range().start());
+        if !retention.is_some() || self.range().is_empty() {
+            return Ok(None);
+        }
+        if self.next_trim(config, clock, kv, key)?.is_some() {
+            return Ok(Some(Duration::ZERO));
+        }
+        let (now, oldest) = (Now::of(self.log_time(), clock.stamp()), self.row(start, kv, key)?);
+        let lease_end = self.leases().iter().filter(|lease| lease.offset <= start).map(|lease| lease.until).max();
+        let leased = lease_end.map(|end| milliseconds(end.get().saturating_sub(now.log.get())));
+        let expires = match retention.is_exceeded_by(&oldest, oldest.end() == self.range().end(), self.bytes(), now) {
+            // Kept by a lease, or because the clock may be wrong.
+            true => Some(leased.unwrap_or_default()),
+            false => retention.age.map(|most| most.saturating_sub(now.age(&oldest))),
+        };
+        let passed = milliseconds(now.log.get().saturating_sub(self.time().get()));
+        let time_due = retention.age.map(|most| time_step(most).saturating_sub(passed));
+        Ok(expires.into_iter().chain(time_due).min().map(|left| left.max(INTERVAL)))
+    }
+
     /// Trim that is due; `None` if it would delete nothing. It stops at leases that protect at
     /// most `most` bytes. `stamp` is the time with which it would be applied.
     fn due_trim(
@@ -161,7 +217,7 @@ impl LogMachine {
     /// because the clock was set back.
     fn is_time_due(&self, most: Option<Duration>, stamp: Stamp) -> bool {
         let passed = milliseconds(self.log_time().at(stamp).get().saturating_sub(self.time().get()));
-        let is_much = most.is_some_and(|most| passed >= (most / TIME_STEPS_PER_AGE).max(MIN_TIME_STEP));
+        let is_much = most.is_some_and(|most| passed >= time_step(most));
         !self.range().is_empty() && (is_much || self.log_time().is_put_back(stamp))
     }
 
@@ -226,7 +282,7 @@ pub(super) async fn enforce(
     mut settings: watch::Receiver<LogConfig>,
     group: Group<LogMachine>,
     kv: Arc<dyn Kv>,
-    (clock, commands): (Arc<dyn Clock>, Commands),
+    (clock, commands, is_due): (Arc<dyn Clock>, Commands, Arc<Notify>),
 ) {
     let stopped = group.stopped();
     let mut stopped = std::pin::pin!(stopped);
@@ -236,7 +292,7 @@ pub(super) async fn enforce(
                 // The settings cannot change any more.
                 std::future::pending::<()>().await;
             }
-            clock.sleep(INTERVAL).await;
+            let _ = clock.timeout(INTERVAL, is_due.notified()).await;
         };
         tokio::select! {
             biased;
@@ -247,23 +303,9 @@ pub(super) async fn enforce(
             continue;
         }
         let config = *settings.borrow();
-        let (mut retention, max_lease_bytes) = (Retention::of(&config), config.max_lease_bytes);
-        // While the clock may be wrong, log time stands still here: leases expire only by other
-        // entries.
-        let stamp = if commands.clock().is_untrusted() {
-            retention.age = None;
-            group.view(LogMachine::log_time).standstill()
-        } else {
-            commands.clock().stamp()
-        };
-        let due = |log: &LogMachine| {
-            let trim = log.due_trim((retention, max_lease_bytes), stamp, &*kv, group.key())?;
-            // A trim that deletes nothing records the time.
-            Ok::<_, MachineError>(trim.or_else(|| log.is_time_due(retention.age, stamp).then(stored::Trim::default)))
-        };
-        match group.view(due) {
+        match group.view(|log| log.next_trim(&config, commands.clock(), &*kv, group.key())) {
             Ok(None) => {}
-            Ok(Some(trim)) => {
+            Ok(Some((stamp, trim))) => {
                 // Ignores the outcome: the next check trims what is left.
                 let trim = commands.at(stamp, Command::Trim(trim), Bytes::new());
                 if let Ok(Reply::Trim(Trimmed { stranded, .. })) = group.propose(trim).await {

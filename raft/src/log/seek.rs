@@ -17,7 +17,7 @@ use super::LogMachine;
 use super::errors::ReadError;
 use super::offsets::OffsetRow;
 use super::read;
-use crate::group::Group;
+use crate::machine::Shared;
 
 /// Result of a search by time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub struct SeekResult {
 /// to at most `max_decompressed_bytes`. Of a batch that cannot be decompressed, the first record
 /// is returned.
 pub(super) async fn seek(
-    group: &Group<LogMachine>,
+    state: &Shared<LogMachine>,
     journal: &Journal,
     kv: &dyn Kv,
     at: Timestamp,
@@ -40,14 +40,14 @@ pub(super) async fn seek(
 ) -> Result<SeekResult, ReadError> {
     let mut from = Offset::ZERO;
     loop {
-        let (range, block) = group.view(|log| {
+        let (range, block) = state.view(|log| {
             from = from.max(log.range().start());
             (log.range(), log.block_with(from, at))
         });
         let Some(block) = block else { return Ok(SeekResult { record: None, range }) };
         from = block.start;
         while from < block.end {
-            let rows = match read::rows_from(group, kv, from) {
+            let rows = match read::rows_from(state, kv, from) {
                 Ok((_, rows)) => rows,
                 // Trimmed meanwhile: continue at the new start.
                 Err(ReadError::OutOfRange { .. }) => break,
@@ -55,7 +55,7 @@ pub(super) async fn seek(
             };
             let last = rows.last().map_or(block.end, OffsetRow::end);
             for row in rows.iter().filter(|row| row.newest >= at && row.base < block.end) {
-                match read::batches_of(journal, group.key(), row).await {
+                match read::batches_of(journal, state.key(), row).await {
                     Ok(batches) => {
                         let found = batches.iter().find_map(|(base, count, batch)| {
                             first_in(batch, *base, *count, from, at, max_decompressed_bytes)
@@ -65,7 +65,7 @@ pub(super) async fn seek(
                         }
                     }
                     // Trimmed meanwhile: continue with the next row.
-                    Err(_) if row.end() <= group.view(LogMachine::range).start() => {}
+                    Err(_) if row.end() <= state.view(LogMachine::range).start() => {}
                     Err(error) => return Err(error),
                 }
             }

@@ -25,11 +25,9 @@ use quipu_protocol::stored::catalog_command::Command;
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{ClusterId, Incarnation, LogId, LogName, NodeAddress, NodeId, peer, stored, v1};
 
-use super::inner::LogState;
-use super::{CatalogError, ChangeLogError, Inner, LogLookupError};
+use super::{CatalogError, ChangeLogError, Inner, LogLookupError, LogState};
 use crate::catalog::{self, CatalogLog, LogSummary};
 use crate::group::{BarrierError, Group, ProposeError, Role};
-use crate::log::LogReplica;
 use crate::peers::{check_starts, refusal};
 use crate::types::Reply;
 
@@ -42,8 +40,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_HOPS: u32 = 3;
 /// Longest wait of a node that asks to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest wait for a replica that is being started.
-const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest wait until the local copy of the catalog has caught up.
 const COPY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -392,33 +388,26 @@ impl Inner {
         }
     }
 
-    /// This node's replica of a log.
-    pub(crate) async fn local_log(
+    /// Like [`look_up`](Self::look_up), but only for a log with a replica on this node.
+    pub(super) async fn look_up_local(
         &self,
-        id: LogId,
-        log: &CatalogLog,
-        replicas: Vec<NodeAddress>,
-    ) -> Result<LogReplica, LogLookupError> {
-        if log.replica_on(self.config.node).is_none() {
-            return Err(LogLookupError::NoReplicaHere { replicas });
-        }
-        match self.started(id).await {
-            Some(LogState::Running(replica)) => Ok(replica),
-            Some(LogState::Failed { reason, damaged: true }) => Err(LogLookupError::Damaged { reason, replicas }),
-            Some(LogState::Failed { reason, .. }) => Err(LogLookupError::Starting { reason, replicas }),
-            // Names of coordinators are not found as logs.
-            Some(LogState::Coordinator(_)) | None => {
-                Err(LogLookupError::Starting { reason: "it has not been started yet".to_owned(), replicas })
-            }
+        name: &LogName,
+        id: Option<LogId>,
+    ) -> Result<(LogId, Vec<NodeAddress>), LogLookupError> {
+        let (id, log, replicas) = self.look_up(name, id).await?;
+        match log.replica_on(self.config.node) {
+            Some(_) => Ok((id, replicas)),
+            None => Err(LogLookupError::NoReplicaHere { replicas }),
         }
     }
+}
 
-    /// This node's replica of a group. Waits a short time for one that is about to be started.
-    pub(super) async fn started(&self, id: LogId) -> Option<LogState> {
-        let mut logs = self.logs.subscribe();
-        let started = logs.wait_for(|logs| logs.contains_key(&id));
-        let started = self.environment.clock.timeout(START_TIMEOUT, started).await;
-        started.ok().and_then(Result::ok).and_then(|logs| logs.get(&id).map(|here| here.state.clone()))
+/// Error for a local replica that cannot be used in this `state`.
+pub(super) fn unusable(state: Option<LogState>, replicas: Vec<NodeAddress>) -> LogLookupError {
+    match state {
+        Some(LogState::Failed { reason, damaged: true }) => LogLookupError::Damaged { reason, replicas },
+        Some(LogState::Failed { reason, .. }) => LogLookupError::Starting { reason, replicas },
+        _ => LogLookupError::Starting { reason: "it has not been started yet".to_owned(), replicas },
     }
 }
 

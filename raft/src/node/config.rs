@@ -29,6 +29,10 @@ pub struct NodeConfig {
     pub group: GroupOptions,
     /// Limits of its logs.
     pub log: LogOptions,
+    /// Time without requests after which a log sleeps; `None` keeps all logs awake.
+    pub sleep_after: Option<Duration>,
+    /// Largest number of logs that the node wakes at a time for resyncs and retention.
+    pub background_wake_ups: usize,
     /// Layout of its journal.
     pub journal: JournalConfig,
     /// Bytes of sealed segments that are read per second to find corruption; 0 disables this.
@@ -58,6 +62,10 @@ pub struct NodeConfig {
 
 /// Defaults, also of the settings of a node.
 impl NodeConfig {
+    /// See [`sleep_after`](Self::sleep_after).
+    pub const SLEEP_AFTER: Duration = Duration::from_secs(30);
+    /// See [`background_wake_ups`](Self::background_wake_ups).
+    pub const BACKGROUND_WAKE_UPS: usize = 8;
     /// See [`scrub_bytes_per_second`](Self::scrub_bytes_per_second).
     pub const SCRUB_BYTES_PER_SECOND: u64 = 8 << 20;
     /// See [`scrub_interval`](Self::scrub_interval).
@@ -78,6 +86,8 @@ impl NodeConfig {
             replaces_disk: false,
             group: GroupOptions::default(),
             log: LogOptions::default(),
+            sleep_after: Some(Self::SLEEP_AFTER),
+            background_wake_ups: Self::BACKGROUND_WAKE_UPS,
             journal: JournalConfig::default(),
             scrub_bytes_per_second: Self::SCRUB_BYTES_PER_SECOND,
             scrub_interval: Self::SCRUB_INTERVAL,

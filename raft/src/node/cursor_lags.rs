@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use quipu_protocol::{LogId, Offset, OffsetRange};
 
-use super::{RaftNode, RunningLog};
-use crate::group::Role;
+use super::{ObservedLog, RaftNode};
 
 /// Number of records that the reader of a cursor has not read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,12 +21,11 @@ impl RaftNode {
     /// Lag of each cursor in those of `logs` that this node leads, for `most` cursors at most,
     /// and the number of further ones. Cursors with a position in a log without a replica here
     /// are not counted.
-    pub fn cursor_lags(&self, logs: &[RunningLog], most: usize) -> (Vec<CursorLag>, usize) {
-        let ranges: BTreeMap<LogId, OffsetRange> = logs.iter().map(|log| (log.log, log.range)).collect();
+    pub fn cursor_lags(&self, logs: &[ObservedLog], most: usize) -> (Vec<CursorLag>, usize) {
+        let ranges: BTreeMap<LogId, OffsetRange> = logs.iter().map(|log| (log.view.key().group, log.range)).collect();
         let (mut lags, mut left_out) = (Vec::new(), 0);
-        for log in logs.iter().filter(|log| log.status.role == Role::Leader) {
-            let Some(replica) = self.running_log(log.log) else { continue };
-            replica.local_cursors(|cursors| {
+        for log in logs.iter().filter(|log| log.is_last_leader) {
+            log.view.local_cursors(|cursors| {
                 for (name, cursor) in cursors.named("", "") {
                     let range = cursor.of.map_or(Some(&log.range), |of| ranges.get(&of));
                     let Some(range) = range else { continue };

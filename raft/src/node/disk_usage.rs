@@ -46,7 +46,7 @@ impl Inner {
 
     fn find_largest_logs(&self) -> Vec<DiskUsage> {
         let mut logs: Vec<(u64, LogReplica)> = {
-            let logs = self.logs.borrow();
+            let logs = self.logs.lock().active().clone();
             let running = logs.values().filter_map(|here| here.state.log());
             running.map(|log| (log.appended_bytes(), log.clone())).collect()
         };
@@ -68,12 +68,18 @@ impl Inner {
         }
         let usage = |(bytes, lease, log): (u64, Option<Lease>, LogReplica)| {
             let id = log.group().key().group;
-            let name = self.view(|catalog| catalog.logs().get(&id).map(|log| log.name.to_string())).flatten();
             let lease = lease.map(|Lease { holder, until, .. }| DiskLease { holder, until });
             let leads = log.group().status().role == Role::Leader;
-            let delay = leads.then(|| log.retention_delay().ok().flatten()).flatten();
-            DiskUsage { log: name.unwrap_or_else(|| id.to_string()), bytes, lease, delay }
+            let delay = leads.then(|| log.retention_delay(&log.settings()).ok().flatten()).flatten();
+            DiskUsage { log: self.log_name(id), bytes, lease, delay }
         };
-        largest.into_iter().filter(|(bytes, ..)| *bytes > 0).map(usage).collect()
+        let mut largest: Vec<_> = largest.into_iter().filter(|(bytes, ..)| *bytes > 0).map(usage).collect();
+        let asleep: Vec<_> = self.logs.lock().largest_sleeping().take(REPORTED).collect();
+        for (log, bytes, lease) in asleep {
+            largest.push(DiskUsage { log: self.log_name(log), bytes, lease, delay: None });
+        }
+        largest.sort_by_key(|usage| Reverse(usage.bytes));
+        largest.truncate(REPORTED);
+        largest
     }
 }

@@ -21,7 +21,8 @@ impl RaftNode {
     pub fn footprint(&self) -> Vec<Gauge> {
         let inner = self.inner();
         let (logs, groups): (Vec<LogReplica>, usize) = {
-            let here = inner.logs().borrow();
+            let here = inner.logs().lock();
+            let here = here.active();
             (here.values().filter_map(|here| here.state.log().cloned()).collect(), here.len())
         };
         let queues: Vec<(QueueFootprint, &LogOptions)> = logs.iter().map(LogReplica::footprint).collect();
@@ -48,7 +49,7 @@ impl RaftNode {
 
     /// Empty until there is a reader group.
     fn coordinator_gauges(&self) -> Vec<Gauge> {
-        let here = self.inner().logs().borrow();
+        let here = self.inner().logs().lock().active().clone();
         let held: Vec<CoordinatorFootprint> =
             here.values().filter_map(|here| here.state.coordinator().map(CoordinatorReplica::held)).collect();
         let of = |name, bound: usize, measure: fn(&CoordinatorFootprint) -> usize| {

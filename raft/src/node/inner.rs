@@ -6,18 +6,16 @@ use std::sync::{Arc, Mutex};
 
 use quipu_protocol::environment::Environment;
 use quipu_protocol::peer::{DiskStart, Founder, Introduction, NodeAddress};
-use quipu_protocol::{ClusterId, Incarnation, LogId, NodeId, ReplicaId, stored};
+use quipu_protocol::{ClusterId, Incarnation, LogId, NodeId, stored};
 use quipu_storage::identity::{self, IdentityError};
 use quipu_storage::journal::{Journal, OpenError, Owner};
 use quipu_storage::{Disk, Kv, KvError};
 use tokio::sync::{Notify, watch};
 
-use super::{Fatal, Inner, NodeConfig, NodeStartError, Progress};
-use crate::catalog::Catalog;
+use super::{Fatal, Inner, NodeConfig, NodeStartError, Progress, ReplicaTable};
+use crate::catalog::{Catalog, CatalogLog};
 use crate::clocks::NodeClock;
-use crate::coordinator::CoordinatorReplica;
 use crate::group::Group;
-use crate::log::LogReplica;
 use crate::peers::{Deadlines, Peers};
 
 pub(super) const POISONED: &str = "a holder of this lock panicked";
@@ -25,69 +23,6 @@ pub(super) const POISONED: &str = "a holder of this lock panicked";
 /// Number of starts that a data directory's identity keeps. A peer that missed more starts may
 /// not notice that the directory is an old copy.
 const REMEMBERED_STARTS: usize = 16;
-
-/// A log's replica on this node.
-#[derive(Clone)]
-pub(crate) struct LocalLog {
-    /// Id of the replica.
-    pub(crate) replica: ReplicaId,
-    /// State of the replica.
-    pub(crate) state: LogState,
-}
-
-/// State of a log's replica.
-#[derive(Clone)]
-pub(crate) enum LogState {
-    /// Runs, as a replica of a log.
-    Running(LogReplica),
-    /// Runs, as a replica of a coordinator.
-    Coordinator(CoordinatorReplica),
-    /// Does not run. The node starts it again if its entries are intact, and repairs it if they
-    /// are damaged.
-    Failed {
-        /// The reason.
-        reason: String,
-        /// True if its entries are damaged.
-        damaged: bool,
-    },
-}
-
-impl LogState {
-    /// The replica, if it runs and belongs to a log.
-    pub(crate) fn log(&self) -> Option<&LogReplica> {
-        match self {
-            Self::Running(replica) => Some(replica),
-            Self::Coordinator(_) | Self::Failed { .. } => None,
-        }
-    }
-
-    /// The replica, if it runs and belongs to a coordinator.
-    pub(crate) fn coordinator(&self) -> Option<&CoordinatorReplica> {
-        match self {
-            Self::Coordinator(replica) => Some(replica),
-            Self::Running(_) | Self::Failed { .. } => None,
-        }
-    }
-
-    /// Writes the state of a running replica to the key-value store, as far as its entries are
-    /// durable.
-    pub(crate) fn checkpoint(&self) -> Option<Result<(), KvError>> {
-        match self {
-            Self::Running(replica) => Some(replica.group().checkpoint()),
-            Self::Coordinator(replica) => Some(replica.group().checkpoint()),
-            Self::Failed { .. } => None,
-        }
-    }
-
-    /// Stops the replica if it runs.
-    pub(crate) async fn shutdown(self) {
-        match self {
-            Self::Running(replica) => replica.shutdown().await,
-            Self::Coordinator(replica) => replica.shutdown().await,
-            Self::Failed { .. } => {}
-        }
-    }
-}
 
 impl Inner {
     /// Opens the data directory.
@@ -161,7 +96,10 @@ impl Inner {
             peers,
             identity: Mutex::new(identity),
             catalog: watch::channel(None).0,
-            logs: watch::channel(BTreeMap::new()).0,
+            logs: ReplicaTable::new(),
+            uncompared: watch::Sender::default(),
+            wake_ups: AtomicU64::new(0),
+            reachable: tokio::sync::Mutex::default(),
             progress: watch::channel(Progress::default()).0,
             foreign_peers: watch::channel(None).0,
             leader_changes: AtomicU64::new(0),
@@ -209,6 +147,21 @@ impl Inner {
         self.nudge.notify_one();
     }
 
+    /// Like [`check_again`](Self::check_again), but with the next regular pass.
+    pub(crate) fn check_later(&self, group: LogId) {
+        self.unchecked.lock().expect(POISONED).insert(group);
+    }
+
+    /// Name of a log; its number if the local copy of the catalog lacks it.
+    pub(crate) fn log_name(&self, id: LogId) -> String {
+        self.catalog_log(id).map_or_else(|| id.to_string(), |log| log.name.to_string())
+    }
+
+    /// Entry of a log or a coordinator in the local copy of the catalog.
+    pub(crate) fn catalog_log(&self, id: LogId) -> Option<CatalogLog> {
+        self.view(|catalog| catalog.logs().get(&id).cloned()).flatten()
+    }
+
     /// Groups that have to be checked again, as requested since the last call.
     pub(crate) fn take_unchecked(&self) -> BTreeSet<LogId> {
         std::mem::take(&mut *self.unchecked.lock().expect(POISONED))
@@ -234,7 +187,7 @@ impl Inner {
     }
 
     /// Replicas that the catalog assigns to this node, by log.
-    pub(crate) fn logs(&self) -> &watch::Sender<BTreeMap<LogId, LocalLog>> {
+    pub(crate) fn logs(&self) -> &ReplicaTable {
         &self.logs
     }
 

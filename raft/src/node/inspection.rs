@@ -1,6 +1,8 @@
 //! Read access to a node's internals, for the simulator's checkers, metrics and tests. Changes
 //! nothing and sends no requests.
 
+use std::collections::BTreeSet;
+use std::fmt;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -8,11 +10,11 @@ use bytes::Bytes;
 use quipu_protocol::{LogId, NodeId, OffsetRange, ReplicaId};
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 
-use super::{LogState, RaftNode};
+use super::{Inner, LogState, RaftNode};
 use crate::catalog::Catalog;
 use crate::clocks::Skew;
-use crate::group::{Group, GroupStatus};
-use crate::log::LogReplica;
+use crate::group::{Group, GroupStatus, Role};
+use crate::log::LogView;
 use crate::machine::Machine;
 
 /// A log's replica that should run on a node and does not.
@@ -28,17 +30,35 @@ pub struct FailedReplica {
     pub damaged: bool,
 }
 
-/// A log's replica that runs on a node, at a moment.
-#[derive(Clone, Debug)]
-pub struct RunningLog {
-    /// The log.
-    pub log: LogId,
+/// A log's replica on a node, for metrics.
+#[derive(Clone)]
+pub struct ObservedLog {
     /// Name of the log; its number while the local copy of the catalog lacks it.
     pub name: String,
-    /// Status of the group, as the replica knows it.
-    pub status: GroupStatus,
+    /// Status of the group, as the replica knows it; `None` while it sleeps.
+    pub status: Option<GroupStatus>,
     /// Range of records that can be read here.
     pub range: OffsetRange,
+    /// True if the replica leads, or did so before the log fell asleep.
+    pub(super) is_last_leader: bool,
+    pub(super) view: LogView,
+}
+
+impl fmt::Debug for ObservedLog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ObservedLog").field("name", &self.name).field("range", &self.range).finish_non_exhaustive()
+    }
+}
+
+/// A replica that sleeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SleepingReplica {
+    /// Its group and id.
+    pub key: ReplicaKey,
+    /// Its last entry; `None` if it has never run.
+    pub last: Option<EntryId>,
+    /// True if it is known to be a voter.
+    pub votes: bool,
 }
 
 impl RaftNode {
@@ -48,32 +68,50 @@ impl RaftNode {
         running.map(|(group, local)| (group, local.replica, local.endpoint.status())).collect()
     }
 
-    /// Replicas of logs that run here, in the order in which the logs were created. Excludes
-    /// the catalog and the coordinators.
-    pub fn running_logs(&self) -> Vec<RunningLog> {
+    /// The running replicas of logs and the first `sleeping` others, in the order in which the logs
+    /// were created. Wakes none of them.
+    pub async fn observe_logs(&self, sleeping: usize) -> Vec<ObservedLog> {
         let inner = self.inner();
-        let running: Vec<_> = {
-            let logs = inner.logs().borrow();
-            let running = logs.iter().filter_map(|(log, here)| Some((*log, here.state.log()?.clone())));
-            running.collect()
+        let logs: BTreeSet<LogId> = {
+            let logs = inner.logs().lock();
+            logs.sleeping().take(sleeping).map(|key| key.group).chain(logs.active().keys().copied()).collect()
         };
-        let name =
-            |log: LogId| inner.view(|catalog| catalog.logs().get(&log).map(|log| log.name.to_string())).flatten();
-        let figures = running.into_iter().map(|(log, replica)| RunningLog {
-            log,
-            name: name(log).unwrap_or_else(|| log.to_string()),
-            status: replica.group().status(),
-            range: replica.range(),
-        });
-        figures.collect()
+        let mut observed = Vec::with_capacity(logs.len());
+        for log in logs {
+            observed.extend(inner.observe(log).await);
+        }
+        observed
     }
 
-    /// The replica of a log that runs here.
-    pub(super) fn running_log(&self, log: LogId) -> Option<LogReplica> {
-        match &self.inner().logs().borrow().get(&log)?.state {
-            LogState::Running(replica) => Some(replica.clone()),
-            LogState::Coordinator(_) | LogState::Failed { .. } => None,
-        }
+    /// All replicas that sleep here.
+    pub fn sleeping_replicas(&self) -> Vec<SleepingReplica> {
+        let inner = self.inner();
+        let keys: Vec<_> = {
+            let logs = inner.logs().lock();
+            logs.sleeping().map(|key| (key, !logs.joining.contains(&key.group))).collect()
+        };
+        keys.into_iter().map(|(key, votes)| SleepingReplica { key, last: inner.last_entry(key), votes }).collect()
+    }
+
+    /// Number of replicas that sleep here.
+    pub fn sleeping_count(&self) -> usize {
+        self.inner().logs().lock().sleeping().len()
+    }
+
+    /// Number of replicas that are being started or stopped.
+    pub fn changing_count(&self) -> usize {
+        self.inner().logs().lock().active().values().filter(|here| here.state.is_changing()).count()
+    }
+
+    /// Number of times that a sleeping replica was started, since the node started.
+    pub fn wake_ups(&self) -> u64 {
+        self.inner().wake_ups.load(Ordering::Relaxed)
+    }
+
+    /// Time for which the first sleeping replica has waited for its turn to resync or to trim.
+    pub fn wake_queue_delay(&self) -> Duration {
+        let (due, now) = (self.inner().logs().lock().first_check(), self.inner().environment.clock.monotonic());
+        due.map_or(Duration::ZERO, |due| now.saturating_sub(due))
     }
 
     /// Skew of the node's wall clock, and whether it prevents trimming by age.
@@ -107,12 +145,12 @@ impl RaftNode {
 
     /// The logs' replicas that should run here and do not.
     pub fn failed_replicas(&self) -> Vec<FailedReplica> {
-        let logs = self.inner().logs().borrow();
-        let failed = logs.iter().filter_map(|(log, here)| match &here.state {
+        let logs = self.inner().logs().lock();
+        let failed = logs.active().iter().filter_map(|(log, here)| match &here.state {
             LogState::Failed { reason, damaged } => {
                 Some(FailedReplica { log: *log, replica: here.replica, reason: reason.clone(), damaged: *damaged })
             }
-            LogState::Running(_) | LogState::Coordinator(_) => None,
+            _ => None,
         });
         failed.collect()
     }
@@ -128,11 +166,11 @@ impl RaftNode {
     pub fn states(&self) -> Vec<(LogId, EntryId, Bytes)> {
         let inner = self.inner();
         let catalog = inner.catalog().and_then(|group| Some((LogId::CATALOG, state_of(&group)?)));
-        let logs = inner.logs().borrow().clone();
+        let logs = inner.logs().lock().active().clone();
         let logs = logs.into_iter().filter_map(|(log, here)| match here.state {
             LogState::Running(replica) => Some((log, state_of(replica.group())?)),
             LogState::Coordinator(replica) => Some((log, state_of(replica.group())?)),
-            LogState::Failed { .. } => None,
+            _ => None,
         });
         catalog.into_iter().chain(logs).map(|(log, (applied, snapshot))| (log, applied, snapshot)).collect()
     }
@@ -149,6 +187,26 @@ impl RaftNode {
     /// Journal with the entries of its replicas.
     pub fn journal(&self) -> &Journal {
         self.inner().journal()
+    }
+}
+
+impl Inner {
+    /// The replica of a log, if it runs or sleeps.
+    pub(super) async fn observe(&self, group: LogId) -> Option<ObservedLog> {
+        let here = self.logs.lock().get(group)?;
+        let key = ReplicaKey { group, replica: here.replica };
+        let (view, status) = match here.state {
+            LogState::Running(replica) => (LogView::clone(&replica), Some(replica.group().status())),
+            LogState::Asleep(sleep) if self.journal.stalled().is_none() => {
+                (Box::pin(self.sleeping_view(key, sleep)).await?, None)
+            }
+            _ => return None,
+        };
+        let is_last_leader = match &status {
+            Some(status) => status.role == Role::Leader,
+            None => self.last_leader(key, &self.catalog_log(group)?).is_some_and(|place| place.replica == key.replica),
+        };
+        Some(ObservedLog { name: self.log_name(group), status, range: view.range(), is_last_leader, view })
     }
 }
 

@@ -1,7 +1,7 @@
 //! Logs one line for each change of a group's leader that this node learns of.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 
 use openraft::async_runtime::watch::WatchReceiver;
 use quipu_protocol::{LogId, NodeId};
@@ -11,11 +11,13 @@ use crate::group::Group;
 use crate::machine::Machine;
 
 impl Inner {
-    /// Reports the leaders of one group until its replica here stops.
-    pub(crate) fn watch_leaders<M: Machine>(self: &Arc<Self>, group: &Group<M>) {
+    /// Reports the leaders of one group until its replica here stops. A log that has slept may
+    /// elect its `last_leader` again, which is no change.
+    pub(crate) fn watch_leaders<M: Machine>(self: &Arc<Self>, group: &Group<M>, mut last_leader: Option<NodeId>) {
         // The handle would keep the replica running.
         let mut metrics = group.raft().server_metrics();
         let (id, node) = (group.key().group, Arc::downgrade(self));
+        let first_term = group.status().term.get();
         self.spawn("leader-watch", async move {
             let mut reported = None;
             loop {
@@ -27,7 +29,15 @@ impl Inner {
                 };
                 if let Some((term, leader)) = found.filter(|found| reported != Some(*found)) {
                     reported = found;
-                    report(&node, id, leader, term);
+                    let Some(node) = node.upgrade() else { return };
+                    if node.is_me(leader) {
+                        // The leader is responsible for the group's membership.
+                        node.check_again(id);
+                    }
+                    if last_leader != Some(leader) {
+                        report(&node, id, leader, term);
+                    }
+                    last_leader.take_if(|_| term > first_term);
                 }
                 if metrics.changed().await.is_err() {
                     return;
@@ -37,19 +47,11 @@ impl Inner {
     }
 }
 
-fn report(node: &Weak<Inner>, group: LogId, leader: NodeId, term: u64) {
-    let node = node.upgrade();
-    if let Some(node) = &node {
-        node.leader_changes.fetch_add(1, Ordering::Relaxed);
-        if node.is_me(leader) {
-            // The leader is responsible for the group's membership.
-            node.check_again(group);
-        }
-    }
-    let name = |node: Arc<Inner>| node.view(|catalog| catalog.logs().get(&group).map(|log| log.name.to_string()));
+fn report(node: &Inner, group: LogId, leader: NodeId, term: u64) {
+    node.leader_changes.fetch_add(1, Ordering::Relaxed);
     let log = match group {
         LogId::CATALOG => "(catalog)".to_owned(),
-        _ => node.and_then(name).flatten().unwrap_or_else(|| group.to_string()),
+        _ => node.log_name(group),
     };
     tracing::info!(log, leader = leader.get(), term, "leader changed");
 }

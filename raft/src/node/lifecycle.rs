@@ -12,7 +12,7 @@ use quipu_storage::journal::ReplicaKey;
 use tokio::sync::{Notify, oneshot};
 
 use super::inner::POISONED;
-use super::{Fatal, Inner, bootstrap, disk_watch, errors, failover, reconcile, repair, scrub};
+use super::{Fatal, Inner, bootstrap, disk_watch, errors, failover, reconcile, repair, replica_start, scrub, sleep};
 use crate::catalog::{self, Catalog, Place};
 use crate::group::{Group, Role, StartError, StopReason};
 use crate::peers::{GroupNetwork, LocalReplica};
@@ -66,6 +66,7 @@ impl Inner {
         self.spawn("registration", async move { registering.register().await });
         self.spawn("failover", failover::run(Arc::clone(self)));
         self.spawn("repair", repair::run(Arc::downgrade(self)));
+        sleep::spawn_tasks(self);
         reconcile::run(self).await;
         Ok(())
     }
@@ -122,7 +123,7 @@ impl Inner {
         let founders: Vec<Place> = founders
             .map(|it| Place { replica: ReplicaId::new(it.catalog_replica), node: NodeId::new(it.id) })
             .collect();
-        let role = reconcile::prepare_start(&self.journal, key, &founders).await.map_err(|error| fatal(&error))?;
+        let role = replica_start::prepare_start(&self.journal, key, &founders).await.map_err(|error| fatal(&error))?;
         if let Err(damage) = repair::before_start(self, key).await {
             return Err(fatal(&StartError::Damaged(damage)));
         }
@@ -155,7 +156,7 @@ impl Inner {
         });
         self.peers.registry().insert(LogId::CATALOG, replica, Arc::new(group.clone()));
         role.take(&group).await;
-        self.watch_leaders(&group);
+        self.watch_leaders(&group, None);
         self.catalog.send_replace(Some(group));
         Ok(())
     }
@@ -294,9 +295,9 @@ impl Inner {
     }
 
     pub(super) async fn shutdown(&self) {
-        // These tasks could start replicas again, so they end first.
+        // Requests and tasks could start replicas again, so that is prevented first.
+        let logs = self.logs.lock().close();
         self.tasks.lock().expect(POISONED).clear();
-        let logs = self.logs.send_replace(Default::default());
         join_all(logs.into_values().map(|log| log.state.shutdown())).await;
         if let Some(catalog) = self.catalog.send_replace(None) {
             catalog.shutdown().await;
@@ -317,9 +318,9 @@ impl Inner {
 
     /// Ends everything at once, like a crash.
     pub(super) fn abort(&self) {
+        self.logs.lock().close();
         self.tasks.lock().expect(POISONED).clear();
         self.peers.close();
-        self.logs.send_replace(Default::default());
         self.catalog.send_replace(None);
     }
 }
@@ -328,7 +329,7 @@ impl Inner {
 fn save_states(node: &Weak<Inner>) {
     let Some(node) = node.upgrade() else { return };
     let catalog = node.catalog().map(|catalog| (LogId::CATALOG, catalog.checkpoint()));
-    let logs = node.logs.borrow().clone();
+    let logs = node.logs.lock().active().clone();
     let logs = logs.into_iter().filter_map(|(id, log)| Some((id, log.state.checkpoint()?)));
     for (group, saved) in catalog.into_iter().chain(logs) {
         if let Err(error) = saved {

@@ -26,6 +26,7 @@ mod inspection;
 mod leaders;
 mod lease_pins;
 mod lifecycle;
+mod log_handle;
 mod lost_disks;
 mod peer_service;
 mod reader_groups;
@@ -34,14 +35,18 @@ mod recovery;
 mod repair;
 mod replacement;
 mod replica_replacement;
+mod replica_start;
+mod replica_table;
 mod reports;
 mod restarts;
 mod scrub;
+mod sleep;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::peer::catalog_reply::Outcome;
@@ -70,11 +75,12 @@ pub use cursor_lags::CursorLag;
 pub use errors::{
     AllocateProducerError, CatalogError, ChangeLogError, CreateLogError, Fatal, LogLookupError, NodeStartError,
 };
-pub(crate) use inner::{LocalLog, LogState};
-pub use inspection::{FailedReplica, RunningLog};
+pub use inspection::{FailedReplica, ObservedLog, SleepingReplica};
+pub use log_handle::LogHandle;
 pub use peer_service::PeersService;
 pub use reader_groups::CoordinatorLookupError;
 pub use recovery::{Recovered, RecoveryError, recover};
+pub(crate) use replica_table::{LocalLog, LogState, ReplicaTable, SleepId};
 pub use status::{ClusterStatus, LogDescription, NodeStatus, ReplicaDescription, ReplicaState};
 
 /// A running node. Clones are handles to the same one. When the last is
@@ -107,7 +113,13 @@ pub(crate) struct Inner {
     /// The catalog's replica, once it runs.
     catalog: watch::Sender<Option<Group<Catalog>>>,
     /// Replicas that the catalog assigns to this node, by log.
-    logs: watch::Sender<BTreeMap<LogId, LocalLog>>,
+    logs: ReplicaTable,
+    /// Sleeping logs whose last entries have to be compared with each peer.
+    uncompared: watch::Sender<BTreeMap<NodeId, BTreeSet<LogId>>>,
+    /// Number of times that a sleeping replica was started.
+    wake_ups: AtomicU64,
+    /// Nodes that answered when all were last asked, and the time of the last answer.
+    reachable: tokio::sync::Mutex<(Vec<NodeId>, Duration)>,
     progress: watch::Sender<Progress>,
     /// Peers that belong to another cluster, and the next step. `None` without such peers, or
     /// once a peer of this node's own cluster has answered.
@@ -199,7 +211,7 @@ impl RaftNode {
     }
 
     /// Waits until the node takes part in its cluster: its replica of the catalog knows the
-    /// cluster, and its other replicas are started.
+    /// cluster, and its other replicas can be used.
     ///
     /// # Errors
     /// If the node cannot continue.
@@ -213,7 +225,7 @@ impl RaftNode {
     }
 
     /// This node's replica of the log `name`. Asks the catalog's leader if the name is unknown
-    /// here, and waits a short time for a replica that is being started.
+    /// here. Wakes the log if it sleeps, and keeps it awake for [`NodeConfig::sleep_after`].
     ///
     /// # Errors
     /// Name the nodes with a replica, if they are known.
@@ -227,8 +239,25 @@ impl RaftNode {
     /// Name the nodes with a replica, if they are known. A deleted log is unknown, even if
     /// another one has its name.
     pub async fn log_as(&self, name: &LogName, id: Option<LogId>) -> Result<LogReplica, LogLookupError> {
-        let (id, log, replicas) = self.inner().look_up(name, id).await?;
-        self.inner().local_log(id, &log, replicas).await
+        let (id, replicas) = self.inner().look_up_local(name, id).await?;
+        match self.inner().awake(id).await {
+            Some(LogState::Running(replica)) => Ok(replica),
+            other => Err(catalog_client::unusable(other, replicas)),
+        }
+    }
+
+    /// Like [`log_as`](Self::log_as), but for local reads. Does not wake the log.
+    ///
+    /// # Errors
+    /// See [`log_as`](Self::log_as).
+    pub async fn local_log(&self, name: &LogName, id: Option<LogId>) -> Result<LogHandle, LogLookupError> {
+        let (id, replicas) = self.inner().look_up_local(name, id).await?;
+        LogHandle::open(self.inner(), id).await.map_err(|state| catalog_client::unusable(state, replicas))
+    }
+
+    /// Returns a handle for reads from `replica` that stays valid when its log falls asleep.
+    pub fn handle_of(&self, replica: LogReplica) -> LogHandle {
+        LogHandle::of(self.inner(), replica)
     }
 
     /// Id of the log `name`, if this node knows it.

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use futures_util::Stream;
 use quipu_protocol::peer::peers_server::Peers as PeersRpc;
 use quipu_protocol::peer::{
-    ConfirmDownReply, ConfirmDownRequest, FetchReply, FetchRequest, Fetched, Frame, HelloReply, HelloRequest,
-    JoinReply, JoinRequest, ProposeReply, ProposeRequest, StatusReply, StatusRequest, fetch_reply, join_reply,
-    propose_reply, refusal as refused, status_reply,
+    CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchReply, FetchRequest, Fetched, Frame,
+    HelloReply, HelloRequest, JoinReply, JoinRequest, ProposeReply, ProposeRequest, StatusReply, StatusRequest,
+    fetch_reply, join_reply, propose_reply, refusal as refused, status_reply,
 };
 use quipu_protocol::{Index, LogId, NodeId, peer};
 use tokio::sync::mpsc;
@@ -94,7 +94,7 @@ impl PeersRpc for PeersService {
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
         let request = request.into_inner();
         let outcome = match self.admit(request.from.as_ref(), request.to) {
-            Ok(()) => status_reply::Outcome::Report(self.node.report(&request.groups)),
+            Ok(()) => status_reply::Outcome::Report(self.node.report(&request.groups).await),
             Err(refusal) => status_reply::Outcome::Refusal(refusal),
         };
         Ok(Response::new(StatusReply { outcome: Some(outcome) }))
@@ -123,6 +123,16 @@ impl PeersRpc for PeersService {
             Ok(replicas) => ConfirmDownReply { replicas, refusal: None },
             Err(refusal) => ConfirmDownReply { replicas: Vec::new(), refusal: Some(refusal) },
         }))
+    }
+
+    async fn compare(&self, request: Request<CompareRequest>) -> Result<Response<CompareReply>, Status> {
+        let request = request.into_inner();
+        let compared = self.admit(request.from.as_ref(), request.to).and_then(|()| {
+            self.peers().resume_links(NodeId::new(request.from.map_or(0, |from| from.node)));
+            self.node.compare_for_peer(&request.replicas)
+        });
+        let refused = |refusal| CompareReply { refusal: Some(refusal), ..CompareReply::default() };
+        Ok(Response::new(compared.unwrap_or_else(refused)))
     }
 
     async fn control(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frames>, Status> {

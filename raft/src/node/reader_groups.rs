@@ -3,7 +3,7 @@
 use quipu_protocol::peer::catalog_reply::Outcome;
 use quipu_protocol::{LogId, NodeAddress, ReaderGroupName};
 
-use super::inner::LogState;
+use super::LogState;
 use super::{Inner, RaftNode, catalog_client};
 use crate::catalog::{self, Catalog};
 use crate::coordinator::CoordinatorReplica;
@@ -94,12 +94,10 @@ impl RaftNode {
         if here.is_none() {
             return Err(CoordinatorLookupError::NoReplicaHere { replicas });
         }
-        match inner.started(id).await {
+        match inner.awake(id).await {
             Some(LogState::Coordinator(replica)) => Ok(replica),
             Some(LogState::Failed { reason, .. }) => Err(CoordinatorLookupError::Starting { reason, replicas }),
-            Some(LogState::Running(_)) | None => {
-                Err(CoordinatorLookupError::Starting { reason: "it has not been started yet".to_owned(), replicas })
-            }
+            _ => Err(CoordinatorLookupError::Starting { reason: "it has not been started yet".to_owned(), replicas }),
         }
     }
 

@@ -40,6 +40,7 @@ use quipu_protocol::{ClusterId, LogId, LogName, NodeAddress, NodeId, ReplicaId, 
 use quipu_storage::journal::{EntryId, ReplicaKey, ReplicaState, Vote};
 use quipu_storage::{Disk, Kv, KvError, identity};
 
+use super::replica_start::prepare_start;
 use super::{Inner, NodeConfig, NodeStartError};
 use crate::catalog::{self, Catalog, GroupKind};
 use crate::coordinator::GroupCoordinator;
@@ -146,6 +147,7 @@ impl Inner {
         // 2^40 of them, because it skips 2^20 terms of the catalog.
         let used = self.vote_alone(key).await?.get() * SKIPPED_TERMS;
         let (mut intact, mut recovered) = (Vec::new(), Recovered::default());
+        self.bootstrap_unused(&catalog).await?;
         for (id, log) in catalog.logs() {
             let here = log.replica_on(self.config.node).map(|replica| ReplicaKey { group: *id, replica });
             match (log.kind, here) {
@@ -165,6 +167,19 @@ impl Inner {
             try_join_all(some.iter().map(|key| self.vote_alone(*key))).await?;
         }
         Ok(recovered)
+    }
+
+    /// Writes the first entry of logs that have slept here since their creation.
+    async fn bootstrap_unused(&self, catalog: &Catalog) -> io::Result<()> {
+        let logs: Vec<_> = catalog.logs().iter().filter(|(_, log)| log.kind == GroupKind::Records).collect();
+        for some in logs.chunks(AT_ONCE) {
+            let written = some.iter().filter_map(|(id, log)| {
+                let key = ReplicaKey { group: **id, replica: log.replica_on(self.config.node)? };
+                Some(prepare_start(&self.journal, key, &log.founders))
+            });
+            try_join_all(written).await.map_err(io::Error::other)?;
+        }
+        Ok(())
     }
 
     /// True if the journal has entries of `key`, or a snapshot, and no damage of it is known.

@@ -27,8 +27,8 @@ use quipu_protocol::{Index, LogId, NodeId, Timestamp, point};
 use quipu_storage::journal::{CorruptRange, Damage, Entry, RepairError, ReplicaKey, Survey};
 use tokio::sync::oneshot;
 
-use super::Inner;
-use super::inner::{LocalLog, LogState, POISONED};
+use super::inner::POISONED;
+use super::{Inner, LogState};
 use crate::catalog;
 use crate::log_store;
 
@@ -112,7 +112,7 @@ impl Inner {
         group: LogId,
         range: Range<Index>,
     ) -> Result<Vec<FetchedEntry>, String> {
-        let Some(key) = self.journal.replicas().into_iter().rfind(|key| key.group == group) else {
+        let Some(key) = self.journal.replicas_of(group).pop() else {
             return Ok(Vec::new());
         };
         let held = self.journal.replica(key);
@@ -159,16 +159,10 @@ impl Inner {
 
     /// Updates the reason for which a damaged replica of a log does not run.
     fn note_waiting(&self, key: ReplicaKey, why: &str) {
-        self.logs.send_if_modified(|logs| {
-            let here = logs.get_mut(&key.group).filter(|here| here.replica == key.replica);
-            match here.map(|here| &mut here.state) {
-                Some(LogState::Failed { reason, damaged: true }) if *reason != why => {
-                    why.clone_into(reason);
-                    true
-                }
-                _ => false,
-            }
-        });
+        let mut logs = self.logs.lock();
+        if let Some(LogState::Failed { damaged: true, .. }) = logs.state(key) {
+            logs.set(key, LogState::Failed { reason: why.to_owned(), damaged: true });
+        }
     }
 
     /// Counts a restart of a replica that had stopped in this process.
@@ -179,9 +173,7 @@ impl Inner {
     /// Stops a damaged replica of a log, repairs it, and lets it start again. If it cannot be
     /// repaired, requests its replacement.
     async fn repair_log(self: &Arc<Self>, key: ReplicaKey, damage: Damage) -> Result<(), String> {
-        let here = self.logs.borrow().get(&key.group).filter(|here| here.replica == key.replica).cloned();
-        let here = here.ok_or("the local copy of the catalog does not have its log")?;
-        self.stop_damaged(key, here, damage).await;
+        self.stop_damaged(key, damage).await?;
         let peers = self.view(|catalog| {
             let log = catalog.logs().get(&key.group)?;
             Some(log.wanted.iter().map(|place| place.node).collect::<Vec<NodeId>>())
@@ -192,10 +184,10 @@ impl Inner {
             Ok(()) => {
                 tracing::info!(%key, "a damaged replica is repaired");
                 self.note_recovery(key);
-                self.logs.send_if_modified(|logs| {
-                    let mended = logs.get(&key.group).is_some_and(|here| here.replica == key.replica);
-                    mended && logs.remove(&key.group).is_some()
-                });
+                let mut logs = self.logs.lock();
+                if let Some(LogState::Failed { .. }) = logs.state(key) {
+                    logs.remove(key.group);
+                }
                 self.check_again(key.group);
                 Ok(())
             }
@@ -205,27 +197,29 @@ impl Inner {
     }
 
     /// Stops a replica, after a transfer of its leadership.
-    async fn stop_damaged(&self, key: ReplicaKey, here: LocalLog, damage: Damage) {
-        let failed = LogState::Failed { reason: format!("its entries are damaged: {damage}"), damaged: true };
-        if !matches!(here.state, LogState::Failed { .. }) {
-            let local = self.peers.registry().get(key.group).filter(|local| local.replica == key.replica);
-            if let Some(local) = local
-                && self.hand_over_one(key.group, &local).await
-            {
-                point!("handed-over-for-damage");
-            }
-            self.peers.registry().remove(key.group, key.replica);
-            here.state.shutdown().await;
+    async fn stop_damaged(&self, key: ReplicaKey, damage: Damage) -> Result<(), &'static str> {
+        let local = self.peers.registry().get(key.group).filter(|local| local.replica == key.replica);
+        if let Some(local) = local
+            && self.hand_over_one(key.group, &local).await
+        {
+            point!("handed-over-for-damage");
         }
-        self.logs.send_if_modified(|logs| match logs.get_mut(&key.group) {
-            Some(here)
-                if here.replica == key.replica && !matches!(here.state, LogState::Failed { damaged: true, .. }) =>
-            {
-                here.state = failed;
-                true
+        let state = {
+            let mut logs = self.logs.lock();
+            match logs.state(key).ok_or("the local copy of the catalog does not have its log")? {
+                LogState::Failed { damaged: true, .. } => return Ok(()),
+                LogState::Starting | LogState::Stopping => return Err("it is being started or stopped"),
+                state => {
+                    logs.set(key, LogState::Stopping);
+                    state
+                }
             }
-            _ => false,
-        });
+        };
+        self.peers.registry().remove(key.group, key.replica);
+        state.shutdown().await;
+        let reason = format!("its entries are damaged: {damage}");
+        self.logs.lock().set(key, LogState::Failed { reason, damaged: true });
+        Ok(())
     }
 
     /// Fetches all lost entries of a replica that does not run.
@@ -320,6 +314,7 @@ impl Inner {
 
     /// Asks the catalog for a new replica in place of one that cannot be repaired.
     async fn request_replacement(&self, key: ReplicaKey, lost: Damage) -> Result<(), String> {
+        self.wake_peers(key).await;
         let replaced = self.change(catalog::replace_replica(key.group, key.replica)).await;
         if let Outcome::Refusal(refusal) =
             replaced.map_err(|error| format!("{lost}: the entries cannot be restored; {error}"))?

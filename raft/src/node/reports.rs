@@ -2,21 +2,21 @@
 //! of all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::peer::replica_report::{Role, State};
 use quipu_protocol::peer::{GroupVoters, JournalCounters, LowSpace, NodeReport, ReplicaReport, Voter};
-use quipu_protocol::{LogId, NodeAddress, NodeId, ReplicaId, RetentionDelay, Timestamp};
-use quipu_storage::journal::ReplicaKey;
+use quipu_protocol::{LogConfig, LogId, NodeAddress, NodeId, ReplicaId, RetentionDelay, Timestamp};
+use quipu_storage::journal::{EntryId, ReplicaKey};
 
-use super::inner::LogState;
-use super::{ClusterStatus, Inner, LogDescription, NodeStatus, ReplicaDescription, ReplicaState};
+use super::{ClusterStatus, Inner, LogDescription, LogState, NodeStatus, ReplicaDescription, ReplicaState};
 use crate::catalog::{Catalog, CatalogLog, Place};
 use crate::clocks::Skew;
 use crate::group::{self, GroupStatus};
-use crate::log::LogReplica;
+use crate::log::LogView;
 
 /// A node that does not answer within this time is reported as down.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,12 +26,15 @@ const REACH_TIMEOUT: Duration = Duration::from_millis(300);
 
 impl Inner {
     /// Report of this node on itself and on its replicas of `groups`.
-    pub(crate) fn report(&self, groups: &[u64]) -> NodeReport {
+    pub(crate) async fn report(&self, groups: &[u64]) -> NodeReport {
         let clock_ahead_ms = match self.peers.clock().skew() {
             Skew::Ahead { ms, .. } => Some(ms),
             Skew::Alone | Skew::Unmeasured => None,
         };
-        let replicas = groups.iter().filter_map(|group| self.replica_report(LogId::new(*group)));
+        let mut replicas = Vec::new();
+        for group in groups {
+            replicas.extend(self.replica_report(LogId::new(*group)).await);
+        }
         // Requests for single replicas are frequent, and need nothing else. So no work is done
         // for the other replicas.
         let is_whole = groups.is_empty();
@@ -40,7 +43,7 @@ impl Inner {
             journal: Some(self.journal_counters()),
             cpu_micros: (self.config.cpu_micros)(),
             resyncing: is_whole && self.is_resyncing(),
-            replicas: replicas.collect(),
+            replicas,
             services: Some((self.config.services)()),
             damaged_replicas: if is_whole { self.damaged_logs().len() as u64 } else { 0 },
             refetched_entries: self.journal.counters().repaired_entries,
@@ -111,56 +114,91 @@ impl Inner {
         if me.is_none_or(|should_vote| should_vote && !votes(&catalog.status(), catalog.key().replica)) {
             return true;
         }
-        let local = self.peers.registry().all().into_iter().filter(|(group, _)| *group != LogId::CATALOG);
-        local.into_iter().any(|(_, local)| !votes(&local.endpoint.status(), local.replica))
+        let mut after = LogId::CATALOG;
+        loop {
+            let mut logs = self.logs.lock();
+            let Some(log) = logs.joining.range((Excluded(after), Unbounded)).next().copied() else { return false };
+            after = log;
+            // Failed replicas are reported as such.
+            if logs.get(log).is_some_and(|here| matches!(here.state, LogState::Failed { .. })) {
+                continue;
+            }
+            if !self.peers.registry().get(log).is_some_and(|local| votes(&local.endpoint.status(), local.replica)) {
+                return true;
+            }
+            logs.joining.remove(&log);
+        }
     }
 
-    fn replica_report(&self, group: LogId) -> Option<ReplicaReport> {
-        if let Some(local) = self.peers.registry().get(group) {
-            let status = local.endpoint.status();
-            let log = self.logs.borrow().get(&group).and_then(|here| here.state.log().cloned());
-            let repair_status = self.repair_status(ReplicaKey { group, replica: local.replica });
-            return Some(ReplicaReport {
-                damaged_since: repair_status.since.map_or(0, Timestamp::get),
-                refetched_entries: repair_status.refetched,
-                ..running(group, local.replica, &status, log.as_ref())
-            });
-        }
-        let here = self.logs.borrow().get(&group).cloned()?;
-        let state = match here.state {
-            LogState::Failed { damaged: true, .. } => State::Damaged,
-            LogState::Failed { .. } => State::Failed,
-            LogState::Running(_) | LogState::Coordinator(_) => State::Starting,
+    async fn replica_report(&self, group: LogId) -> Option<ReplicaReport> {
+        // A replica that wakes up or falls asleep is healthy, and has a state again in a moment.
+        let settled = self.logs.wait_for(group, |here| here.is_none_or(|here| !here.state.is_changing()).then_some(()));
+        let _ = self.environment.clock.timeout(self.config.group.heartbeat, settled).await;
+        let (observed, log) = (self.observe(group).await, self.catalog_log(group));
+        let content = observed.as_ref().zip(log).map(|(observed, log)| content(&observed.view, &log.config));
+        let (replica, report) = match (self.peers.registry().get(group), observed) {
+            (Some(local), _) => (local.replica, running(&local.endpoint.status(), content.unwrap_or_default())),
+            (None, Some(observed)) => (observed.view.key().replica, self.asleep(&observed.view, content?)),
+            (None, None) => {
+                let here = self.logs.lock().get(group)?;
+                let state = match here.state {
+                    LogState::Failed { damaged: true, .. } => State::Damaged,
+                    LogState::Failed { .. } => State::Failed,
+                    _ => State::Starting,
+                };
+                (here.replica, ReplicaReport { state: state.into(), ..ReplicaReport::default() })
+            }
         };
-        let repair_status = self.repair_status(ReplicaKey { group, replica: here.replica });
+        let repair_status = self.repair_status(ReplicaKey { group, replica });
         Some(ReplicaReport {
             group: group.get(),
-            replica: here.replica.get(),
-            state: state.into(),
+            replica: replica.get(),
             damaged_since: repair_status.since.map_or(0, Timestamp::get),
             refetched_entries: repair_status.refetched,
-            ..ReplicaReport::default()
+            ..report
         })
+    }
+
+    /// Completes the report of a sleeping replica.
+    fn asleep(&self, view: &LogView, content: ReplicaReport) -> ReplicaReport {
+        let key = view.key();
+        let held = self.journal.replica(key).unwrap_or_default();
+        let votes = view.membership().is_settled_voter(key.replica) || !self.logs.lock().joining.contains(&key.group);
+        ReplicaReport {
+            state: State::Asleep.into(),
+            role: if votes { Role::Follower } else { Role::Learner }.into(),
+            term: held.vote.map_or(0, |vote| vote.term.get()),
+            last_index: index(held.last),
+            durable_index: index(held.durable),
+            applied_index: index(view.applied()),
+            ..content
+        }
     }
 
     /// Report of `node`, if it answers.
     pub(super) async fn report_of(&self, node: NodeId, groups: &[u64], deadline: Duration) -> Option<NodeReport> {
         if self.is_me(node) {
-            return Some(self.report(groups));
+            return Some(self.report(groups).await);
         }
         // Boxed, so that the futures of callers do not contain a client each.
         let report: BoxFuture<'_, _> = Box::pin(self.peers.report(node, groups.to_vec(), deadline));
         report.await.ok()
     }
 
-    /// Nodes that answer now.
+    /// Nodes that answer now. Concurrent calls share their requests.
     pub(super) async fn reachable_nodes(&self) -> Vec<NodeId> {
+        let called = self.environment.clock.monotonic();
+        let mut reachable = self.reachable.lock().await;
+        if reachable.1 > called {
+            return reachable.0.clone();
+        }
         let nodes: Vec<NodeId> = self.view(|catalog| catalog.nodes().keys().copied().collect()).unwrap_or_default();
         let asked = nodes.into_iter().map(|node| async move {
             let report = self.report_of(node, &[LogId::CATALOG.get()], REACH_TIMEOUT).await;
             report.map(|_| node)
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        *reachable = (join_all(asked).await.into_iter().flatten().collect(), self.environment.clock.monotonic());
+        reachable.0.clone()
     }
 
     /// Status of the cluster, as this node sees it.
@@ -198,7 +236,8 @@ impl Inner {
         let leader = reports.iter().filter(|(_, it)| leads(it));
         let leader = leader.filter_map(|(node, it)| Some((*node, replica(it)?))).max_by_key(|(_, it)| it.term);
         let foremost = leader.map(|(_, it)| it);
-        let foremost = foremost.or_else(|| reports.values().filter_map(replica).max_by_key(|it| it.end));
+        let foremost =
+            foremost.or_else(|| reports.values().filter_map(replica).max_by_key(|it| (it.end, it.last_index)));
         let foremost = foremost.unwrap_or_default();
         let address = |node: NodeId| peers.iter().find(|it| it.node == node).map(|it| it.address.clone());
         let describe = |place: &Place| {
@@ -218,7 +257,7 @@ impl Inner {
             foremost,
             replicas: log.wanted.iter().map(describe).collect(),
             age_retention_held: log.config.retention_ms.is_some()
-                && leader.is_some_and(|(node, _)| holding.contains(&node)),
+                && leader.map_or_else(|| reports.keys().eq(&holding), |(node, _)| holding.contains(&node)),
         }
     }
 }
@@ -239,23 +278,18 @@ impl ReplicaAnswer {
     }
 }
 
-fn running(group: LogId, replica: ReplicaId, status: &GroupStatus, log: Option<&LogReplica>) -> ReplicaReport {
-    let range = log.map(LogReplica::range);
-    // Unreadable rows stop the replica soon. Until then its report is incomplete.
-    let retained = log.and_then(|log| log.retained().ok()).unwrap_or_default();
-    let cursors = log.map(|log| log.local_cursors(|cursors| cursors.totals())).unwrap_or_default();
-    let leases = log.map(LogReplica::local_lease_totals).unwrap_or_default();
-    let delay = log.and_then(|log| log.retention_delay().ok().flatten());
-    let (uncounted_ms, trimmed_at) = RetentionDelay::fields(delay);
+fn index(id: Option<EntryId>) -> u64 {
+    id.map_or(0, |id| id.index.get())
+}
+
+/// Completes the report of a running replica.
+fn running(status: &GroupStatus, content: ReplicaReport) -> ReplicaReport {
     let role = match status.role {
         group::Role::Leader => Role::Leader,
         group::Role::Follower => Role::Follower,
         group::Role::Learner => Role::Learner,
     };
-    let index = |id: Option<quipu_storage::journal::EntryId>| id.map_or(0, |id| id.index.get());
     ReplicaReport {
-        group: group.get(),
-        replica: replica.get(),
         state: State::Running.into(),
         role: role.into(),
         leader: status.leader.map_or(0, |(replica, _)| replica.get()),
@@ -263,8 +297,19 @@ fn running(group: LogId, replica: ReplicaId, status: &GroupStatus, log: Option<&
         last_index: index(status.last),
         durable_index: index(status.durable),
         applied_index: index(status.applied),
-        start: range.map_or(0, |range| range.start().get()),
-        end: range.map_or(0, |range| range.end().get()),
+        ..content
+    }
+}
+
+/// The part of a report that describes records, cursors and leases.
+fn content(log: &LogView, config: &LogConfig) -> ReplicaReport {
+    // Unreadable rows are restored soon. Until then the report is incomplete.
+    let (range, retained) = (log.range(), log.retained().unwrap_or_default());
+    let (cursors, leases) = (log.local_cursors(|cursors| cursors.totals()), log.local_lease_totals());
+    let (uncounted_ms, trimmed_at) = RetentionDelay::fields(log.retention_delay(config).ok().flatten());
+    ReplicaReport {
+        start: range.start().get(),
+        end: range.end().get(),
         bytes: retained.bytes,
         entries: retained.entries,
         cursors: cursors.count,

@@ -21,8 +21,7 @@ use quipu_protocol::point;
 use quipu_storage::journal::{Journal, ReplicaKey};
 use tokio::sync::oneshot;
 
-use super::Inner;
-use super::inner::{LocalLog, LogState};
+use super::{Inner, LocalLog, LogState};
 
 /// Wait before the first restart. Doubled with each further failure.
 const FIRST_WAIT: Duration = Duration::from_secs(1);
@@ -84,9 +83,14 @@ fn has_failed(here: &LocalLog) -> bool {
 }
 
 impl Inner {
+    /// See [`is_on_stable_storage`].
+    pub(super) async fn is_on_stable_storage(&self, key: ReplicaKey) -> bool {
+        is_on_stable_storage(&self.journal, key).await
+    }
+
     fn failed_with_whole_entries(&self) -> Vec<ReplicaKey> {
-        let logs = self.logs.borrow();
-        let failed = logs.iter().filter(|(_, here)| has_failed(here));
+        let logs = self.logs.lock();
+        let failed = logs.active().iter().filter(|(_, here)| has_failed(here));
         failed.map(|(group, here)| ReplicaKey { group: *group, replica: here.replica }).collect()
     }
 
@@ -99,11 +103,10 @@ impl Inner {
         }
         let ready = on_stable_storage(&self.journal, keys).await;
         for key in &ready {
-            let removed = self.logs.send_if_modified(|logs| {
-                let same = logs.get(&key.group).is_some_and(|here| here.replica == key.replica && has_failed(here));
-                same && logs.remove(&key.group).is_some()
-            });
-            if removed {
+            let mut logs = self.logs.lock();
+            if logs.get(key.group).is_some_and(|here| here.replica == key.replica && has_failed(&here)) {
+                logs.remove(key.group);
+                drop(logs);
                 point!("replica-restarted");
                 tracing::info!(%key, "a failed replica is started again");
                 self.note_recovery(*key);

@@ -26,6 +26,7 @@ mod liveness;
 mod outbound;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
@@ -51,7 +52,7 @@ use crate::gauge::Gauge;
 pub(crate) use disk_history::{DiskReports, check_starts, refusal};
 pub(crate) use framing::pieces::{Arrived, Incoming};
 pub(crate) use framing::{StreamKind, convert};
-pub(crate) use inbound::registry::{LocalReplica, Registry};
+pub(crate) use inbound::registry::{LocalReplica, Registry, SleepControl};
 pub(crate) use inbound::session;
 pub(crate) use outbound::network::GroupNetwork;
 
@@ -83,6 +84,8 @@ pub(crate) struct Peers {
     /// Connections for unary calls, by address.
     channels: Mutex<BTreeMap<String, Channel>>,
     registry: Registry,
+    /// Number of the next session of appends. A replica that starts again repeats none.
+    next_session: AtomicU64,
     /// Streams that peers have opened to this node.
     served: load::ServedStreams,
     /// Peers whose last stream has ended, until they are checked.
@@ -115,6 +118,7 @@ impl Peers {
             me: RwLock::new(me),
             addresses: RwLock::new(addresses),
             disk_history: Mutex::default(),
+            next_session: AtomicU64::new(1),
             served: Mutex::default(),
             disconnected: watch::Sender::default(),
             is_closed: watch::channel(false).0,
@@ -299,7 +303,7 @@ impl Peers {
         self.disk_history.lock().expect(POISONED).reported()
     }
 
-    /// Discards what streams keep for the local replica `key`, which was removed permanently.
+    /// Discards what streams keep for the local replica `key`, which was removed or has fallen asleep.
     pub(crate) fn forget_replica(&self, key: ReplicaKey) {
         load::forget_replica(&self.served, key);
     }

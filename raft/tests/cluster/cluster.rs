@@ -33,6 +33,7 @@ pub(crate) struct Cluster {
     scrub_interval: Duration,
     space_check_interval: Duration,
     group: GroupOptions,
+    sleep_after: Option<Duration>,
 }
 
 struct Node {
@@ -79,6 +80,7 @@ impl Cluster {
             scrub_interval: Duration::from_secs(3600),
             space_check_interval: Duration::from_secs(1),
             group: GroupOptions::default(),
+            sleep_after: Some(NodeConfig::SLEEP_AFTER),
         }
     }
 
@@ -103,6 +105,12 @@ impl Cluster {
     /// Sets the interval at which nodes check their free space.
     pub(crate) fn with_space_checked_every(mut self, interval: Duration) -> Self {
         self.space_check_interval = interval;
+        self
+    }
+
+    /// Sets the time after which idle logs sleep; `None` keeps them awake.
+    pub(crate) fn sleeping_after(mut self, idle: Option<Duration>) -> Self {
+        self.sleep_after = idle;
         self
     }
 
@@ -181,6 +189,7 @@ impl Cluster {
         config.scrub_interval = self.scrub_interval;
         config.space_check_interval = self.space_check_interval;
         config.group = self.group.clone();
+        config.sleep_after = self.sleep_after;
         config.replaces_disk = self.nodes[&id].replaces_disk;
         config
     }

@@ -152,7 +152,9 @@ async fn leader_that_gets_read_errors_while_it_replicates_hands_over_before_it_s
 }
 
 async fn a_leader_that_cannot_send_hands_over_before_it_stops(spoil: fn(&MemoryDisk, u64)) {
-    let mut cluster = Cluster::new(3).with_segments_of(1 << 20).without_cache().with_stable_leaders().found().await;
+    // With these timeouts the log would sleep, and so stop, before the lost disk is replaced.
+    let cluster = Cluster::new(3).with_segments_of(1 << 20).without_cache().with_stable_leaders().sleeping_after(None);
+    let mut cluster = cluster.found().await;
     cluster.create(1, "orders", v1::LogConfig::default()).await;
     for number in 0..VALUES {
         cluster.append("orders", &value(number)).await;

@@ -13,5 +13,6 @@ mod large;
 mod lost_disks;
 mod metadata;
 mod network;
+mod sleep;
 mod space;
 mod staleness;

@@ -27,7 +27,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status, Streaming};
 
 use super::{MAX_MESSAGE_BYTES, cursors, log_id, log_ref};
-use crate::services::log::{Log, PendingAppend};
+use crate::services::log::{CachedLog, Log, PendingAppend};
 use crate::services::windows::Window;
 use crate::services::{SharedNode, shutting_down};
 
@@ -91,7 +91,7 @@ enum Requests {
 
 /// Appends to one log on this stream, oldest first.
 struct LogQueue {
-    log: Log,
+    log: CachedLog,
     pending: VecDeque<InFlight>,
 }
 
@@ -144,7 +144,8 @@ impl Pipeline {
                     }
                     Poll::Ready(Ok(log)) => {
                         self.drop_idle_queues();
-                        self.queues.insert(request.log.clone(), LogQueue { log, pending: VecDeque::new() });
+                        self.queues
+                            .insert(request.log.clone(), LogQueue { log: log.into_cached(), pending: VecDeque::new() });
                         self.requests = self.route(stream, request);
                     }
                     Poll::Ready(Err(refusal)) => {
@@ -162,25 +163,24 @@ impl Pipeline {
 
     /// Proposes the append, after looking up its log if necessary.
     fn route(&mut self, stream: Streaming<v1::AppendRequest>, request: v1::AppendRequest) -> Requests {
-        let id = log_id(request.log_id);
-        // An idle log that the request does not mean gives way to the one that it means.
-        let stale = |queue: &LogQueue| queue.pending.is_empty() && !queue.log.is_meant_by(id);
-        if self.queues.get(&request.log).is_some_and(stale) {
-            self.queues.remove(&request.log);
-        }
-        let Some(queue) = self.queues.get_mut(&request.log) else {
-            let (shared, log) = (Arc::clone(&self.shared), log_ref(&request.log, request.log_id));
-            let lookup = async move { Log::find(&shared, log?).await }.boxed();
-            return Requests::LookingUp(stream, request, lookup);
+        let queue = self.queues.get_mut(&request.log);
+        let log = queue.as_ref().and_then(|queue| queue.log.reuse(&self.shared, log_id(request.log_id)));
+        let (queue, log) = match (queue, log) {
+            (Some(queue), Some(log)) => (queue, log),
+            (Some(queue), None) if !queue.pending.is_empty() => {
+                // The appends in flight are answered soon, and a retry can succeed.
+                let reason = "appends to a stopped replica or to another log of that name are in flight on this stream";
+                self.answer(request.request, 0, Err(v1::Error::unavailable(reason)));
+                return Requests::Open(stream);
+            }
+            _ => {
+                let (shared, log) = (Arc::clone(&self.shared), log_ref(&request.log, request.log_id));
+                let lookup = async move { Log::find(&shared, log?).await }.boxed();
+                return Requests::LookingUp(stream, request, lookup);
+            }
         };
-        if !queue.log.is_meant_by(id) {
-            // The appends in flight are answered soon, and a retry can succeed.
-            let refusal = v1::Error::unavailable("appends to another log of that name are in flight on this stream");
-            self.answer(request.request, 0, Err(refusal));
-            return Requests::Open(stream);
-        }
         let (bytes, conditions) = (request.batch.len(), conditions(&request));
-        match conditions.and_then(|conditions| queue.log.append(request.batch, conditions, self.client_span)) {
+        match conditions.and_then(|conditions| log.append(request.batch, conditions, self.client_span)) {
             Ok(outcome) => {
                 queue.pending.push_back(InFlight { request: request.request, bytes, outcome });
                 self.in_flight.add(bytes);
@@ -213,7 +213,7 @@ impl Pipeline {
                 }
                 self.in_flight.remove(oldest.bytes);
                 self.shared.metrics.append(oldest.bytes, &outcome);
-                self.answers.push_back(response(oldest.request, queue.log.id(), outcome));
+                self.answers.push_back(response(oldest.request, queue.log.id, outcome));
                 queue.pending.pop_front();
             }
         }

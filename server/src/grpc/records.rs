@@ -45,10 +45,9 @@ impl Records for RecordsService {
         let v1::AppendRequest { request, log, batch, log_id, .. } = message;
         let bytes = batch.len();
         let log = async { Log::find(&self.shared, log_ref(&log, log_id)?).await }.await;
-        let appended =
-            async { log.as_ref().map_err(Clone::clone)?.append(batch, conditions?, client_span)?.await }.await;
-        self.shared.metrics.append(bytes, &appended);
         let id = log.as_ref().map_or_else(|_| LogId::default(), Log::id);
+        let appended = async { log?.append(batch, conditions?, client_span)?.await }.await;
+        self.shared.metrics.append(bytes, &appended);
         Ok(Response::new(append::response(request, id, Ok(appended.map_err(status)?))))
     }
 

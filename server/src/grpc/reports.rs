@@ -71,6 +71,7 @@ fn replica_state(state: replica_report::State) -> replica_description::State {
         replica_report::State::Failed => State::Failed,
         replica_report::State::Starting => State::Starting,
         replica_report::State::Damaged => State::Damaged,
+        replica_report::State::Asleep => State::Asleep,
     }
 }
 

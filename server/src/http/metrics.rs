@@ -17,7 +17,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use quipu_protocol::LogId;
 use quipu_raft::group::{GroupStatus, Role};
-use quipu_raft::node::{CursorLag, FailedReplica, Gauge, RunningLog};
+use quipu_raft::node::{CursorLag, FailedReplica, Gauge, ObservedLog};
 use quipu_raft::{Pinned, Skew};
 use quipu_storage::journal::{Counters, EntryId};
 
@@ -29,9 +29,10 @@ pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0
 ///
 /// # Errors
 /// If the text cannot be written, which does not happen in memory.
-pub(super) fn text(state: &HttpState) -> Result<String, fmt::Error> {
+pub(super) async fn text(state: &HttpState) -> Result<String, fmt::Error> {
+    let snapshot = Snapshot::of(state).await;
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(Snapshot::of(state)));
+    registry.register_collector(Box::new(snapshot));
     let mut text = String::new();
     openmetrics::encode(&mut text, &registry)?;
     Ok(text)
@@ -54,7 +55,10 @@ struct Snapshot {
     append_errors: Vec<(&'static str, u64)>,
     read_errors: Vec<(&'static str, u64)>,
     leads_catalog: bool,
-    logs: Vec<RunningLog>,
+    /// All running replicas, and the sleeping ones that may be shown.
+    logs: Vec<ObservedLog>,
+    asleep: usize,
+    wake_queue_delay_seconds: f64,
     failed_replicas: Vec<FailedReplica>,
     shown: usize,
     cursors: Vec<CursorLag>,
@@ -64,15 +68,15 @@ struct Snapshot {
 }
 
 impl Snapshot {
-    fn of(state: &HttpState) -> Self {
+    async fn of(state: &HttpState) -> Self {
         let shared = &state.shared;
         let (node, metrics) = (&shared.node, &shared.metrics);
         let catalog = node.replicas().into_iter().find(|(group, ..)| *group == LogId::CATALOG);
         let (skew, age_retention_held) = node.skew();
-        let logs = node.running_logs();
+        let shown = usize::try_from(shared.settings.metrics_logs).unwrap_or(usize::MAX);
+        let logs = node.observe_logs(shown).await;
         let most = usize::try_from(shared.settings.metrics_cursors).unwrap_or(usize::MAX);
         let (cursors, cursors_left_out) = node.cursor_lags(&logs, most);
-        let shown = usize::try_from(shared.settings.metrics_logs).unwrap_or(usize::MAX);
         let lease_pins = node.lease_pins(&logs[..logs.len().min(shown)]);
         Self {
             ready: state.health.is_serving(),
@@ -99,11 +103,14 @@ impl Snapshot {
                 ("quipu_read_batches", "Batches sent to readers", metrics.read_batches.get()),
                 ("quipu_read_bytes", "Bytes of batches sent to readers", metrics.read_bytes.get()),
                 ("quipu_leader_changes", "Leader changes of groups with a replica here", node.leader_changes()),
+                ("quipu_wake_ups", "Starts of sleeping replicas", node.wake_ups()),
             ],
             append_errors: metrics.append_errors.by_reason().collect(),
             read_errors: metrics.read_errors.by_reason().collect(),
             leads_catalog: catalog.is_some_and(|(.., status)| status.role == Role::Leader),
             logs,
+            asleep: node.sleeping_count(),
+            wake_queue_delay_seconds: node.wake_queue_delay().as_secs_f64(),
             cursors,
             cursors_left_out,
             lease_pins,
@@ -207,11 +214,16 @@ impl Snapshot {
     }
 
     fn replicas(&self, page: &mut Page<'_>) -> fmt::Result {
-        let running = |which: fn(&GroupStatus) -> bool| self.logs.iter().filter(|log| which(&log.status)).count();
+        let running = |which: fn(&GroupStatus) -> bool| {
+            self.logs.iter().filter(|log| log.status.as_ref().is_some_and(which)).count()
+        };
         let led = running(|status| status.role == Role::Leader);
         let leaderless = running(|status| status.leader.is_none());
         let damaged = self.failed_replicas.iter().filter(|failed| failed.damaged).count();
-        page.gauge("quipu_replicas", "Running replicas of logs", self.logs.len())?;
+        page.gauge("quipu_replicas", "Running replicas of logs", running(|_| true))?;
+        page.gauge("quipu_replicas_asleep", "Replicas that do not run because their logs are idle", self.asleep)?;
+        let delay = "Longest wait of a sleeping replica for its turn to resync or to trim";
+        page.gauge("quipu_wake_queue_delay_seconds", delay, self.wake_queue_delay_seconds)?;
         page.gauge("quipu_replicas_led", "Running replicas that lead", led)?;
         page.gauge("quipu_replicas_leaderless", "Running replicas that know no leader", leaderless)?;
         page.gauge(
@@ -221,13 +233,13 @@ impl Snapshot {
         )?;
         page.gauge("quipu_replicas_damaged", "Replicas that do not run because of damaged entries", damaged)?;
         page.gauge("quipu_catalog_led", "1 while this node leads the catalog", u64::from(self.leads_catalog))?;
-        let left_out = self.logs.len().saturating_sub(self.shown);
+        let left_out = (running(|_| true) + self.asleep).saturating_sub(self.shown);
         page.gauge("quipu_logs_not_shown", "Logs without series of their own, beyond server.metrics_logs", left_out)
     }
 
     fn each_log(&self, page: &mut Page<'_>) -> fmt::Result {
         let shown = || self.logs.iter().take(self.shown);
-        let of = |value: fn(&RunningLog) -> u64| shown().map(move |log| ([("log", log.name.as_str())], value(log)));
+        let of = |value: fn(&ObservedLog) -> u64| shown().map(move |log| ([("log", log.name.as_str())], value(log)));
         page.gauges("quipu_log_start_offset", "First readable offset here", of(|log| log.range.start().get()))?;
         page.gauges(
             "quipu_log_end_offset",
@@ -235,8 +247,13 @@ impl Snapshot {
             of(|log| log.range.end().get()),
         )?;
         page.gauges("quipu_log_leader", "1 while the replica here leads", of(|log| u64::from(leads(log))))?;
+        page.gauges("quipu_log_asleep", "1 while the replica here sleeps", of(|log| u64::from(log.status.is_none())))?;
         let lag = "Committed entries that are not applied here yet";
-        page.gauges("quipu_log_applied_lag_entries", lag, of(|log| behind(log.status.committed, log.status.applied)))?;
+        page.gauges(
+            "quipu_log_applied_lag_entries",
+            lag,
+            of(|log| log.status.as_ref().map_or(0, |it| behind(it.committed, it.applied))),
+        )?;
         let lag = "Entries that the slowest replica has not fsynced, according to the leader";
         let led = shown().filter(|log| leads(log)).map(|log| ([("log", log.name.as_str())], furthest_behind(log)));
         page.gauges("quipu_log_replication_lag_entries", lag, led)?;
@@ -266,12 +283,12 @@ impl Snapshot {
     }
 }
 
-fn leads(log: &RunningLog) -> bool {
-    log.status.role == Role::Leader
+fn leads(log: &ObservedLog) -> bool {
+    log.status.as_ref().is_some_and(|status| status.role == Role::Leader)
 }
 
-fn furthest_behind(log: &RunningLog) -> u64 {
-    let status = &log.status;
+fn furthest_behind(log: &ObservedLog) -> u64 {
+    let Some(status) = &log.status else { return 0 };
     status.matched.values().map(|matched| behind(status.last, *matched)).max().unwrap_or_default()
 }
 

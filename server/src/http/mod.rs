@@ -121,8 +121,8 @@ async fn serve(
 async fn answer_one(connection: Incoming, environment: &Environment, state: Arc<HttpState>) {
     let limit = Duration::from_millis(state.shared.settings.http_connection_ms);
     let service = service_fn(move |request: Request<Body>| {
-        let answer = answer(&state, request.method(), request.uri().path());
-        async move { Ok::<_, Infallible>(answer) }
+        let state = Arc::clone(&state);
+        async move { Ok::<_, Infallible>(answer(&state, request.method(), request.uri().path()).await) }
     });
     let served = http1::Builder::new()
         .keep_alive(false)
@@ -140,11 +140,11 @@ async fn answer_one(connection: Incoming, environment: &Environment, state: Arc<
     }
 }
 
-fn answer(state: &HttpState, method: &Method, path: &str) -> Response<Full<Bytes>> {
-    let respond = match path {
-        "/metrics" => metrics,
-        "/healthz" => healthz,
-        "/readyz" => readyz,
+async fn answer(state: &HttpState, method: &Method, path: &str) -> Response<Full<Bytes>> {
+    let response = match path {
+        "/metrics" => metrics(state).boxed(),
+        "/healthz" => async { healthz(state) }.boxed(),
+        "/readyz" => async { readyz(state) }.boxed(),
         _ => return text(StatusCode::NOT_FOUND, "not found: expected /metrics, /healthz or /readyz\n"),
     };
     if !matches!(*method, Method::GET | Method::HEAD) {
@@ -152,11 +152,11 @@ fn answer(state: &HttpState, method: &Method, path: &str) -> Response<Full<Bytes
         refused.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         return refused;
     }
-    respond(state)
+    response.await
 }
 
-fn metrics(state: &HttpState) -> Response<Full<Bytes>> {
-    match metrics::text(state) {
+async fn metrics(state: &HttpState) -> Response<Full<Bytes>> {
+    match metrics::text(state).await {
         Ok(metrics) => with_type(StatusCode::OK, metrics::CONTENT_TYPE, metrics),
         Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("the metrics cannot be written: {error}\n")),
     }

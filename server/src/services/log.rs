@@ -10,7 +10,8 @@ use quipu_protocol::trace::TraceContext;
 use quipu_protocol::{CursorName, LogId, LogName, v1};
 use quipu_raft::group::BarrierError;
 use quipu_raft::{
-    AppendConditions, Appended, CommandError, CursorAction, CursorAnswer, LogReplica, check_batch, limits_timestamps,
+    AppendConditions, Appended, CommandError, CursorAction, CursorAnswer, LogReplica, WeakReplica, check_batch,
+    limits_timestamps,
 };
 
 use super::traced_append::TracedAppend;
@@ -35,6 +36,22 @@ pub(crate) struct Log {
     shared: SharedNode,
 }
 
+/// A log that a connection has used before. It may fall asleep meanwhile.
+pub(crate) struct CachedLog {
+    pub(crate) id: LogId,
+    name: LogName,
+    replica: WeakReplica,
+}
+
+impl CachedLog {
+    /// Returns the log for a request that means the log `id`, or any of that name. `None` if it has
+    /// to be found again.
+    pub(crate) fn reuse(&self, shared: &SharedNode, id: Option<LogId>) -> Option<Log> {
+        let replica = self.replica.reuse().filter(|_| id.is_none_or(|id| id == self.id))?;
+        Some(Log { name: self.name.clone(), replica, shared: Arc::clone(shared) })
+    }
+}
+
 impl Log {
     /// Finds a log for an operation of its leader. Waits a short time during an election.
     pub(crate) async fn find(shared: &SharedNode, log: LogRef) -> Result<Self, v1::Error> {
@@ -50,15 +67,15 @@ impl Log {
         self.replica.group().key().group
     }
 
-    /// Returns true if a request for the log `id` means this one; `None` means any.
-    pub(crate) fn is_meant_by(&self, id: Option<LogId>) -> bool {
-        id.is_none_or(|id| id == self.id())
+    /// Keeps the log for later requests.
+    pub(crate) fn into_cached(self) -> CachedLog {
+        CachedLog { id: self.id(), replica: self.replica.downgrade(), name: self.name }
     }
 
     /// Proposes `batch` after all batches that were proposed before, or rejects it. `client_span` is
     /// the client's span.
     pub(crate) fn append(
-        &self,
+        self,
         batch: Bytes,
         mut conditions: AppendConditions,
         client_span: Option<TraceContext>,
@@ -72,12 +89,12 @@ impl Log {
             carried.commit = carried.commit.take().map(|commit| cursors::of_other_log(commit, self.id()));
         }
         let outcome = self.replica.append_for(batch, conditions, traced.as_ref().map(TracedAppend::context));
-        let log = self.clone();
+        let Self { name, shared, .. } = self;
         Ok(async move {
-            let refused = |error| error_mapping::of_append(&log.shared.node, &log.name, producer, error);
+            let refused = |error| error_mapping::of_append(&shared.node, &name, producer, error);
             let outcome = outcome.await.map_err(refused);
             if let Some(traced) = traced {
-                traced.finish(&log.shared, &log.name, bytes, &outcome);
+                traced.finish(&shared, &name, bytes, &outcome);
             }
             outcome
         }

@@ -15,18 +15,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{self, Either};
 use quipu_protocol::batch::PlacedBatch;
 use quipu_protocol::{LogId, LogName, Offset, OffsetRange, Timestamp, v1};
-use quipu_raft::{LogReplica, ReadChunk, ReadError, SeekResult, StopReason};
+use quipu_raft::{LogHandle, ReadChunk, ReadError, SeekResult, StopReason};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::log::LogRef;
 use super::staleness::{Consistency, ReadConditions, Staleness};
 use super::{SharedNode, error_mapping, shutting_down};
 
-/// Interval at which a linearizable read that waits at the end checks that it waits at the log's
-/// leader. At a leader that was cut off, it would wait for ever.
+/// Interval at which a linearizable read that waits at the end checks that its replica has the
+/// newest records. At a replica that was cut off, it would wait for ever.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The readable range of a log.
@@ -74,13 +73,13 @@ pub(crate) struct Records {
 /// Returns where a log starts and ends.
 pub(crate) async fn offsets(shared: &SharedNode, log: &LogRef, consistency: Consistency) -> Result<Offsets, v1::Error> {
     let (replica, settled) = settled_range(shared, log, consistency).await?;
-    let log = replica.group().key().group;
+    let log = replica.view().key().group;
     if consistency == Consistency::Linearizable {
         return Ok(Offsets { log, range: settled, staleness: None });
     }
     // Determined before the range, which can only be newer then.
     let before = replica.staleness();
-    let range = replica.range();
+    let range = replica.view().range();
     Ok(Offsets { log, range, staleness: Some(Staleness::of(shared, before)) })
 }
 
@@ -89,19 +88,20 @@ async fn settled_range(
     shared: &SharedNode,
     log: &LogRef,
     consistency: Consistency,
-) -> Result<(LogReplica, OffsetRange), v1::Error> {
+) -> Result<(LogHandle, OffsetRange), v1::Error> {
     let name = &log.name;
-    let found = shared.node.log_as(name, log.id).await;
     if consistency == Consistency::Local {
+        let found = shared.node.local_log(name, log.id).await;
         let replica = found.map_err(|error| error_mapping::of_lookup_for_replica(shared, name, error))?;
-        let range = replica.range();
+        let range = replica.view().range();
         return Ok((replica, range));
     }
+    let found = shared.node.log_as(name, log.id).await;
     let replica = found.map_err(|error| error_mapping::of_lookup_for_leader(name, error))?;
     replica.group().wait_for_leader().await;
     let range =
         replica.linearizable_range().await.map_err(|error| error_mapping::of_range(&shared.node, name, error))?;
-    Ok((replica, range))
+    Ok((shared.node.handle_of(replica), range))
 }
 
 /// Finds the first record at or after `at`, with the given consistency.
@@ -111,17 +111,17 @@ pub(crate) async fn offset_at(
     at: Timestamp,
     consistency: Consistency,
 ) -> Result<(LogId, SeekResult), v1::Error> {
-    let (replica, _) = settled_range(shared, log, consistency).await?;
+    let (mut replica, _) = settled_range(shared, log, consistency).await?;
     let most = usize::try_from(shared.settings.max_decompressed_bytes).unwrap_or(usize::MAX);
     let found = replica.seek(at, most).await;
     let found = found.map_err(|error| refusal(shared, &log.name, &replica, Offset::ZERO, error))?;
-    Ok((replica.group().key().group, found))
+    Ok((replica.view().key().group, found))
 }
 
 /// Converts the error of a read. If the replica has stopped, its data may have been deleted.
-fn refusal(shared: &SharedNode, name: &LogName, replica: &LogReplica, at: Offset, error: ReadError) -> v1::Error {
+fn refusal(shared: &SharedNode, name: &LogName, replica: &LogHandle, at: Offset, error: ReadError) -> v1::Error {
     match error {
-        ReadError::Storage(reason) | ReadError::Unavailable(reason) if replica.group().is_stopped() => {
+        ReadError::Storage(reason) | ReadError::Unavailable(reason) if replica.is_outdated() => {
             tracing::debug!(log = %name, %reason, "a replica that was read from has stopped");
             error_mapping::of_stopped(&shared.node, name, &StopReason::Shutdown)
         }
@@ -133,7 +133,7 @@ fn refusal(shared: &SharedNode, name: &LogName, replica: &LogReplica, at: Offset
 pub(crate) struct Reader {
     shared: SharedNode,
     name: LogName,
-    replica: LogReplica,
+    replica: LogHandle,
     /// Offset of the next record to send.
     next: Offset,
     stop: Stop,
@@ -178,10 +178,10 @@ impl Reader {
     /// Checks a request, and determines its first offset.
     pub(crate) async fn open(shared: &SharedNode, request: ReadRequest) -> Result<Self, v1::Error> {
         let ReadRequest { log, start, max_records, max_bytes, follow, consistency, conditions } = request;
-        let (replica, _) = settled_range(shared, &log, consistency).await?;
-        conditions.wait_until_applied(shared, &log.name, &replica).await?;
-        conditions.check_age(shared, &replica, replica.staleness())?;
-        let range = replica.range();
+        let (mut replica, _) = settled_range(shared, &log, consistency).await?;
+        conditions.wait_until_applied(shared, &log.name, &mut replica).await?;
+        conditions.check_age(shared, &mut replica).await?;
+        let range = replica.view().range();
         let next = match start {
             Start::Offset(offset) => offset,
             Start::First => range.start(),
@@ -223,15 +223,14 @@ impl Reader {
                 return Err(shutting_down());
             }
             // Determined before the read, whose data can only be newer then.
-            let before = self.replica.staleness();
-            self.conditions.check_age(&self.shared, &self.replica, before)?;
+            let before = self.conditions.check_age(&self.shared, &mut self.replica).await?;
             let read = self.replica.read(self.next, self.max_bytes).await;
             let chunk = read.map_err(|error| refusal(&self.shared, &self.name, &self.replica, self.next, error))?;
             // The first answer contains the reader's position, even at the end.
             if !chunk.batches.is_empty() || self.progress == Progress::NotStarted || self.stop.reached(self.next) {
                 let local = self.consistency == Consistency::Local;
                 let staleness = local.then(|| Staleness::of(&self.shared, before));
-                return Ok(Records { log: self.replica.group().key().group, chunk: self.take(chunk), staleness });
+                return Ok(Records { log: self.replica.view().key().group, chunk: self.take(chunk), staleness });
             }
             self.wait_for_more().await?;
         }
@@ -252,19 +251,17 @@ impl Reader {
     }
 
     /// Waits until the log has grown beyond the reader's position.
-    async fn wait_for_more(&self) -> Result<(), v1::Error> {
-        let grown = std::pin::pin!(self.replica.wait_past(self.next));
-        let ends = std::pin::pin!(self.shared.shutdown.cancelled());
-        let either = future::select(grown, ends);
-        match self.shared.environment.clock.timeout(LEADER_CHECK_INTERVAL, either).await {
-            Ok(Either::Left((grown, _))) => {
-                grown.map_err(|reason| error_mapping::of_stopped(&self.shared.node, &self.name, &reason))
-            }
-            Ok(Either::Right(_)) => Err(shutting_down()),
+    async fn wait_for_more(&mut self) -> Result<(), v1::Error> {
+        let Self { shared, name, replica, .. } = self;
+        let grown = shared.shutdown.run_until_cancelled(replica.wait_past(self.next));
+        match shared.environment.clock.timeout(LEADER_CHECK_INTERVAL, grown).await {
+            Ok(Some(grown)) => grown.map_err(|reason| error_mapping::of_stopped(&shared.node, name, &reason)),
+            Ok(None) => Err(shutting_down()),
             Err(_) if self.consistency == Consistency::Local => Ok(()),
             Err(_) => {
-                let range = self.replica.linearizable_range().await;
-                range.map(drop).map_err(|error| error_mapping::of_range(&self.shared.node, &self.name, error))
+                // Boxed, because it is large and rare.
+                let confirmed = Box::pin(replica.confirm_newest()).await;
+                confirmed.map_err(|error| error_mapping::of_range(&shared.node, name, error))
             }
         }
     }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use quipu_protocol::{LogName, Offset, v1};
-use quipu_raft::LogReplica;
+use quipu_raft::LogHandle;
 
 use super::{Shared, error_mapping, shutting_down};
 
@@ -65,10 +65,10 @@ impl ReadConditions {
         &self,
         shared: &Shared,
         name: &LogName,
-        replica: &LogReplica,
+        replica: &mut LogHandle,
     ) -> Result<(), v1::Error> {
         let Some(last) = self.at_least.get().checked_sub(1).map(Offset::new) else { return Ok(()) };
-        if replica.range().end() > last {
+        if replica.view().range().end() > last {
             return Ok(());
         }
         let there = async {
@@ -81,23 +81,25 @@ impl ReadConditions {
             }
         };
         let waited = shared.environment.clock.timeout(self.wait, there).await;
-        waited.unwrap_or_else(|_| Err(v1::Error::not_yet_applied(shared.node_id, self.at_least, replica.range().end())))
+        waited.unwrap_or_else(|_| {
+            Err(v1::Error::not_yet_applied(shared.node_id, self.at_least, replica.view().range().end()))
+        })
     }
 
-    /// Rejects answers that may be older than allowed. `before` is the staleness of `replica`
-    /// before the read.
-    pub(super) fn check_age(
+    /// Returns the staleness of `replica` before a read. Fails if answers may be older than allowed.
+    pub(super) async fn check_age(
         &self,
         shared: &Shared,
-        replica: &LogReplica,
-        before: quipu_raft::Staleness,
-    ) -> Result<(), v1::Error> {
-        let Some(max_age_ms) = self.max_age_ms else { return Ok(()) };
+        replica: &mut LogHandle,
+    ) -> Result<quipu_raft::Staleness, v1::Error> {
+        let Some(max_age_ms) = self.max_age_ms else { return Ok(replica.staleness()) };
+        replica.keep_awake().await;
+        let before = replica.staleness();
         let Staleness { leader_end, age_ms } = Staleness::of(shared, before);
         if age_ms.is_some_and(|age| age <= max_age_ms) {
-            return Ok(());
+            return Ok(before);
         }
-        let (node, end) = (shared.node_id.get(), replica.range().end().get());
+        let (node, end) = (shared.node_id.get(), replica.view().range().end().get());
         Err(v1::Error::too_stale(v1::TooStale { node, max_age_ms, age_ms, end, leader_end: leader_end.max(end) }))
     }
 }

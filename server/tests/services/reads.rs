@@ -144,3 +144,26 @@ async fn thousands_of_readers_at_old_offsets_wait_for_the_disk_and_none_fails() 
     }
     assert_eq!(waiting(), 0);
 }
+
+#[tokio::test]
+async fn open_streams_let_a_log_sleep_and_continue_afterwards() {
+    let node = Node::with_log_as(config_with(1, &[("raft.sleep_after_ms", 100)])).await;
+    let mut tail = start(&node, v1::ReadRequest { follow: true, ..read(From::Offset(0)) }).await;
+    within(tail.message()).await.expect("the reader's position");
+    let (requests, sent) = tokio::sync::mpsc::unbounded_channel();
+    let sent = futures_util::stream::unfold(sent, |mut sent| async { Some((sent.recv().await?, sent)) });
+    let mut answers = within(node.records().append(sent)).await.expect("a stream").into_inner();
+    let asleep = async || while node.described().await.replicas[0].state() != v1::replica_description::State::Asleep {};
+    for offset in 0..3 {
+        within(asleep()).await;
+        let append = v1::AppendRequest { log: LOG.to_owned(), batch: batch(&["a"]), ..v1::AppendRequest::default() };
+        requests.send(append).expect("the stream is open");
+        let outcome = within(answers.message()).await.expect("no error").expect("an answer").outcome;
+        assert!(matches!(outcome, Some(v1::append_response::Outcome::Appended(_))), "{outcome:?}");
+        let records = within(tail.message()).await.expect("no error").expect("an answer");
+        assert_eq!(values(&records.batches), numbered(&[(offset, "a")]));
+    }
+    within(asleep()).await;
+    let local = v1::ReadRequest { consistency: Consistency::Local.into(), ..read(From::Offset(0)) };
+    assert_eq!(all(&node, v1::ReadRequest { max_age_ms: Some(5_000), ..local }).await.len(), 3);
+}

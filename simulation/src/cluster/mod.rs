@@ -141,12 +141,13 @@ impl Node {
 
     /// Tasks of its process, for a node with this number of peers and of logs with retention.
     pub(crate) fn tasks(&self, peers: u64, retention_logs: u64) -> Tasks {
+        let changing = self.server().map_or(0, |server| server.node().changing_count() as u64);
         let mut state = self.state();
         let alive = state.tasks.as_ref().map_or(0, tokio::runtime::RuntimeMetrics::num_alive_tasks);
         state.most_tasks = state.most_tasks.max(alive);
         // With a relay, its tasks cannot be told apart from the node's own.
         let alive = if self.host.message_faults.is_some() { 0 } else { alive };
-        Tasks { alive: alive as u64, peers, retention_logs }
+        Tasks { alive: alive as u64, peers, retention_logs, changing }
     }
 
     /// Replaces its disk. No process may be running.

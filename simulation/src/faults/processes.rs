@@ -28,6 +28,7 @@ pub(crate) const POINTS: &[&str] = &[
     "entry-applied",
     "state-saved",
     "replica-started",
+    "replica-unloaded",
     "cluster-bootstrapped",
     "cluster-joined",
     "membership-step",

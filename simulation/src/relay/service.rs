@@ -10,8 +10,8 @@ use quipu_protocol::environment::Environment;
 use quipu_protocol::peer::peers_client::PeersClient;
 use quipu_protocol::peer::peers_server::Peers;
 use quipu_protocol::peer::{
-    ConfirmDownReply, ConfirmDownRequest, FetchReply, FetchRequest, Frame, HelloReply, HelloRequest, JoinReply,
-    JoinRequest, ProposeReply, ProposeRequest, StatusReply, StatusRequest,
+    CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchReply, FetchRequest, Frame, HelloReply,
+    HelloRequest, JoinReply, JoinRequest, ProposeReply, ProposeRequest, StatusReply, StatusRequest,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -165,6 +165,11 @@ impl Peers for RelayService {
 
     async fn confirm_down(&self, request: Request<ConfirmDownRequest>) -> Result<Response<ConfirmDownReply>, Status> {
         let call = |mut node: PeersClient<_>, request| async move { node.confirm_down(request).await };
+        self.call(request.into_inner(), Repeatable::Yes, call).await
+    }
+
+    async fn compare(&self, request: Request<CompareRequest>) -> Result<Response<CompareReply>, Status> {
+        let call = |mut node: PeersClient<_>, request| async move { node.compare(request).await };
         self.call(request.into_inner(), Repeatable::Yes, call).await
     }
 

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use futures_util::Stream;
 use quipu_protocol::peer::peers_server::Peers;
 use quipu_protocol::peer::{
-    ConfirmDownReply, ConfirmDownRequest, FetchReply, FetchRequest, Frame, HelloReply, HelloRequest, Introduction,
-    JoinReply, JoinRequest, Piece, ProposeReply, ProposeRequest, StatusReply, StatusRequest, frame,
+    CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchReply, FetchRequest, Frame, HelloReply,
+    HelloRequest, Introduction, JoinReply, JoinRequest, Piece, ProposeReply, ProposeRequest, StatusReply,
+    StatusRequest, frame,
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
@@ -78,6 +79,10 @@ impl Peers for Echo {
 
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
         Ok(Response::new(StatusReply::default()))
+    }
+
+    async fn compare(&self, _: Request<CompareRequest>) -> Result<Response<CompareReply>, Status> {
+        Err(Status::unimplemented("not asked"))
     }
 
     async fn confirm_down(&self, _: Request<ConfirmDownRequest>) -> Result<Response<ConfirmDownReply>, Status> {

@@ -24,6 +24,10 @@ impl Run<'_> {
         self.until(lease, |_| false);
         let Some(node) = self.leaders().into_iter().next().filter(|_| self.is_whole()) else { return };
         let mut leaderless = self.groups_led_by(|leader| leader == node);
+        if !self.scenario.keeps_logs_awake() {
+            // A leader that is killed while its log falls asleep may have no follower left to notice.
+            leaderless.retain(|group| *group == LogId::CATALOG);
+        }
         self.stop_node(node, Stop::Killed);
         let replaced = self.until(lease, |run| {
             leaderless = &leaderless - &run.groups_led_by(|leader| leader != node);

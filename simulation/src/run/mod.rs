@@ -16,6 +16,7 @@ mod failover;
 mod followers;
 mod judge;
 mod observations;
+mod sleep;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -138,6 +139,7 @@ impl<'a> Run<'a> {
             history: history.clone(),
             recorder: recorder.clone(),
             logs: Arc::new(scenario.logs.clone()),
+            breaks: scenario.breaks,
             stage: current_stage,
             counters: Arc::default(),
             tick: Duration::from_millis(scenario.timing.tick_ms),
@@ -196,6 +198,7 @@ impl<'a> Run<'a> {
         self.phase(Phase::Healing);
         self.heal();
         self.phase(Phase::Liveness);
+        self.check_catch_up();
         self.check_liveness();
         self.stage.send_replace(Stage::Finish);
         let clients = self.scenario.clients.len();
@@ -304,6 +307,7 @@ impl<'a> Run<'a> {
         self.check_equal_states();
         self.judge_copies(&copies);
         self.check_leaders();
+        self.check_idle_logs();
         self.check_leftover_tasks();
         self.check_failover();
     }
@@ -330,9 +334,13 @@ impl<'a> Run<'a> {
 
     /// Checks that no replica campaigns against a leader, if nothing is wrong.
     fn check_leaders(&mut self) {
-        let before = self.always.leaders();
+        let mut before = self.always.leaders();
         let watched = self.scenario.election_timeout() * STAYING_TIMEOUTS;
-        self.until(watched, |_| false);
+        self.until(watched, |run| {
+            // A wake-up needs an election.
+            run.sleeping_groups().iter().for_each(|group| _ = before.remove(group));
+            false
+        });
         let after = self.always.leaders();
         for (group, led) in before {
             let now = after.get(&group);

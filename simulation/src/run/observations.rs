@@ -64,7 +64,7 @@ impl Run<'_> {
             }
         }
         if let CopyStatus::Resyncing { node, boot, targets } = &self.copy_status
-            && self.always.is_resynced(*node, *boot, targets)
+            && self.is_resynced(*node, *boot, targets)
         {
             self.recorder.mark(now, "a-replaced-disk-was-resynced");
             self.copy_status = CopyStatus::Good;
@@ -86,7 +86,7 @@ impl Run<'_> {
         leaders.into_iter().filter(|node| self.cluster.nodes[node].is_up()).collect()
     }
 
-    /// Returns true if every replica of every group runs, votes and has everything.
+    /// Returns true if every replica of every group runs or sleeps, votes and has everything.
     pub(crate) fn is_whole(&mut self) -> bool {
         self.missing().is_none()
     }
@@ -108,6 +108,9 @@ impl Run<'_> {
             for (group, replica, status) in server.node().replicas() {
                 groups.entry(group).or_default().push((replica, status));
             }
+        }
+        if let Some(missing) = self.missing_in_sleep() {
+            return Some(missing);
         }
         for (group, replicas) in &groups {
             if self.always.is_gone(*group) {

@@ -33,6 +33,27 @@ pub struct Scenario {
     pub clients: Vec<ClientPlan>,
     /// Faults, in the order in which they begin.
     pub faults: Vec<FaultPlan>,
+    /// Times in which all clients pause, so that logs fall asleep.
+    #[serde(default)]
+    pub breaks: Option<Breaks>,
+}
+
+/// Work and breaks of all clients, in turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Breaks {
+    /// Time between two breaks, in milliseconds.
+    pub work_ms: u64,
+    /// Length of a break, in milliseconds.
+    pub break_ms: u64,
+}
+
+impl Breaks {
+    /// Remaining time of the break at `now`; zero between two breaks.
+    pub(crate) fn left(self, now: Duration) -> Duration {
+        let period = (self.work_ms + self.break_ms).max(1);
+        let into = u64::try_from(now.as_millis()).unwrap_or_default() % period;
+        Duration::from_millis(if into < self.work_ms { 0 } else { period - into })
+    }
 }
 
 /// A log that is created at the beginning.
@@ -213,6 +234,17 @@ pub enum Job {
         /// Longest pause between two steps, in milliseconds.
         pause_ms: u64,
     },
+    /// Creates logs at once, and appends to one of them now and then.
+    Visit {
+        /// Number of logs.
+        logs: u64,
+        /// Number of replicas.
+        replicas: u32,
+        /// Longest pause between two appends, in milliseconds.
+        pause_ms: u64,
+        /// Duration of the job, in milliseconds.
+        lasts_ms: u64,
+    },
     /// Creates logs.
     Create {
         /// Number of logs.
@@ -269,7 +301,7 @@ impl Scenario {
         if chance.random_range(0..4) == 0 {
             settings.insert("journal.staged_bytes".to_owned(), (64 << 10) * chance.random_range(1..=8));
         }
-        Self { seed, nodes, logs, settings, timing, clients, faults }
+        Self { seed, nodes, logs, settings, timing, clients, faults, breaks: None }
             .with_rot()
             .with_copies_to_spare()
             .with_trims()
@@ -287,6 +319,12 @@ impl Scenario {
             .with_suspensions()
             .with_failing_metadata()
             .with_a_lone_fault()
+            .with_sleep()
+    }
+
+    /// Returns true if logs never sleep.
+    pub(crate) fn keeps_logs_awake(&self) -> bool {
+        self.settings.get("raft.sleep_after_ms") == Some(&0)
     }
 
     /// Returns true if processes are started under the numbers of nodes.

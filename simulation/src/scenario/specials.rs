@@ -5,7 +5,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::{FaultPlan, Job, LogPlan, Scenario};
+use super::{Breaks, FaultPlan, Job, LogPlan, Scenario};
 use crate::faults::Kind;
 use crate::workloads::groups::{GROUPS, SHARED};
 use crate::workloads::pipeline::OUTPUT;
@@ -54,8 +54,13 @@ const ONE_IN_LONE: u32 = 8;
 /// Time without other faults after it, in which it is judged, in milliseconds.
 const QUIET_MS: u64 = 3_500;
 
+/// One run in this many, of the fast ones with sleeping logs, has hundreds of them.
+const ONE_IN_CROWDED: u32 = 6;
+
 /// Separates the random numbers for bit rot from all others.
 const OF_ROT: u64 = 1 << 62;
+/// Same for sleeping logs.
+const OF_SLEEP: u64 = 0x51ee9;
 /// Same for trims.
 const OF_TRIMS: u64 = 0x7213;
 /// Same for retention.
@@ -93,6 +98,37 @@ const OF_LONE_FAULTS: u64 = 0x10e7;
 const SPARE: u32 = 3;
 
 impl Scenario {
+    /// Lets logs fall asleep soon in two runs of five, and never in one.
+    pub(super) fn with_sleep(mut self) -> Self {
+        let mut chance = StdRng::seed_from_u64(self.seed ^ OF_SLEEP);
+        let sleep_after_ms = match chance.random_range(0..5) {
+            0 => 0,
+            1 | 2 => return self,
+            _ => self.settings["raft.heartbeat_ms"] * chance.random_range(1..=6),
+        };
+        self.settings.insert("raft.sleep_after_ms".to_owned(), sleep_after_ms);
+        if sleep_after_ms == 0 {
+            return self;
+        }
+        // Some breaks end just while the logs fall asleep.
+        let break_ms = sleep_after_ms + chance.random_range(0..=1_200);
+        self.breaks = Some(Breaks { work_ms: chance.random_range(300..=1_500), break_ms });
+        let is_fast = self.timing.latency_ms <= 5 && self.timing.disk_us.1 <= 1_000;
+        let (logs, pause_ms, wake_ups) = match is_fast && chance.random_range(0..ONE_IN_CROWDED) == 0 {
+            true => (chance.random_range(200..=300), 20, 32),
+            false => (chance.random_range(2..=6), 300, chance.random_range(1..=4)),
+        };
+        self.settings.insert("raft.background_wake_ups".to_owned(), wake_ups);
+        // As many replicas as the faults of this scenario require.
+        self.clients[0].jobs.push(Job::Visit {
+            logs,
+            replicas: self.logs[0].replicas,
+            pause_ms,
+            lasts_ms: self.timing.chaos_ms,
+        });
+        self
+    }
+
     /// Adds bit rot and misreads to some scenarios, with nodes that scrub again and again.
     pub(super) fn with_rot(mut self) -> Self {
         let mut chance = StdRng::seed_from_u64(self.seed ^ OF_ROT);

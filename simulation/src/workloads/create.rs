@@ -1,11 +1,18 @@
 //! Creates logs while faults strike, and appends a little to each.
 
+use std::time::Duration;
+
+use futures_util::future::join_all;
 use quipu_protocol::LogId;
 use quipu_sdk::{CreateLogError, LogConfig, LogName, ProducerConfig};
 
 use super::append::outcome;
 use super::{Context, record};
+use crate::environment::clock::now;
 use crate::history::{AppendConditions, Call, Outcome};
+
+/// Number of creations that a visitor has in flight.
+const CREATED_AT_ONCE: usize = 16;
 
 pub(super) async fn run(context: Context, logs: u64, replicas: u32, pause_ms: u64) {
     for _ in 0..logs {
@@ -17,6 +24,21 @@ pub(super) async fn run(context: Context, logs: u64, replicas: u32, pause_ms: u6
         let config = LogConfig { replicas: Some(replicas), ..LogConfig::default() };
         create(&context, &name, name.as_str(), config).await;
         append_one(&context, &name).await;
+    }
+}
+
+/// Creates logs at once, and appends to one of them now and then. Most of them sleep at any time.
+pub(super) async fn visit(context: Context, logs: u64, replicas: u32, pause_ms: u64, lasts_ms: u64) {
+    let end = now() + Duration::from_millis(lasts_ms);
+    let names: Vec<LogName> = (0..logs).map(|_| context.shared.counters.log().parse().expect("a good name")).collect();
+    let config = LogConfig { replicas: Some(replicas), ..LogConfig::default() };
+    for some in names.chunks(CREATED_AT_ONCE).take_while(|_| now() < end) {
+        join_all(some.iter().map(|name| create(&context, name, name.as_str(), config))).await;
+    }
+    while context.is_working() && now() < end {
+        let Some(name) = usize::try_from(context.below(logs)).ok().and_then(|at| names.get(at)) else { return };
+        append_one(&context, name).await;
+        context.pause(pause_ms).await;
     }
 }
 

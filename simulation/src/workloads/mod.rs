@@ -36,7 +36,7 @@ use crate::environment::clock::{Suspensions, now};
 use crate::event::{CallResult, EventKind};
 use crate::history::{AppendConditions, Call, History, Outcome};
 use crate::recorder::Recorder;
-use crate::scenario::{ClientPlan, Job, LogPlan};
+use crate::scenario::{Breaks, ClientPlan, Job, LogPlan};
 use pipeline::Steps;
 use recreate::RecreatedLogs;
 use trim::Trimmed;
@@ -62,6 +62,7 @@ pub(crate) struct Shared {
     pub(crate) history: History,
     pub(crate) recorder: Recorder,
     pub(crate) logs: Arc<Vec<LogPlan>>,
+    pub(crate) breaks: Option<Breaks>,
     /// Current stage.
     pub(crate) stage: watch::Receiver<Stage>,
     pub(crate) counters: Arc<Counters>,
@@ -174,10 +175,13 @@ impl Context {
         random.below(bound.max(1))
     }
 
-    /// Waits for a random time up to `longest_ms`.
+    /// Waits for a random time up to `longest_ms`, and then for the end of a break.
     pub(crate) async fn pause(&self, longest_ms: u64) {
         let wait = Duration::from_micros(self.below(longest_ms * 1_000));
         self.environment.clock.sleep(wait).await;
+        if let Some(breaks) = self.shared.breaks.filter(|_| self.is_working()) {
+            self.environment.clock.sleep(breaks.left(now())).await;
+        }
     }
 
     /// Returns true while clients should work.
@@ -255,6 +259,9 @@ async fn do_job(context: Context, job: Job) {
         Job::Recreate { replicas, pause_ms } => recreate::run(context, replicas, pause_ms).await,
         Job::Repeat { log, pause_ms } => repeat::run(context, log, pause_ms).await,
         Job::Create { logs, replicas, pause_ms } => create::run(context, logs, replicas, pause_ms).await,
+        Job::Visit { logs, replicas, pause_ms, lasts_ms } => {
+            create::visit(context, logs, replicas, pause_ms, lasts_ms).await;
+        }
     }
 }
 

@@ -66,6 +66,12 @@ impl<M: Machine> Shared<M> {
         }
     }
 
+    /// Returns true if a running replica of a log would purge entries now.
+    pub(crate) fn has_purgeable(&self, step: u64) -> bool {
+        let step = worthwhile(step, self.snapshot_bytes.load(Ordering::Relaxed));
+        self.unpurged().is_some() || self.purgeable(step).is_ok_and(|last| last.map(|last| last.index) > self.purged())
+    }
+
     /// Ensures that a restart does not bring back an older state than the current one: a start
     /// applies the entries that the journal has as committed. Writes no snapshot.
     pub(crate) async fn keep(&self) -> io::Result<()> {

@@ -429,6 +429,8 @@ impl<M: Machine> ErasedMachine for Shared<M> {
 /// State machine that openraft uses for a [`Machine`].
 pub struct MachineStore {
     machine: Arc<dyn ErasedMachine>,
+    /// Sends nothing: see [`Self::dropped`].
+    alive: watch::Sender<()>,
 }
 
 impl MachineStore {
@@ -448,7 +450,12 @@ impl MachineStore {
 
     /// Wraps a machine that others read as well.
     pub(crate) fn of<M: Machine>(machine: Arc<Shared<M>>) -> Self {
-        Self { machine }
+        Self { machine, alive: watch::Sender::default() }
+    }
+
+    /// Returns a channel that closes once openraft does not change the machine any more.
+    pub(crate) fn dropped(&self) -> watch::Receiver<()> {
+        self.alive.subscribe()
     }
 }
 

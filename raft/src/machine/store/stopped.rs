@@ -1,21 +1,64 @@
-//! State of a replica that does not run. Only the [recovery](crate::node::recover) of a cluster uses
-//! this.
+//! State of a replica that does not run: for reads of a sleeping log, and for the
+//! [recovery](crate::node::recover) of a cluster.
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 
 use openraft::StoredMembership as RaftStoredMembership;
 use quipu_protocol::NodeId;
+use quipu_storage::Kv;
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 
-use super::{Shared, compaction};
-use crate::entry::Membership;
-use crate::log_store;
+use super::{POISONED, Shared, compaction};
+use crate::entry::{self, Membership};
+use crate::log_store::{self, LogStore};
 use crate::machine::Machine;
 use crate::machine::saved::SavedState;
-use crate::types::{self, Member};
+use crate::types::{self, Member, StoredMembership};
+
+/// Largest cost of the entries that are applied to load a state, in bytes.
+const MAX_LOAD_BYTES: u64 = 1 << 20;
 
 impl<M: Machine> Shared<M> {
+    /// Loads the state after the last entry that the journal has as committed. Writes nothing.
+    /// `machine` has applied nothing.
+    ///
+    /// # Errors
+    /// Also if the saved state is far behind. A running replica saves a newer one.
+    pub(crate) async fn committed_state(
+        machine: M,
+        journal: &Journal,
+        kv: Arc<dyn Kv>,
+        key: ReplicaKey,
+    ) -> io::Result<Arc<Self>> {
+        let log = LogStore::new(key, journal.clone(), MAX_LOAD_BYTES);
+        let shared = Self::open(&log, machine, kv, u64::MAX).await.map_err(io::Error::other)?;
+        let end = journal.replica(key).and_then(|held| held.committed).map_or(0, |last| last.index.next().get());
+        let mut next = shared.applied.borrow().map_or(0, |applied| applied.index.next().get());
+        while next < end {
+            let entries = log_store::read(journal, key, next..end, MAX_LOAD_BYTES).await.map_err(io::Error::other)?;
+            if entries.first().is_none_or(|first| first.id.index.get() != next) {
+                return Err(io::Error::new(io::ErrorKind::NotFound, format!("entry {next} is gone")));
+            }
+            for stored in entries {
+                if shared.state.read().expect(POISONED).unsaved > MAX_LOAD_BYTES {
+                    return Err(io::Error::other("the saved state is far behind the journal"));
+                }
+                let id = stored.id;
+                shared.apply(entry::from_stored(stored)?)?;
+                shared.applied.send_replace(Some(id));
+                next += 1;
+            }
+        }
+        Ok(shared)
+    }
+
+    /// Membership as of the last applied entry.
+    pub(crate) fn membership(&self) -> StoredMembership {
+        self.state.read().expect(POISONED).membership.clone()
+    }
+
     /// State after the last entry in the journal, committed or not. `machine` has applied nothing.
     pub(crate) async fn last_state(machine: M, journal: &Journal, key: ReplicaKey) -> io::Result<M> {
         let mut state = machine.blank();

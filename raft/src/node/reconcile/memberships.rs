@@ -9,7 +9,7 @@ use quipu_protocol::{LogId, NodeId, ReplicaId};
 use super::Scope;
 use super::membership_plan::{WantedMembership, is_settled, next_change};
 use crate::catalog::{Catalog, CatalogLog, CatalogNode};
-use crate::group::{Group, Role};
+use crate::group::{Group, GroupStatus, Role};
 use crate::node::Inner;
 
 /// Longest wait for one change. Its effect is visible in any case.
@@ -73,6 +73,14 @@ fn change_next(node: &Arc<Inner>, catalog: &Group<Catalog>, busy: &Arc<Mutex<BTr
         }
     });
     true
+}
+
+impl Inner {
+    /// True if the leader of `log` with this `status` can change its membership now, or is doing so.
+    pub(in crate::node) fn has_membership_change(&self, log: LogId, status: &GroupStatus) -> bool {
+        let next = self.catalog_log(log).and_then(|log| next_change(&wanted_in_log(&log), status));
+        next.is_some() || !status.membership_committed
+    }
 }
 
 fn wanted_in_log(log: &CatalogLog) -> WantedMembership {

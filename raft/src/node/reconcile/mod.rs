@@ -32,12 +32,11 @@ use crate::group::{Group, Role};
 use crate::node::{Fatal, Inner};
 
 pub(crate) use membership_plan::CAUGHT_UP_ENTRIES;
-pub(crate) use replicas::prepare_start;
 
 /// Longest time between two passes.
 const PASS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Interval at which all groups are checked, in case a pass has missed something.
+/// Interval at which all groups that are awake are checked, in case a pass has missed something.
 const FULL_PASS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Groups that a pass checks.
@@ -83,7 +82,7 @@ struct Reconciler {
     nodes: BTreeMap<NodeId, CatalogNode>,
     /// Version of the catalog that the last pass has processed; `None` before the first one.
     version: Option<u64>,
-    /// Time at which all groups are checked again.
+    /// Time at which all groups that are awake are checked again.
     all_due: Duration,
     removals: removal::Removals,
     memberships: memberships::Memberships,
@@ -119,19 +118,19 @@ impl Reconciler {
 
     /// Groups that this pass has to check, and the version of the catalog that it processes.
     fn scope(&mut self) -> (u64, Scope) {
-        let asked = self.node.take_unchecked();
+        let mut asked = self.node.take_unchecked();
         let now = self.node.environment().clock.monotonic();
-        let acted_upon = self.version.filter(|_| now < self.all_due);
+        if now >= self.all_due {
+            self.all_due = now + FULL_PASS_INTERVAL;
+            asked.extend(self.node.logs().lock().active().keys().chain([&LogId::CATALOG]));
+        }
         let (version, changed) = self.catalog.view(|catalog| {
-            let changed = acted_upon.and_then(|version| catalog.changed_since(version));
+            let changed = self.version.and_then(|version| catalog.changed_since(version));
             (catalog.version(), changed)
         });
         match changed {
             Some(changed) => (version, Scope::Groups(changed.into_iter().chain(asked).collect())),
-            None => {
-                self.all_due = now + FULL_PASS_INTERVAL;
-                (version, Scope::All)
-            }
+            None => (version, Scope::All),
         }
     }
 

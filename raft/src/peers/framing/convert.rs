@@ -73,6 +73,11 @@ pub(crate) fn check_answer(vote: &Vote, term: u64) -> Result<(), Unreadable> {
     }
 }
 
+/// Converts an id that is only compared with others.
+pub(crate) fn send_entry_id(id: EntryId) -> peer::EntryId {
+    peer::EntryId { term: id.term.get(), index: id.index.get() }
+}
+
 fn sent_id(id: &RaftLogId) -> peer::EntryId {
     peer::EntryId { term: id.leader_id.term, index: id.index }
 }

@@ -3,10 +3,10 @@
 //! A message names the group and the replica id that it is for. A replica answers for no other
 //! id, so messages for the replicas of a lost disk are refused. A message for a group that is
 //! not known *yet* waits a short time, because the sender's catalog may be ahead of this
-//! node's.
+//! node's. A message for a sleeping replica wakes it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -17,8 +17,9 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use quipu_protocol::environment::{BoxFuture, Clock};
-use quipu_protocol::peer::{Heartbeat, Refusal, refusal as refused};
+use quipu_protocol::peer::{Heartbeat, Refusal, Sleep, refusal as refused};
 use quipu_protocol::{LogId, ReplicaId, Term};
+use quipu_storage::journal::ReplicaKey;
 use tokio::sync::watch;
 
 use crate::group::{ElectionState, Group, GroupStatus, MembershipChange};
@@ -207,10 +208,22 @@ impl<M: Machine> Endpoint for Group<M> {
     }
 }
 
+/// Interface of a node for messages that wake its replicas or put them to sleep.
+pub(crate) trait SleepControl: Send + Sync {
+    /// Starts the replica if it sleeps, and waits until it is registered or cannot be.
+    /// `leader_term` is set for messages of a leader.
+    fn wake_for_message(self: Arc<Self>, key: ReplicaKey, leader_term: Option<Term>) -> BoxFuture<'static, ()>;
+    /// Makes a replica campaign that has just started. Returns false if it declines.
+    fn on_wake(self: Arc<Self>, key: ReplicaKey) -> BoxFuture<'static, bool>;
+    /// Returns true if the replica can sleep, and `None` if its answer should not count.
+    fn on_sleep(self: Arc<Self>, key: ReplicaKey, request: Sleep) -> Option<bool>;
+}
+
 /// The local replicas.
 pub(crate) struct Registry {
     clock: Arc<dyn Clock>,
     replicas: Mutex<BTreeMap<LogId, LocalReplica>>,
+    sleep_control: OnceLock<Weak<dyn SleepControl>>,
     /// Changes with `replicas`, and with the version of the catalog that was processed.
     changes: watch::Sender<CatalogProgress>,
 }
@@ -234,7 +247,21 @@ struct CatalogProgress {
 
 impl Registry {
     pub(in crate::peers) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, replicas: Mutex::default(), changes: watch::channel(CatalogProgress::default()).0 }
+        Self {
+            clock,
+            replicas: Mutex::default(),
+            sleep_control: OnceLock::new(),
+            changes: watch::channel(CatalogProgress::default()).0,
+        }
+    }
+
+    /// Connects the registry to its node. Only the first call counts.
+    pub(crate) fn set_sleep_control(&self, control: Weak<dyn SleepControl>) {
+        self.sleep_control.get_or_init(|| control);
+    }
+
+    pub(super) fn sleep_control(&self) -> Option<Arc<dyn SleepControl>> {
+        self.sleep_control.get()?.upgrade()
     }
 
     /// Makes `replica` of `group` addressable for peers.
@@ -252,8 +279,7 @@ impl Registry {
         }
     }
 
-    /// Records that every replica that the catalog's `version` assigns here was started, or
-    /// cannot be.
+    /// Records that every replica that the catalog's `version` assigns here is known to the node.
     pub(crate) fn settle(&self, version: u64) {
         self.changes.send_if_modified(|settled| {
             let later = version > settled.version;
@@ -289,11 +315,18 @@ impl Registry {
         group: LogId,
         to: ReplicaId,
         version: u64,
+        leader_term: Option<Term>,
     ) -> Result<Arc<dyn Endpoint>, Refusal> {
+        if let Some(local) = self.get(group).filter(|local| local.replica == to) {
+            return Ok(local.endpoint);
+        }
         let mut changes = self.changes.subscribe();
         let found = self.clock.timeout(UNKNOWN_GROUP_WAIT, async {
             loop {
                 let settled = *changes.borrow_and_update();
+                if let Some(control) = self.sleep_control() {
+                    control.wake_for_message(ReplicaKey { group, replica: to }, leader_term).await;
+                }
                 match self.get(group) {
                     Some(local) if local.replica == to => return Ok(local.endpoint),
                     // The catalog's replica itself receives new versions, so no message waits

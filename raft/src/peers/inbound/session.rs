@@ -20,7 +20,7 @@ use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 use prost::Message;
 use quipu_protocol::peer::{self, Frame, Piece, Refusal, Reply, Request, frame, refusal as refused, reply, request};
-use quipu_protocol::{LogId, NodeId, ReplicaId};
+use quipu_protocol::{LogId, NodeId, ReplicaId, Term};
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -294,10 +294,7 @@ impl Session {
             Some(kind) => {
                 let peers = Arc::clone(&self.peers);
                 let handler = async move {
-                    let kind = match to.find(&peers).await {
-                        Ok(endpoint) => answer_one(&*endpoint, kind).await,
-                        Err(refusal) => reply::Kind::Refusal(refusal),
-                    };
+                    let kind = to.answer(&peers, kind).await.unwrap_or_else(reply::Kind::Refusal);
                     Answered { request: id, kind }
                 };
                 self.handlers.push(handler.boxed());
@@ -372,7 +369,7 @@ impl Session {
         }
     }
 
-    /// Ends the lanes of a local replica that was removed permanently.
+    /// Ends the lanes of a local replica that was removed or has fallen asleep.
     fn forget_replica(&mut self, key: ReplicaKey) {
         let bound = |replica| (key.group, ReplicaId::new(replica), ReplicaId::new(replica));
         let of_group = self.current_lanes.range(bound(0)..=bound(u64::MAX));
@@ -422,15 +419,25 @@ struct Address {
     from: ReplicaId,
     to: ReplicaId,
     catalog_version: u64,
+    /// Term of the sender, if it claims to lead.
+    leader_term: Option<Term>,
 }
 
 impl Address {
     fn of(request: &Request) -> Self {
+        let leader_term = request.kind.as_ref().and_then(|kind| match kind {
+            request::Kind::Append(append) => Some(append.ballot?.term),
+            request::Kind::Snapshot(snapshot) => Some(snapshot.ballot?.term),
+            request::Kind::TransferLeader(transfer) => Some(transfer.from?.term),
+            request::Kind::Sleep(sleep) => Some(sleep.last?.term),
+            request::Kind::Vote(_) | request::Kind::PreVote(_) | request::Kind::Wake(_) => None,
+        });
         Self {
             group: LogId::new(request.group),
             from: ReplicaId::new(request.from),
             to: ReplicaId::new(request.to),
             catalog_version: request.catalog_version,
+            leader_term: leader_term.map(Term::new),
         }
     }
 
@@ -439,7 +446,22 @@ impl Address {
     }
 
     async fn find(&self, peers: &Peers) -> Result<Arc<dyn Endpoint>, Refusal> {
-        peers.registry().find(self.group, self.to, self.catalog_version).await
+        peers.registry().find(self.group, self.to, self.catalog_version, self.leader_term).await
+    }
+
+    /// Returns the recipient's answer to a request that belongs to no lane.
+    async fn answer(&self, peers: &Peers, kind: request::Kind) -> Result<reply::Kind, Refusal> {
+        let found = self.find(peers).await;
+        let key = ReplicaKey { group: self.group, replica: self.to };
+        let control = || peers.registry().sleep_control().ok_or_else(|| stopped("the node has ended".to_owned()));
+        match kind {
+            request::Kind::Sleep(sleep) => {
+                let agrees = control()?.on_sleep(key, sleep);
+                agrees.map(reply::Kind::Agrees).ok_or_else(|| stopped("the replica does not take part".to_owned()))
+            }
+            request::Kind::Wake(_) => Ok(reply::Kind::Agrees(control()?.on_wake(key).await)),
+            kind => Ok(answer_one(&*found?, kind).await),
+        }
     }
 }
 
@@ -507,6 +529,8 @@ async fn try_answer(endpoint: &dyn Endpoint, kind: request::Kind) -> Result<repl
             let refused = endpoint.transfer(transfer).await.map_err(stopped)?.unwrap_or_default();
             reply::Kind::TransferLeader(peer::TransferLeaderReply { refused })
         }
+        // Only a node starts and stops its replicas.
+        request::Kind::Sleep(_) | request::Kind::Wake(_) => reply::Kind::Agrees(false),
     })
 }
 

@@ -41,12 +41,27 @@ pub(crate) struct GroupNetwork {
     peers: Arc<Peers>,
     group: LogId,
     from: ReplicaId,
-    sessions: Arc<AtomicU64>,
 }
 
 impl GroupNetwork {
     pub(crate) fn new(peers: Arc<Peers>, group: LogId, from: ReplicaId) -> Self {
-        Self { peers, group, from, sessions: Arc::new(AtomicU64::new(1)) }
+        Self { peers, group, from }
+    }
+
+    /// Sends a request to sleep or to wake up at once, and returns a future of the answer: true if
+    /// the replica agrees, and `None` if it does not answer.
+    pub(crate) fn ask(
+        &self,
+        to: ReplicaId,
+        node: NodeId,
+        request: request::Kind,
+    ) -> impl Future<Output = Option<bool>> + Send + use<> {
+        let link = self.to(to.get(), &Member { node }, StreamKind::Control);
+        // In order with heartbeats.
+        link.send(StreamKind::Control, FlowKind::Append, request).map(|reply| match reply {
+            Ok(reply::Kind::Agrees(agrees)) => Some(agrees),
+            Ok(_) | Err(_) => None,
+        })
     }
 
     fn to(&self, target: u64, member: &Member, stream_kind: StreamKind) -> ReplicaLink {
@@ -57,7 +72,6 @@ impl GroupNetwork {
             to: ReplicaId::new(target),
             node: member.node,
             stream_kind,
-            sessions: Arc::clone(&self.sessions),
             matched: Mutex::default(),
             echo: Arc::default(),
         }
@@ -85,7 +99,6 @@ pub(crate) struct ReplicaLink {
     node: NodeId,
     /// Stream for its appends.
     stream_kind: StreamKind,
-    sessions: Arc<AtomicU64>,
     matched: Mutex<Matched>,
     /// Stamp of the last answer to a heartbeat; 0 before the first one.
     echo: Arc<AtomicU64>,
@@ -340,7 +353,7 @@ where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
     fn new(link: &'s ReplicaLink, input: S) -> Self {
-        let session = link.sessions.fetch_add(1, Ordering::Relaxed);
+        let session = link.peers.next_session.fetch_add(1, Ordering::Relaxed);
         Self { link, session, input: Some(input), under_way: FuturesOrdered::new(), bytes: 0 }
     }
 

@@ -1,4 +1,4 @@
-//! Unary calls to a peer: hello, join, propose, status, fetch, confirm down.
+//! Unary calls to a peer: hello, join, propose, status, fetch, confirm down, compare.
 //!
 //! They are rare and small, and work before either side has a cluster. Therefore each call
 //! contains an introduction, and the calls share a connection apart from the streams.
@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use quipu_protocol::peer::peers_client::PeersClient;
 use quipu_protocol::peer::{
-    ConfirmDownRequest, ElectionState, FetchRequest, FetchedEntry, HelloRequest, Introduction, JoinReply, JoinRequest,
-    NodeReport, ProposeReply, ProposeRequest, StatusRequest, fetch_reply, status_reply,
+    CompareReply, CompareRequest, ConfirmDownRequest, ElectionState, FetchRequest, FetchedEntry, HelloRequest,
+    Introduction, JoinReply, JoinRequest, LastEntry, NodeReport, ProposeReply, ProposeRequest, StatusRequest,
+    fetch_reply, status_reply,
 };
 use quipu_protocol::transport::{self, ChannelOptions};
 use quipu_protocol::{ClusterId, Index, LogId, NodeId, Term};
@@ -116,13 +117,33 @@ impl Peers {
         let mut client = self.client(&address)?;
         let request = ConfirmDownRequest { from: Some(self.me()), to: node.get(), node: down.get(), groups };
         let reply = self.within(&address, deadline, client.confirm_down(request)).await?;
-        // Requests for votes follow. They must not fail because `node` was down a moment ago.
+        self.resume_links(node);
+        reply.refusal.map_or(Ok(reply.replicas), |refusal| Err(UnaryError::Refused(refusal.message)))
+    }
+
+    /// Compares the last entries of local replicas with those on `node`.
+    pub(crate) async fn compare(
+        &self,
+        node: NodeId,
+        replicas: Vec<LastEntry>,
+        deadline: Duration,
+    ) -> Result<CompareReply, UnaryError> {
+        let address = self.address_of(node)?;
+        let mut client = self.client(&address)?;
+        let request = CompareRequest { from: Some(self.me()), to: node.get(), replicas };
+        let mut reply = self.within(&address, deadline, client.compare(request)).await?;
+        self.resume_links(node);
+        reply.refusal.take().map_or(Ok(reply), |refusal| Err(UnaryError::Refused(refusal.message)))
+    }
+
+    /// Ends the pauses of the links to `node`, which has just sent a message. Requests for votes
+    /// may follow, and must not fail because `node` was down a moment ago.
+    pub(crate) fn resume_links(&self, node: NodeId) {
         for stream_kind in [StreamKind::Control, StreamKind::Data] {
             if let Some(link) = self.links.lock().expect(POISONED).get(&(node, stream_kind)) {
                 link.resume();
             }
         }
-        reply.refusal.map_or(Ok(reply.replicas), |refusal| Err(UnaryError::Refused(refusal.message)))
     }
 
     /// Waits for the reply to a call. After a timeout the connection is dropped, because it may

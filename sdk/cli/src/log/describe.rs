@@ -62,6 +62,7 @@ pub(super) async fn run(arguments: DescribeArguments, client: &Client) -> Result
     }
     match leader {
         Some(node) => writeln!(output, "  leader   node {node}, term {term}")?,
+        None if described.is_asleep() => writeln!(output, "  leader   none while the log sleeps, term {term}")?,
         None => writeln!(output, "  leader   {}, term {term}", "none".red())?,
     }
     writeln!(output)?;
@@ -185,6 +186,7 @@ const fn role_name(role: Option<ReplicaRole>) -> Option<&'static str> {
 const fn state_name(state: ReplicaState) -> &'static str {
     match state {
         ReplicaState::Running => "running",
+        ReplicaState::Asleep => "asleep",
         ReplicaState::Unreachable => "unreachable",
         ReplicaState::Failed => "failed",
         ReplicaState::Starting => "starting",

@@ -6,8 +6,7 @@
 use std::time::Duration;
 
 use quipu_sdk::{
-    ClusterStatus, JournalCounters, LogDescription, NodeId, NodeState, NodeStatus, ReplicaDescription, ReplicaState,
-    ServiceCounters,
+    ClusterStatus, JournalCounters, LogDescription, NodeId, NodeState, NodeStatus, ReplicaDescription, ServiceCounters,
 };
 
 use super::sample::Sample;
@@ -140,7 +139,7 @@ impl LogFigures {
     fn of(earlier: Option<(&LogDescription, Duration)>, log: &LogDescription) -> Self {
         let records = earlier
             .and_then(|(earlier, elapsed)| per_second(earlier.range.end().get(), log.range.end().get(), elapsed));
-        let running = || log.replicas.iter().filter(|replica| replica.state == ReplicaState::Running);
+        let running = || log.replicas.iter().filter(|replica| replica.state.is_healthy());
         Self {
             records,
             lag: running().map(|replica| replica.lag).max().unwrap_or_default(),
@@ -167,7 +166,7 @@ fn ratio(amount: f64, elapsed: Duration) -> Option<f64> {
 #[cfg(test)]
 pub(super) mod tests {
     use quipu_protocol::{ClusterId, LogId, ReplicaId, Term};
-    use quipu_sdk::{LogConfig, LogSummary, Offset, OffsetRange, ReplicaRole};
+    use quipu_sdk::{LogConfig, LogSummary, Offset, OffsetRange, ReplicaRole, ReplicaState};
 
     use super::*;
 

@@ -254,6 +254,7 @@ impl View<'_> {
         let log = &figures.log;
         let leader = match log.leader {
             Some(node) => Cell::from(node.to_string()),
+            None if log.is_asleep() => Cell::from("asleep".to_owned()),
             None => Cell::new("none", self.palette.error()),
         };
         let wanted = log.replicas.len();
@@ -289,6 +290,7 @@ impl View<'_> {
         };
         let (state, style) = match replica.state {
             ReplicaState::Running => ("running", self.palette.ok()),
+            ReplicaState::Asleep => ("asleep", self.palette.ok()),
             ReplicaState::Unreachable => ("unreachable", self.palette.error()),
             ReplicaState::Failed => ("failed", self.palette.error()),
             ReplicaState::Damaged => ("damaged", self.palette.error()),

@@ -527,6 +527,36 @@ pub struct ElectionState {
     #[prost(message, optional, tag = "4")]
     pub last: ::core::option::Option<EntryId>,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CompareRequest {
+    #[prost(message, optional, tag = "1")]
+    pub from: ::core::option::Option<Introduction>,
+    #[prost(uint64, tag = "2")]
+    pub to: u64,
+    /// At most 4096.
+    #[prost(message, repeated, tag = "3")]
+    pub replicas: ::prost::alloc::vec::Vec<LastEntry>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LastEntry {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    /// Unset if the replica has no entries.
+    #[prost(message, optional, tag = "2")]
+    pub last: ::core::option::Option<EntryId>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CompareReply {
+    /// Groups of which the receiver has newer entries.
+    #[prost(uint64, repeated, tag = "1")]
+    pub newer: ::prost::alloc::vec::Vec<u64>,
+    /// Groups of which it lacks entries, but whose replicas are not asleep. The caller asks
+    /// again later.
+    #[prost(uint64, repeated, tag = "2")]
+    pub undecided: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, optional, tag = "3")]
+    pub refusal: ::core::option::Option<Refusal>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicaReport {
     #[prost(uint64, tag = "1")]
@@ -648,6 +678,8 @@ pub mod replica_report {
         /// Has damaged entries. They are fetched from other nodes, or the replica is
         /// replaced.
         Damaged = 5,
+        /// Stopped because its log is idle.
+        Asleep = 6,
     }
     impl State {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -661,6 +693,7 @@ pub mod replica_report {
                 Self::Failed => "STATE_FAILED",
                 Self::Starting => "STATE_STARTING",
                 Self::Damaged => "STATE_DAMAGED",
+                Self::Asleep => "STATE_ASLEEP",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -671,6 +704,7 @@ pub mod replica_report {
                 "STATE_FAILED" => Some(Self::Failed),
                 "STATE_STARTING" => Some(Self::Starting),
                 "STATE_DAMAGED" => Some(Self::Damaged),
+                "STATE_ASLEEP" => Some(Self::Asleep),
                 _ => None,
             }
         }
@@ -769,7 +803,7 @@ pub struct Request {
     /// group waits for that version before it rejects the request.
     #[prost(uint64, tag = "5")]
     pub catalog_version: u64,
-    #[prost(oneof = "request::Kind", tags = "10, 11, 12, 13, 14")]
+    #[prost(oneof = "request::Kind", tags = "10, 11, 12, 13, 14, 15, 16")]
     pub kind: ::core::option::Option<request::Kind>,
 }
 /// Nested message and enum types in `Request`.
@@ -786,11 +820,15 @@ pub mod request {
         Snapshot(super::Snapshot),
         #[prost(message, tag = "14")]
         TransferLeader(super::TransferLeader),
+        #[prost(message, tag = "15")]
+        Sleep(super::Sleep),
+        #[prost(message, tag = "16")]
+        Wake(super::Wake),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Reply {
-    #[prost(oneof = "reply::Kind", tags = "1, 10, 11, 12, 13, 14")]
+    #[prost(oneof = "reply::Kind", tags = "1, 10, 11, 12, 13, 14, 15")]
     pub kind: ::core::option::Option<reply::Kind>,
 }
 /// Nested message and enum types in `Reply`.
@@ -809,6 +847,9 @@ pub mod reply {
         Snapshot(super::SnapshotReply),
         #[prost(message, tag = "14")]
         TransferLeader(super::TransferLeaderReply),
+        /// Answer to Sleep and Wake: false if the replica declines.
+        #[prost(bool, tag = "15")]
+        Agrees(bool),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -963,6 +1004,22 @@ pub struct TransferLeaderReply {
     #[prost(string, tag = "1")]
     pub refused: ::prost::alloc::string::String,
 }
+/// Sent twice by the leader of an idle log: as a question, and then as its decision.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Sleep {
+    /// Last entry of the log. It is committed, and of the leader's term.
+    #[prost(message, optional, tag = "1")]
+    pub last: ::core::option::Option<EntryId>,
+    /// True once the leader has stopped, which ends its term.
+    #[prost(bool, tag = "2")]
+    pub decided: bool,
+    /// With the decision: true if every member has confirmed that it has the last entry.
+    #[prost(bool, tag = "3")]
+    pub unanimous: bool,
+}
+/// Asks a sleeping replica to start and to campaign.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Wake {}
 /// Generated client implementations.
 pub mod peers_client {
     #![allow(
@@ -1188,6 +1245,29 @@ pub mod peers_client {
                 .insert(GrpcMethod::new("quipu.peer.v1.Peers", "ConfirmDown"));
             self.inner.unary(req, path, codec).await
         }
+        /// Compares the last entries of sleeping replicas with those of the receiver. Replicas that
+        /// lack entries wake their logs later, a few at a time.
+        pub async fn compare(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CompareRequest>,
+        ) -> std::result::Result<tonic::Response<super::CompareReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.peer.v1.Peers/Compare",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.peer.v1.Peers", "Compare"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Small and urgent messages of all groups: votes, pre-votes, heartbeats and leadership
         /// transfers. Both streams begin with an Introduction in each direction. Requests then
         /// go one way and replies the other, in any order.
@@ -1289,6 +1369,12 @@ pub mod peers_server {
             tonic::Response<super::ConfirmDownReply>,
             tonic::Status,
         >;
+        /// Compares the last entries of sleeping replicas with those of the receiver. Replicas that
+        /// lack entries wake their logs later, a few at a time.
+        async fn compare(
+            &self,
+            request: tonic::Request<super::CompareRequest>,
+        ) -> std::result::Result<tonic::Response<super::CompareReply>, tonic::Status>;
         /// Server streaming response type for the Control method.
         type ControlStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::Frame, tonic::Status>,
@@ -1633,6 +1719,49 @@ pub mod peers_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ConfirmDownSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.peer.v1.Peers/Compare" => {
+                    #[allow(non_camel_case_types)]
+                    struct CompareSvc<T: Peers>(pub Arc<T>);
+                    impl<T: Peers> tonic::server::UnaryService<super::CompareRequest>
+                    for CompareSvc<T> {
+                        type Response = super::CompareReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CompareRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peers>::compare(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CompareSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

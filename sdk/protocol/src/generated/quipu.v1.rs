@@ -3153,6 +3153,9 @@ pub mod replica_description {
         /// Has damaged entries. They are fetched from other replicas, or the replica is
         /// replaced.
         Damaged = 5,
+        /// Healthy, but stopped because its log is idle. A sleeping log has no leader. The next
+        /// append or linearizable read wakes it.
+        Asleep = 6,
     }
     impl State {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -3167,6 +3170,7 @@ pub mod replica_description {
                 Self::Failed => "STATE_FAILED",
                 Self::Starting => "STATE_STARTING",
                 Self::Damaged => "STATE_DAMAGED",
+                Self::Asleep => "STATE_ASLEEP",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3178,6 +3182,7 @@ pub mod replica_description {
                 "STATE_FAILED" => Some(Self::Failed),
                 "STATE_STARTING" => Some(Self::Starting),
                 "STATE_DAMAGED" => Some(Self::Damaged),
+                "STATE_ASLEEP" => Some(Self::Asleep),
                 _ => None,
             }
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use indicatif::ProgressBar;
 use quipu_cli::failure::Failure;
 use quipu_protocol::ReplicaId;
-use quipu_sdk::{Client, Environment, LogDescription, LogName, NodeId, ReplicaDescription, ReplicaRole, ReplicaState};
+use quipu_sdk::{Client, Environment, LogDescription, LogName, NodeId, ReplicaDescription, ReplicaRole};
 
 /// Pause between two requests.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -119,5 +119,5 @@ fn on(description: &LogDescription, node: NodeId) -> Option<&ReplicaDescription>
 }
 
 fn votes(replica: &ReplicaDescription) -> bool {
-    replica.state == ReplicaState::Running && matches!(replica.role, Some(ReplicaRole::Leader | ReplicaRole::Follower))
+    replica.state.is_healthy() && matches!(replica.role, Some(ReplicaRole::Leader | ReplicaRole::Follower))
 }

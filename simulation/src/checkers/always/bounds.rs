@@ -47,6 +47,8 @@ pub(crate) struct Tasks {
     pub(crate) peers: u64,
     /// Number of logs with retention, each of which has a task for it.
     pub(crate) retention_logs: u64,
+    /// Number of replicas that are being started or stopped.
+    pub(crate) changing: u64,
 }
 
 /// Checks that no queue exceeds its bound.
@@ -63,7 +65,8 @@ pub(super) fn tasks_are_bounded(observed: &Observation<'_>, violations: &mut Vec
     let (connections, requests) = (of("connections"), of("requests"));
     let needed = base(&observed.replicas, observed.tasks) + connections * A_CONNECTION + requests * A_REQUEST;
     let questions = observed.replicas.iter().map(|(_, _, status)| others(status) * A_QUESTION).sum::<u64>();
-    let bound = needed + questions + ENDING;
+    let changing = observed.tasks.changing * (A_REPLICA + observed.tasks.peers * A_MEMBER);
+    let bound = needed + questions + changing + ENDING;
     let Tasks { alive, peers, .. } = observed.tasks;
     if alive > bound {
         let details = format!(

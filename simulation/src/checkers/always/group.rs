@@ -66,6 +66,10 @@ impl GroupHistory {
         let leads = status.role == Role::Leader;
         let changed = same_boot.is_none_or(|b| b.status.role != status.role || b.status.term != status.term);
         if leads {
+            let has_stopped = same_boot.is_none_or(|before| before.unsure);
+            if has_stopped && self.leaders.get(&status.term) == Some(&key.replica) {
+                violated("stopped-leader-needs-a-new-term", format!("leads in term {} again", status.term));
+            }
             let leader = *self.leaders.entry(status.term).or_insert(key.replica);
             if leader != key.replica {
                 let term = status.term;

@@ -120,8 +120,9 @@ impl Always {
     pub(crate) fn observe(&mut self, observed: &Observation<'_>) -> (Vec<Violation>, Vec<RoleChange>) {
         let (mut violations, mut changes) = (Vec::new(), Vec::new());
         // A replica that is being stopped is no longer visible, but may still work.
+        let running: BTreeSet<_> = observed.replicas.iter().map(|(group, replica, _)| (*group, *replica)).collect();
         for (group, history) in &mut self.groups {
-            let runs = |id: &ReplicaId| observed.replicas.iter().any(|(of, replica, _)| of == group && replica == id);
+            let runs = |id: &ReplicaId| running.contains(&(*group, *id));
             let gone = history.replicas.iter_mut().filter(|(id, it)| it.node == observed.node && !runs(id));
             gone.for_each(|(_, replica)| replica.unsure = true);
         }
@@ -170,9 +171,16 @@ impl Always {
     }
 
     /// Returns true if every group has all its voters on current disks, including the new disk of
-    /// `node` (first started as `boot`), and each voter has everything up to `targets`.
-    pub(crate) fn is_resynced(&self, node: u64, boot: u64, targets: &BTreeMap<LogId, u64>) -> bool {
-        self.groups.iter().all(|(group, history)| {
+    /// `node` (first started as `boot`), and each voter has everything up to `targets`. Ignores
+    /// the groups that are `asleep`.
+    pub(crate) fn is_resynced(
+        &self,
+        node: u64,
+        boot: u64,
+        targets: &BTreeMap<LogId, u64>,
+        asleep: &BTreeSet<LogId>,
+    ) -> bool {
+        self.groups.iter().filter(|(group, _)| !asleep.contains(group)).all(|(group, history)| {
             let leaders = history.replicas.values().filter(|it| it.status.role == Role::Leader && !it.unsure);
             let Some(leader) = leaders.max_by_key(|it| it.status.term) else { return false };
             let membership = &leader.status.membership;

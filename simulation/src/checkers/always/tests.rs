@@ -377,7 +377,7 @@ fn queue_at_its_limit_is_accepted() {
 
 #[test]
 fn leaked_tasks_are_found() {
-    let mut group = Group { tasks: Tasks { alive: 1_000, peers: 2, retention_logs: 0 }, ..Group::default() };
+    let mut group = Group { tasks: Tasks { alive: 1_000, peers: 2, ..Tasks::default() }, ..Group::default() };
     group.sees(1, 1, follower(1, None));
     group.breaks("tasks-are-bounded");
 }
@@ -385,7 +385,8 @@ fn leaked_tasks_are_found() {
 #[test]
 fn tasks_of_active_requests_are_accepted() {
     let footprint = vec![gauge("requests", 1_000, 4_096), gauge("connections", 10, 4_096)];
-    let mut group = Group { tasks: Tasks { alive: 1_000, peers: 2, retention_logs: 0 }, footprint, ..Group::default() };
+    let mut group =
+        Group { tasks: Tasks { alive: 1_000, peers: 2, ..Tasks::default() }, footprint, ..Group::default() };
     group.sees(1, 1, follower(1, None)).keeps_all();
 }
 
@@ -393,7 +394,7 @@ fn tasks_of_active_requests_are_accepted() {
 fn tasks_that_remain_after_all_requests_are_found() {
     let replicas = [(GROUP, ReplicaId::new(1), follower(1, None))];
     let judge = |alive| {
-        tasks_end(1, Tasks { alive, peers: 2, retention_logs: 0 }, &replicas).map(|violation| violation.promise)
+        tasks_end(1, Tasks { alive, peers: 2, ..Tasks::default() }, &replicas).map(|violation| violation.promise)
     };
     assert_eq!(judge(500).as_deref(), Some("tasks-end"));
     assert_eq!(judge(50), None);

@@ -99,8 +99,7 @@ impl Removals {
         }
         let (here, disk) = (node.config().node, node.disk_incarnation());
         catalog.view(|catalog| found.retain(|key| is_obsolete(catalog, here, disk, *key)));
-        let runs =
-            |key: &ReplicaKey| node.logs().borrow().get(&key.group).is_some_and(|here| here.replica == key.replica);
+        let runs = |key: &ReplicaKey| node.logs().state(*key).is_some();
         // The next pass stops replicas that still run, and removes them then.
         for key in found.into_iter().filter(|key| !runs(key)) {
             self.remove(node, catalog, key, None);

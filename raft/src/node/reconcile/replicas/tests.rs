@@ -1,11 +1,15 @@
 use quipu_protocol::peer::Introduction;
 use quipu_protocol::{ClusterId, Index, Term, Timestamp, v1};
-use quipu_storage::journal::{Entry, EntryId, JournalConfig, Owner, Vote};
+use quipu_storage::journal::{Entry, EntryId, Journal, JournalConfig, Owner, Vote};
 use quipu_storage::{MemoryDisk, MemoryKv};
 use tokio::sync::oneshot;
 
 use super::*;
+use crate::catalog::Place;
 use crate::catalog::{self, bootstrap_nodes, create_log, encode, register};
+use crate::group::StartError;
+use crate::machine::Machine;
+use crate::node::replica_start::{FirstRole, prepare_start};
 
 const ORDERS: LogId = LogId::new(1);
 
@@ -42,7 +46,7 @@ fn catalogs() -> [Catalog; 3] {
 fn missing(catalog: &Catalog, here: NodeId, disk: Incarnation) -> Vec<(LogId, ReplicaId)> {
     let changes = changes(catalog, here, disk, &BTreeMap::new(), &Scope::All);
     assert!(changes.surplus.is_empty(), "nothing runs: {changes:?}");
-    changes.missing.into_iter().map(|(id, replica, _)| (id, replica)).collect()
+    changes.missing
 }
 
 #[test]
@@ -102,7 +106,7 @@ fn creating_or_deleting_a_log_checks_no_other_log() {
         let scope = checked_after(&mut catalog, create_log(&name, config, []));
         let Changes { missing, surplus } = look(&catalog, &running, &scope);
         assert_eq!((missing.len(), surplus.len()), (1, 0), "log {number}");
-        running.extend(missing.into_iter().map(|(id, replica, _)| (id, replica)));
+        running.extend(missing);
     }
     for (number, (id, _)) in running.clone().into_iter().enumerate() {
         let name = format!("log-{number}").parse().expect("a log's name");

@@ -1,0 +1,78 @@
+//! Use of a running replica by clients, which keeps its log awake.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quipu_protocol::environment::Clock;
+
+/// Last use of one replica.
+pub(crate) struct Activity {
+    clock: Arc<dyn Clock>,
+    started: Duration,
+    usage: Mutex<Usage>,
+    /// Each [`KeepAwake`] has a clone.
+    guards: Arc<()>,
+}
+
+#[derive(Default)]
+struct Usage {
+    last: Option<Duration>,
+    is_closed: bool,
+    has_campaigned: bool,
+}
+
+/// Counts as use of a replica until it is dropped.
+pub(crate) struct KeepAwake {
+    _guard: Arc<()>,
+}
+
+impl Activity {
+    pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { started: clock.monotonic(), clock, usage: Mutex::default(), guards: Arc::default() }
+    }
+
+    /// Time at which the replica has started.
+    pub(crate) fn started(&self) -> Duration {
+        self.started
+    }
+
+    /// Records a request. Returns false if the replica is falling asleep.
+    pub(crate) fn touch(&self) -> bool {
+        let mut usage = self.lock();
+        usage.last = Some(self.clock.monotonic());
+        !usage.is_closed
+    }
+
+    pub(crate) fn keep_awake(&self) -> KeepAwake {
+        KeepAwake { _guard: Arc::clone(&self.guards) }
+    }
+
+    /// Time until the replica has been unused for `limit`. Zero if it was never used.
+    pub(crate) fn until_idle(&self, limit: Duration) -> Duration {
+        self.time_left(&self.lock(), limit)
+    }
+
+    /// Refuses all further requests and returns true, if the replica has been unused for `limit`.
+    /// Succeeds only once.
+    pub(crate) fn close_if_idle(&self, limit: Duration) -> bool {
+        let mut usage = self.lock();
+        self.time_left(&usage, limit).is_zero() && !std::mem::replace(&mut usage.is_closed, true)
+    }
+
+    /// Returns true the first time. A second campaign would disturb the first one.
+    pub(crate) fn claim_campaign(&self) -> bool {
+        !std::mem::replace(&mut self.lock().has_campaigned, true)
+    }
+
+    fn time_left(&self, usage: &Usage, limit: Duration) -> Duration {
+        if Arc::strong_count(&self.guards) > 1 {
+            return limit;
+        }
+        usage.last.map_or(Duration::ZERO, |last| (last + limit).saturating_sub(self.clock.monotonic()))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Usage> {
+        // Every change under the lock is a single step.
+        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,174 @@
+//! Read access to the applied state of a log's replica, whether that runs or not.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quipu_protocol::{LogConfig, Offset, OffsetRange, RetentionDelay, Timestamp, Writers};
+use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
+use quipu_storage::{Kv, KvError};
+
+use super::offsets::RowsError;
+use super::{
+    CursorView, Lease, LeaseTotals, LogMachine, Pinned, ReadChunk, ReadError, Retained, Retention, SeekResult, read,
+    seek,
+};
+use crate::clocks::NodeClock;
+use crate::group::Membership;
+use crate::machine::{MachineError, Shared};
+
+/// Records, cursors and leases of a log, as far as one replica has applied them. The view of a
+/// running replica follows it until it stops.
+#[derive(Clone)]
+pub struct LogView {
+    pub(super) state: Arc<Shared<LogMachine>>,
+    pub(super) journal: Journal,
+    pub(super) kv: Arc<dyn Kv>,
+    pub(super) clock: NodeClock,
+}
+
+impl LogView {
+    /// Loads the view of a replica that does not run.
+    pub(crate) async fn load(
+        key: ReplicaKey,
+        config: &LogConfig,
+        journal: Journal,
+        kv: Arc<dyn Kv>,
+        clock: NodeClock,
+    ) -> io::Result<Self> {
+        let machine = LogMachine::with_exclusive(config.writers == Writers::Exclusive);
+        let state = Shared::committed_state(machine, &journal, Arc::clone(&kv), key).await?;
+        Ok(Self { state, journal, kv, clock })
+    }
+
+    /// Group and id of the replica.
+    pub fn key(&self) -> ReplicaKey {
+        self.state.key()
+    }
+
+    /// Last applied entry.
+    pub(crate) fn applied(&self) -> Option<EntryId> {
+        *self.state.applied().borrow()
+    }
+
+    /// Membership as of the last applied entry.
+    pub(crate) fn membership(&self) -> Membership {
+        Membership::of(&self.state.membership())
+    }
+
+    /// True if the key-value store may have lost rows that this view needs.
+    pub(crate) fn lacks_rows(&self) -> bool {
+        self.state.lacks_rows()
+    }
+
+    /// True if entries of at least `step` bytes can be purged.
+    pub(crate) fn has_purgeable(&self, step: u64) -> bool {
+        self.state.has_purgeable(step)
+    }
+
+    /// Time until a leader on this node may have to trim the log, unless the log changes: zero if
+    /// it has to now, and `None` if it never has to.
+    pub(crate) fn until_retention(&self, config: &LogConfig) -> Result<Option<Duration>, ReadError> {
+        self.view_rows(|log| log.until_retention(config, &self.clock, &*self.kv, self.key()))
+    }
+
+    /// Readable range of the log, as of the last entry applied here.
+    pub fn range(&self) -> OffsetRange {
+        self.state.view(LogMachine::range)
+    }
+
+    /// Reads applied batches, starting with the one that contains `from`. Returns about
+    /// `max_bytes` and at least one batch, or none at the end of the log.
+    pub async fn read(&self, from: Offset, max_bytes: u64) -> Result<ReadChunk, ReadError> {
+        let Self { state, journal, kv, .. } = self;
+        read::read(state, journal, &**kv, from, max_bytes).await
+    }
+
+    /// Finds the first record at or after the time `at`. A batch's records are decompressed to at
+    /// most `max_decompressed_bytes`.
+    ///
+    /// # Errors
+    /// When the stored records cannot be read.
+    pub async fn seek(&self, at: Timestamp, max_decompressed_bytes: usize) -> Result<SeekResult, ReadError> {
+        let Self { state, journal, kv, .. } = self;
+        seek::seek(state, journal, &**kv, at, max_decompressed_bytes).await
+    }
+
+    /// Calls `look` with the log's cursors as of the last entry applied here.
+    pub fn local_cursors<T>(&self, look: impl FnOnce(CursorView<'_>) -> T) -> T {
+        self.state.view(|log| look(CursorView::of(log)))
+    }
+
+    /// Number and size of the log's leases, as of the last entry applied here.
+    pub fn local_lease_totals(&self) -> LeaseTotals {
+        self.state.view(LogMachine::lease_totals)
+    }
+
+    /// Size of the readable range, as of the last entry applied here. Reads offset rows, but no
+    /// records.
+    ///
+    /// # Errors
+    /// When the rows cannot be read.
+    pub fn retained(&self) -> Result<Retained, ReadError> {
+        let Self { state, kv, .. } = self;
+        let applied = *state.applied().borrow();
+        self.view_rows(|log| log.retained(applied, &**kv, state.key()))
+    }
+
+    /// Part of the log that leases protect, as of the last entry applied here. Reads offset rows,
+    /// but no records.
+    ///
+    /// # Errors
+    /// When the rows cannot be read.
+    pub fn pinned(&self) -> Result<Pinned, ReadError> {
+        let Self { state, kv, clock, .. } = self;
+        let now = clock.stamp();
+        self.view_rows(|log| log.pinned(log.log_time().at(now), &**kv, state.key()))
+    }
+
+    /// Size of the readable batches in bytes. If one lease protects more than half of that,
+    /// returns the protected size and the lease.
+    ///
+    /// # Errors
+    /// When the rows cannot be read.
+    pub(crate) fn disk_usage(&self) -> Result<(u64, Option<Lease>), ReadError> {
+        let Self { state, kv, clock, .. } = self;
+        let now = clock.stamp();
+        let (bytes, lease) = self.view_rows(|log| log.disk_usage(log.log_time().at(now), &**kv, state.key()))?;
+        Ok((bytes, self.by_clock(lease.into_iter().collect()).pop()))
+    }
+
+    /// Set while records are past their retention age by this node's clock, but are kept because
+    /// part of that time does not count.
+    ///
+    /// # Errors
+    /// When the rows cannot be read.
+    pub fn retention_delay(&self, config: &LogConfig) -> Result<Option<RetentionDelay>, ReadError> {
+        let Self { state, kv, clock, .. } = self;
+        let Some(age) = Retention::of(config).age else { return Ok(None) };
+        let now = clock.stamp();
+        self.view_rows(|log| log.retention_delay(age, now, &**kv, state.key()))
+    }
+
+    /// Reads the log's offset rows. Fails with [`KvError::Lost`] if the metadata store has lost
+    /// them: they are rewritten soon.
+    fn view_rows<T>(&self, look: impl FnOnce(&LogMachine) -> Result<T, MachineError>) -> Result<T, ReadError> {
+        let state = &self.state;
+        state.view(look).map_err(|error| match state.lacks_rows() {
+            true => RowsError::Kv(KvError::Lost).into(),
+            false => ReadError::storage(error),
+        })
+    }
+
+    /// Size of all batches ever appended, in bytes.
+    pub(crate) fn appended_bytes(&self) -> u64 {
+        self.state.view(LogMachine::bytes)
+    }
+
+    /// Converts the expiry of `leases` to the leader's clock.
+    pub(super) fn by_clock(&self, mut leases: Vec<Lease>) -> Vec<Lease> {
+        let time = self.state.view(LogMachine::log_time);
+        leases.iter_mut().for_each(|lease| lease.until = time.by_clock(lease.until));
+        leases
+    }
+}

@@ -1,0 +1,216 @@
+//! Reads from a local replica while its log falls asleep and wakes up.
+
+use std::sync::Arc;
+
+use quipu_protocol::{LogId, Offset, Timestamp, point};
+use quipu_storage::journal::ReplicaKey;
+
+use super::sleep::{Cause, START_TIMEOUT};
+use super::{Inner, LocalLog, LogState, SleepId};
+use crate::catalog::CatalogLog;
+use crate::group::{BarrierError, Staleness, StopReason};
+use crate::log::{KeepAwake, LogReplica, LogView, ReadChunk, ReadError, SeekResult};
+
+/// A local replica for a reader. It neither wakes its log nor keeps it awake, unless a method says
+/// so.
+pub struct LogHandle {
+    node: Arc<Inner>,
+    source: Source,
+    awake: Option<KeepAwake>,
+}
+
+enum Source {
+    Running(LogReplica),
+    Asleep(SleepId, LogView),
+}
+
+impl Inner {
+    /// Loads the view of a sleeping replica; `None` if the replica has to run for that.
+    pub(super) async fn load_view(&self, key: ReplicaKey, log: &CatalogLog) -> Option<LogView> {
+        let (journal, kv, clock) = (self.journal.clone(), Arc::clone(&self.kv), self.peers.clock().clone());
+        let loaded = LogView::load(key, &log.config, journal, kv, clock).await;
+        loaded.inspect_err(|error| tracing::debug!(%key, %error, "cannot load the state of a sleeping replica")).ok()
+    }
+
+    /// Like [`load_view`](Self::load_view), but shared by all readers. Also `None` if `sleep` has
+    /// ended.
+    pub(super) async fn sleeping_view(&self, key: ReplicaKey, sleep: SleepId) -> Option<LogView> {
+        let cached = self.logs.lock().cached_view(key.group);
+        let view = match cached.filter(|view| !view.lacks_rows()) {
+            Some(view) => view,
+            None => self.load_view(key, &self.catalog_log(key.group)?).await?,
+        };
+        let mut logs = self.logs.lock();
+        logs.still_sleeps(key.group, sleep).then(|| {
+            logs.cache_view(view.clone());
+            view
+        })
+    }
+}
+
+impl LogHandle {
+    pub(super) fn of(node: &Arc<Inner>, replica: LogReplica) -> Self {
+        Self { node: Arc::clone(node), source: Source::Running(replica), awake: None }
+    }
+
+    /// Opens this node's replica of `group`.
+    ///
+    /// # Errors
+    /// The state in which it cannot be read; `None` after too long a wait.
+    pub(super) async fn open(node: &Arc<Inner>, group: LogId) -> Result<Self, Option<LogState>> {
+        let source = async {
+            loop {
+                let here = node.logs.wait_for(group, |here| here.filter(|here| !here.state.is_changing())).await;
+                let key = ReplicaKey { group, replica: here.replica };
+                match here.state {
+                    LogState::Running(replica) => return Ok(Source::Running(replica)),
+                    LogState::Asleep(sleep) => match Box::pin(node.sleeping_view(key, sleep)).await {
+                        Some(view) => return Ok(Source::Asleep(sleep, view)),
+                        None => node.wake(key, sleep, Cause::Request),
+                    },
+                    other => return Err(other),
+                }
+            }
+        };
+        let source = node.environment.clock.timeout(START_TIMEOUT, source).await.map_err(|_| None)??;
+        Ok(Self { node: Arc::clone(node), source, awake: None })
+    }
+
+    /// The state that was last read from. The other methods bring it up to date.
+    pub fn view(&self) -> &LogView {
+        match &self.source {
+            Source::Running(replica) => replica,
+            Source::Asleep(_, view) => view,
+        }
+    }
+
+    /// Staleness of what this handle returns from now on. A sleeping replica does not know its age.
+    pub fn staleness(&self) -> Staleness {
+        match &self.source {
+            Source::Running(replica) => replica.staleness(),
+            Source::Asleep(_, view) => Staleness { reach: view.range().end().get(), as_of: None },
+        }
+    }
+
+    /// True if the replica has started or stopped since [`view`](Self::view) was taken from it.
+    pub fn is_outdated(&self) -> bool {
+        match &self.source {
+            Source::Running(replica) => replica.group().is_stopped(),
+            Source::Asleep(sleep, view) => {
+                view.lacks_rows() || !self.node.logs.lock().still_sleeps(view.key().group, *sleep)
+            }
+        }
+    }
+
+    /// Follows the replica if it has fallen asleep or woken up. Returns true if it has.
+    async fn renew(&mut self) -> bool {
+        let key = self.view().key();
+        if !self.is_outdated() || self.node.logs.state(key).is_none() {
+            return false;
+        }
+        let Ok(newer) = Self::open(&self.node, key.group).await else { return false };
+        // After a failure, a replica may have applied less than before.
+        let continues = newer.view().key() == key && newer.view().range().end() >= self.view().range().end();
+        if !continues || newer.is_outdated() {
+            return false;
+        }
+        *self = newer;
+        true
+    }
+
+    /// See [`LogView::read`].
+    ///
+    /// # Errors
+    /// If the offset is out of range, or the records cannot be read.
+    pub async fn read(&mut self, from: Offset, max_bytes: u64) -> Result<ReadChunk, ReadError> {
+        self.renew().await;
+        if matches!(self.source, Source::Asleep(..)) {
+            point!("read-while-asleep");
+        }
+        loop {
+            let read = self.view().read(from, max_bytes).await;
+            if read.is_ok() || !self.renew().await {
+                return read;
+            }
+        }
+    }
+
+    /// See [`LogView::seek`].
+    ///
+    /// # Errors
+    /// If the records cannot be read.
+    pub async fn seek(&mut self, at: Timestamp, max_decompressed_bytes: usize) -> Result<SeekResult, ReadError> {
+        loop {
+            let found = self.view().seek(at, max_decompressed_bytes).await;
+            if found.is_ok() || !self.renew().await {
+                return found;
+            }
+        }
+    }
+
+    /// Waits until the record at `offset` can be read here.
+    ///
+    /// # Errors
+    /// If the replica has failed or was removed.
+    pub async fn wait_past(&mut self, offset: Offset) -> Result<(), StopReason> {
+        loop {
+            let waited = match &self.source {
+                Source::Running(replica) => replica.wait_past(offset).await,
+                Source::Asleep(_, view) if view.range().end() > offset => Ok(()),
+                Source::Asleep(sleep, view) => {
+                    let has_ended = |here: Option<LocalLog>| match here.map(|here| here.state) {
+                        Some(LogState::Asleep(current)) if current == *sleep => None,
+                        _ => Some(Err(StopReason::Shutdown)),
+                    };
+                    self.node.logs.wait_for(view.key().group, has_ended).await
+                }
+            };
+            if waited.is_ok() || !self.renew().await {
+                return waited;
+            }
+        }
+    }
+
+    /// Wakes the log, and keeps it awake while this handle exists, so that the replica knows its
+    /// age. After a wake-up, waits for the first heartbeats.
+    pub async fn keep_awake(&mut self) {
+        if self.awake.is_some() && !self.is_outdated() {
+            return;
+        }
+        let Some(replica) = self.wake().await else { return };
+        self.awake = Some(replica.activity().keep_awake());
+        let (clock, timing) = (&self.node.environment.clock, &self.node.config.group);
+        let deadline = replica.activity().started() + timing.election_max;
+        let _ = clock.timeout(deadline.saturating_sub(clock.monotonic()), replica.group().wait_for_age()).await;
+    }
+
+    async fn wake(&mut self) -> Option<LogReplica> {
+        self.node.logs.state(self.view().key())?;
+        self.node.awake(self.view().key().group).await?;
+        self.renew().await;
+        match &self.source {
+            Source::Running(replica) => Some(replica.clone()),
+            Source::Asleep(..) => None,
+        }
+    }
+
+    /// Checks that a reader misses nothing by waiting here: this replica leads, or the log sleeps
+    /// and a majority has no newer entries. Wakes the log only if that is in doubt.
+    ///
+    /// # Errors
+    /// If another replica leads, or no majority answers.
+    pub async fn confirm_newest(&mut self) -> Result<(), BarrierError> {
+        loop {
+            let replica = match &self.source {
+                Source::Running(replica) => replica.clone(),
+                Source::Asleep(_, view) if self.node.has_newest_entries(view.key().group).await => return Ok(()),
+                Source::Asleep(..) => self.wake().await.ok_or(BarrierError::Unavailable)?,
+            };
+            replica.group().wait_for_leader().await;
+            let confirmed = replica.group().barrier().await;
+            if confirmed.is_ok() || !self.renew().await {
+                return confirmed;
+            }
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Checks sleeping replicas for work, and wakes those that have some, a few at a time.
+//!
+//! A check reads the replica's saved state, and sends no message. A replica is checked when its
+//! sleep begins, when its log is altered, when it lacks entries, and when retention may be due.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quipu_protocol::{DiskLease, point};
+use quipu_storage::journal::ReplicaKey;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::Cause;
+use crate::catalog::CatalogLog;
+use crate::log::{Lease, LogView};
+use crate::node::{Inner, SleepId};
+
+/// Work of a sleeping replica.
+enum Work {
+    None,
+    /// It has to join its group, to catch up, to save its state or to purge entries.
+    Replicate,
+    /// A trim may be due after this time, and is due if that is zero.
+    Trim(Duration),
+}
+
+/// Makes the checks that are due, until the node ends.
+pub(super) async fn run(node: Arc<Inner>) {
+    if node.ready().await.is_err() {
+        return;
+    }
+    let (permits, clock) = (Arc::new(Semaphore::new(node.config.background_wake_ups)), &node.environment.clock);
+    // The semaphore is never closed.
+    while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
+        let next = node.logs.lock().take_check(clock.monotonic());
+        match next {
+            Ok((key, sleep)) => node.check(key, sleep, permit).await,
+            Err(Some(left)) => drop(clock.timeout(left, node.logs.earlier_check()).await),
+            Err(None) => node.logs.earlier_check().await,
+        }
+    }
+}
+
+impl Inner {
+    async fn check(self: &Arc<Self>, key: ReplicaKey, sleep: SleepId, permit: OwnedSemaphorePermit) {
+        let Some(log) = self.catalog_log(key.group) else { return };
+        let view = self.load_view(key, &log).await;
+        let work = view.as_ref().map_or(Work::Replicate, |view| self.work_of(view, &log));
+        let usage = view.as_ref().and_then(|view| view.disk_usage().ok());
+        let votes = view.is_some_and(|view| view.membership().is_settled_voter(key.replica));
+        // The last leader trims. The others follow one by one if it does not.
+        let before = self.candidates(key).into_iter().take_while(|place| place.replica != key.replica);
+        let turn: Duration = before.map(|_| self.election_limit()).sum();
+
+        let now = self.environment.clock.monotonic();
+        let mut logs = self.logs.lock();
+        if !logs.still_sleeps(key.group, sleep) {
+            return;
+        }
+        if votes {
+            logs.joining.remove(&key.group);
+        }
+        if let Some((bytes, lease)) = usage {
+            logs.set_size(key.group, bytes, lease.map(|Lease { holder, until, .. }| DiskLease { holder, until }));
+        }
+        let Some(sleeper) = logs.sleeper(key.group) else { return };
+        let should_lead = match work {
+            _ if sleeper.is_behind => false,
+            Work::Replicate => false,
+            Work::None => return,
+            Work::Trim(Duration::ZERO) if turn.is_zero() || sleeper.is_trim_overdue => true,
+            Work::Trim(left) => {
+                sleeper.is_trim_overdue = left.is_zero();
+                return logs.schedule_check(key.group, now.saturating_add(if left.is_zero() { turn } else { left }));
+            }
+        };
+        drop(logs);
+        if should_lead {
+            point!("woken-for-retention");
+        }
+        self.wake(key, sleep, Cause::Work { permit, should_lead });
+    }
+
+    fn work_of(&self, view: &LogView, log: &CatalogLog) -> Work {
+        let (key, membership) = (view.key(), view.membership());
+        let last = self.last_entry(key);
+        if last.is_none() && log.founders.iter().any(|place| place.replica == key.replica) {
+            // The log has never been used.
+            return Work::None;
+        }
+        let votes = membership.is_voter(key.replica) && !membership.is_joint();
+        if !votes || view.applied() != last || view.has_purgeable(self.config.group.floor_step_bytes) {
+            return Work::Replicate;
+        }
+        view.until_retention(&log.config).map_or(Work::Replicate, |left| left.map_or(Work::None, Work::Trim))
+    }
+}

@@ -1,0 +1,134 @@
+//! Finds sleeping replicas that lack entries, by comparing last entries with peers in bulk.
+//!
+//! A node compares all its logs after its start, and a single log if it fell asleep without one of
+//! its members. The replica that is behind wakes the log, so that its node sets the pace.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use quipu_protocol::peer::refusal::Reason;
+use quipu_protocol::peer::{self, CompareReply, LastEntry, Refusal};
+use quipu_protocol::{LogId, NodeId, point};
+use quipu_storage::journal::{EntryId, ReplicaKey};
+
+use crate::node::{Inner, LocalLog, LogState};
+use crate::peers::{convert, refusal};
+
+/// Largest number of logs in one request.
+const MAX_LOGS: usize = 4096;
+
+/// Longest wait for an answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Compares logs with peers, until the node ends.
+pub(super) async fn run(node: Arc<Inner>) {
+    let mut uncompared = node.uncompared.subscribe();
+    while uncompared.wait_for(|peers| !peers.is_empty()).await.is_ok() {
+        let peers: Vec<NodeId> = uncompared.borrow().keys().copied().collect();
+        join_all(peers.into_iter().map(|peer| node.compare_with(peer))).await;
+        node.environment.clock.sleep(node.config.group.election_min).await;
+    }
+}
+
+impl Inner {
+    /// Has `log` compared with all its other nodes, as soon as they answer.
+    pub(in crate::node) fn compare_later(&self, log: LogId) {
+        for peer in self.other_nodes_of(log) {
+            self.uncompared.send_modify(|peers| peers.entry(peer).or_default().extend([log]));
+        }
+    }
+
+    /// Cancels the comparisons of a log whose replica is removed.
+    pub(in crate::node) fn cancel_comparisons(&self, log: LogId) {
+        self.uncompared.send_modify(|peers| peers.retain(|_, logs| !logs.remove(&log) || !logs.is_empty()));
+    }
+
+    async fn compare_with(&self, peer: NodeId) {
+        // A peer that is down costs one empty request, however many logs wait for it.
+        if self.peers.compare(peer, Vec::new(), ANSWER_TIMEOUT).await.is_err() {
+            return;
+        }
+        let (mut logs, mut again) = (Vec::new(), Vec::new());
+        self.uncompared.send_modify(|peers| logs.extend(peers.remove(&peer).unwrap_or_default()));
+        let mut pages = logs.chunks(MAX_LOGS);
+        for page in pages.by_ref() {
+            // Logs that are awake are compared when they fall asleep, if necessary.
+            let replicas = page.iter().filter_map(|log| self.sleeping_entry(*log)).collect();
+            let Ok(reply) = self.peers.compare(peer, replicas, ANSWER_TIMEOUT).await else {
+                again.extend(page);
+                break;
+            };
+            let asked = |logs: Vec<u64>| logs.into_iter().map(LogId::new).filter(|log| page.binary_search(log).is_ok());
+            again.extend(asked(reply.newer).filter(|log| !self.mark_behind(*log)).chain(asked(reply.undecided)));
+        }
+        again.extend(pages.flatten());
+        if !again.is_empty() {
+            self.uncompared.send_modify(|peers| peers.entry(peer).or_default().extend(again));
+        }
+    }
+
+    /// Answers a peer that compares its sleeping replicas with those of this node.
+    pub(in crate::node) fn compare_for_peer(&self, replicas: &[LastEntry]) -> Result<CompareReply, Refusal> {
+        if replicas.len() > MAX_LOGS {
+            return Err(refusal(Reason::Malformed, format!("{} logs exceed the limit of {MAX_LOGS}", replicas.len())));
+        }
+        let rank = |last: Option<peer::EntryId>| last.map(|last| (last.term, last.index));
+        let mut reply = CompareReply::default();
+        for LastEntry { group, last } in replicas {
+            let log = LogId::new(*group);
+            let own = self.journal.replicas_of(log).pop().and_then(|key| self.last_entry(key));
+            match rank(own.map(convert::send_entry_id)).cmp(&rank(*last)) {
+                std::cmp::Ordering::Greater => reply.newer.push(*group),
+                std::cmp::Ordering::Less if !self.mark_behind(log) => reply.undecided.push(*group),
+                _ => {}
+            }
+        }
+        Ok(reply)
+    }
+
+    /// Returns true if a majority of the log's nodes has no newer entries than this one, where the
+    /// log sleeps.
+    pub(in crate::node) async fn has_newest_entries(&self, log: LogId) -> bool {
+        let (Some(own), others) = (self.sleeping_entry(log), self.other_nodes_of(log)) else { return false };
+        let mut missing = others.len().div_ceil(2);
+        let mut answers: FuturesUnordered<_> =
+            others.into_iter().map(|peer| self.peers.compare(peer, vec![own], ANSWER_TIMEOUT)).collect();
+        while missing > 0 {
+            let Some(answer) = answers.next().await else { return false };
+            missing -= usize::from(answer.is_ok_and(|reply| reply.newer.is_empty()));
+        }
+        true
+    }
+
+    /// Last entry that a replica has, or that its snapshot covers.
+    pub(in crate::node) fn last_entry(&self, key: ReplicaKey) -> Option<EntryId> {
+        self.journal.replica(key).and_then(|held| held.last.max(held.snapshot))
+    }
+
+    fn sleeping_entry(&self, group: LogId) -> Option<LastEntry> {
+        let LocalLog { replica, state: LogState::Asleep(_) } = self.logs.lock().get(group)? else { return None };
+        let last = self.last_entry(ReplicaKey { group, replica });
+        Some(LastEntry { group: group.get(), last: last.map(convert::send_entry_id) })
+    }
+
+    /// Makes the replica of `log` catch up. Returns false if it does not sleep.
+    fn mark_behind(&self, log: LogId) -> bool {
+        let mut logs = self.logs.lock();
+        let Some(sleeper) = logs.sleeper(log) else { return false };
+        sleeper.is_behind = true;
+        logs.schedule_check(log, self.environment.clock.monotonic());
+        drop(logs);
+        point!("sleeping-replica-behind");
+        true
+    }
+
+    fn other_nodes_of(&self, log: LogId) -> Vec<NodeId> {
+        let others = self.view(|catalog| {
+            let places = catalog.logs().get(&log).into_iter().flat_map(|log| &log.wanted);
+            places.map(|place| place.node).filter(|node| !self.is_me(*node)).collect()
+        });
+        others.unwrap_or_default()
+    }
+}
