@@ -14,15 +14,29 @@ async fn several_producers_append_the_requested_number_of_records() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn benchmark_of_many_logs_deletes_only_its_own() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::of(1).setting("raft.sleep_after_ms", 100).start().await;
     let own = cluster.create("bench").await;
     let bench = cluster.quipu(["bench", "logs", "--logs", "5", "--records", "50", "--idle-ms", "10", "--json"]);
     let result = bench.succeeds().await.json();
-    for (phase, calls) in [("creations", 5), ("first_appends", 5), ("appends", 50), ("deletions", 5)] {
+    assert_eq!(result["have_slept"], true, "{result}");
+    for (phase, calls) in
+        [("appends_after_idle", 5), ("creations", 5), ("first_appends", 5), ("appends", 50), ("deletions", 5)]
+    {
         assert_eq!(result[phase]["calls"], calls, "{result}");
     }
     let left = cluster.client().list_logs().await.expect("the logs");
     assert_eq!(left.into_iter().map(|log| log.name).collect::<Vec<_>>(), [own]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn report_is_one_page_with_every_point_and_leaves_no_logs() {
+    let cluster = Cluster::start(1).await;
+    let file = cluster.directory().join("report.html");
+    let output = format!("--output={}", file.display());
+    cluster.quipu(["bench", "report", "--point-ms=1", "--max-logs=10", &output]).succeeds().await;
+    let page = std::fs::read_to_string(file).expect("the page");
+    assert_eq!(["<svg", "<tr><td>", "NaN", "src=", "href="].map(|part| page.matches(part).count()), [6, 14, 0, 0, 0]);
+    assert!(cluster.client().list_logs().await.expect("the logs").is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]

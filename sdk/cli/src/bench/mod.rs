@@ -1,9 +1,11 @@
-//! `quipu bench append`, `read` and `logs`, and the calculations of all benchmarks.
+//! `quipu bench append`, `read`, `logs` and `report`, and the calculations of all benchmarks.
 
 mod append;
 mod latency;
 mod logs;
 mod read;
+mod report;
+mod values;
 
 use std::time::Duration;
 
@@ -15,6 +17,7 @@ pub use self::append::AppendArguments;
 pub use self::latency::Latencies;
 pub use self::logs::LogsArguments;
 pub use self::read::ReadArguments;
+pub use self::report::ReportArguments;
 use crate::connection::ConnectionArguments;
 use crate::failure::Failure;
 
@@ -60,6 +63,20 @@ pub fn logs<'a>(
     environment: &'a Environment,
 ) -> LocalBoxFuture<'a, Result<(), Failure>> {
     Box::pin(async move { logs::run(&arguments, &connection.client(environment)?, environment).await })
+}
+
+/// Measures appends under several loads, and writes a page with charts.
+///
+/// Boxed for the reason that [`ClientCommand::run`](crate::ClientCommand::run) names.
+///
+/// # Errors
+/// [`Failure`] of the first request that fails, or if the page cannot be written.
+pub fn report<'a>(
+    arguments: ReportArguments,
+    connection: &'a ConnectionArguments,
+    environment: &'a Environment,
+) -> LocalBoxFuture<'a, Result<(), Failure>> {
+    Box::pin(async move { report::run(&arguments, &connection.client(environment)?, environment).await })
 }
 
 /// Returns a rate per second.

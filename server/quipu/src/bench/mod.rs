@@ -4,7 +4,7 @@ mod disk;
 mod failover;
 
 use clap::Subcommand;
-use quipu_cli::bench::{self, AppendArguments, LogsArguments, ReadArguments};
+use quipu_cli::bench::{self, AppendArguments, LogsArguments, ReadArguments, ReportArguments};
 use quipu_cli::connection::ConnectionArguments;
 use quipu_cli::failure::Failure;
 use quipu_sdk::Environment;
@@ -17,6 +17,7 @@ pub(crate) enum BenchCommand {
     Append(AppendArguments),
     Read(ReadArguments),
     Logs(LogsArguments),
+    Report(ReportArguments),
     Failover(failover::FailoverArguments),
     Disk(disk::DiskArguments),
 }
@@ -27,6 +28,7 @@ impl BenchCommand {
             Self::Append(arguments) => bench::append(arguments, connection, environment).await,
             Self::Read(arguments) => bench::read(arguments, connection, environment).await,
             Self::Logs(arguments) => bench::logs(arguments, connection, environment).await,
+            Self::Report(arguments) => bench::report(arguments, connection, environment).await,
             Self::Failover(arguments) => failover::run(arguments, environment).await,
             Self::Disk(arguments) => disk::run(&arguments, environment),
         }

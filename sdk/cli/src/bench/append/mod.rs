@@ -12,7 +12,6 @@ mod report;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
 use clap::Args;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -24,14 +23,12 @@ use quipu_sdk::{
 
 use super::latency::Latencies;
 use super::progress_bar;
+use super::values::Values;
 use crate::failure::Failure;
 use report::{Cost, Report};
 
 /// Holder of the writer epoch, as reported to fenced writers.
 const HOLDER: &str = "quipu bench append";
-
-/// Values are cut from this many random bytes, so that they do not compress.
-const RANDOM_BYTES: usize = 1 << 20;
 
 /// Measure appends.
 ///
@@ -210,25 +207,4 @@ async fn measure(
     let elapsed = clock.monotonic().saturating_sub(started);
     bar.finish_and_clear();
     Ok(Run { elapsed, calls })
-}
-
-/// Values of one size, cut from random bytes.
-struct Values {
-    random: Bytes,
-    size: usize,
-    at: usize,
-}
-
-impl Values {
-    fn new(size: usize, environment: &Environment) -> Self {
-        let words = (RANDOM_BYTES + size) / 8 + 1;
-        let random = (0..words).flat_map(|_| environment.random.next().to_le_bytes()).collect::<Vec<_>>();
-        Self { random: random.into(), size, at: 0 }
-    }
-
-    fn next(&mut self) -> Bytes {
-        let value = self.random.slice(self.at..self.at + self.size);
-        self.at = (self.at + self.size.max(1)) % RANDOM_BYTES;
-        value
-    }
 }
