@@ -225,8 +225,8 @@ impl Journal {
     /// All replicas with damage.
     pub fn damaged(&self) -> Vec<(ReplicaKey, Damage)> {
         let state = self.shared.lock();
-        let replicas = state.replicas.iter().filter(|(key, _)| peers::is_replica(key));
-        replicas.filter_map(|(key, replica)| Some((*key, replica.damage()?))).collect()
+        let keys = state.once_damaged.iter().filter(|key| peers::is_replica(key));
+        keys.filter_map(|key| Some((*key, state.replicas.get(key)?.damage()?))).collect()
     }
 
     /// Number of times that damage of the replica was detected since the journal was

@@ -97,6 +97,7 @@ impl Shared {
         let known = replica.damage().is_some();
         replica.findings += 1;
         replica.latest_damage = Some(damage);
+        state.once_damaged.insert(key);
         if !known {
             state.counters.damage_found += 1;
             point!("corruption-found");

@@ -82,6 +82,8 @@ pub(in crate::journal) struct JournalState {
     /// Retired replicas stay until the index covers their retirement: at most as many as
     /// fit into one segment.
     pub(in crate::journal) replicas: BTreeMap<ReplicaKey, Replica>,
+    /// Those of `replicas` that have had damage since the journal was opened.
+    pub(in crate::journal) once_damaged: BTreeSet<ReplicaKey>,
     /// Keys of retired replicas that are no longer in `replicas`, at most
     /// [`MAX_RETIRED_KEYS`] of them.
     retired_keys: VecDeque<ReplicaKey>,
@@ -151,6 +153,7 @@ impl JournalState {
             abandoned_bytes: 0,
             touched,
             entry_bytes,
+            once_damaged: replicas.iter().filter(|(_, file)| file.damage.is_some()).map(|(key, _)| *key).collect(),
             replicas: replicas.into_iter().map(|(key, file)| (key, Replica::recovered(file))).collect(),
             retired_keys: VecDeque::new(),
             cache: TailCache::new(config.tail_cache_bytes),
@@ -391,6 +394,7 @@ impl JournalState {
 
     /// Drops a retired replica that has no data left in segments or in the index.
     pub(in crate::journal) fn drop_retired(&mut self, key: ReplicaKey) {
+        self.once_damaged.remove(&key);
         if self.replicas.remove(&key).is_some() {
             self.retired_keys.push_back(key);
         }
