@@ -15,9 +15,10 @@ groups:
         for: 5m
         labels: { severity: critical }
       - alert: QuipuLogWithoutLeader
+        # Followers may still name a lost leader. The ranges hide the elections of logs that wake up.
         expr: >-
           quipu_replicas_leaderless > 0
-          or sum by (job) (quipu_replicas_led) < max by (job) (quipu_replicas)
+          or sum by (job) (max_over_time(quipu_replicas_led[1m])) < max by (job) (min_over_time(quipu_replicas[1m]))
         for: 1m
         labels: { severity: critical }
       - alert: QuipuDiskFull
@@ -58,7 +59,7 @@ groups:
         for: 10m
         labels: { severity: warning }
       - alert: QuipuLeaderChanges
-        expr: increase(quipu_leader_changes_total[10m]) > 10 * (quipu_replicas + 1)
+        expr: increase(quipu_leader_changes_total[10m]) > 10 * (quipu_replicas + 1) + quipu_replicas_asleep
         labels: { severity: warning }
       - alert: QuipuFencedWriter
         expr: rate(quipu_append_errors_total{reason="fenced"}[5m]) > 0
@@ -66,6 +67,9 @@ groups:
         labels: { severity: warning }
       - alert: QuipuReplicaBehind
         expr: min_over_time(quipu_log_replication_lag_entries[10m]) > 1000
+        labels: { severity: warning }
+      - alert: QuipuWakeQueueSlow
+        expr: quipu_wake_queue_delay_seconds > 600
         labels: { severity: warning }
       - alert: QuipuReaderBehind
         expr: >-

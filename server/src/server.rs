@@ -270,7 +270,7 @@ impl Server {
         let began = clock.monotonic();
         self.health.set_not_serving().await;
         let has_failed = self.shared.node.failed().now_or_never().is_some();
-        if !has_failed && clock.timeout(self.grace / HAND_OVER_SHARE, self.shared.node.hand_over()).await.is_err() {
+        if !has_failed && clock.timeout(self.grace / HAND_OVER_SHARE, self.shared.node.leave()).await.is_err() {
             tracing::warn!("leaderships were not handed over in time: the followers will elect new leaders");
         }
         self.shared.shutdown.cancel();

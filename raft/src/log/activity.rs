@@ -17,6 +17,7 @@ pub(crate) struct Activity {
 #[derive(Default)]
 struct Usage {
     last: Option<Duration>,
+    last_sleep: Option<Duration>,
     is_closed: bool,
     has_campaigned: bool,
 }
@@ -34,6 +35,15 @@ impl Activity {
     /// Time at which the replica has started.
     pub(crate) fn started(&self) -> Duration {
         self.started
+    }
+
+    /// Length of the sleep before this start; `None` for the first start on this node.
+    pub(crate) fn last_sleep(&self) -> Option<Duration> {
+        self.lock().last_sleep
+    }
+
+    pub(crate) fn set_last_sleep(&self, length: Option<Duration>) {
+        self.lock().last_sleep = length;
     }
 
     /// Records a request. Returns false if the replica is falling asleep.

@@ -1,10 +1,10 @@
 //! Lag of cursors, for metrics.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use quipu_protocol::{LogId, Offset, OffsetRange};
 
-use super::{ObservedLog, RaftNode};
+use super::RaftNode;
 
 /// Number of records that the reader of a cursor has not read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,25 +18,35 @@ pub struct CursorLag {
 }
 
 impl RaftNode {
-    /// Lag of each cursor in those of `logs` that this node leads, for `most` cursors at most,
-    /// and the number of further ones. Cursors with a position in a log without a replica here
-    /// are not counted.
-    pub fn cursor_lags(&self, logs: &[ObservedLog], most: usize) -> (Vec<CursorLag>, usize) {
-        let ranges: BTreeMap<LogId, OffsetRange> = logs.iter().map(|log| (log.view.key().group, log.range)).collect();
-        let (mut lags, mut left_out) = (Vec::new(), 0);
-        for log in logs.iter().filter(|log| log.is_last_leader) {
-            log.view.local_cursors(|cursors| {
-                for (name, cursor) in cursors.named("", "") {
-                    let range = cursor.of.map_or(Some(&log.range), |of| ranges.get(&of));
-                    let Some(range) = range else { continue };
-                    if lags.len() >= most {
-                        left_out += 1;
-                        continue;
-                    }
-                    let records = behind(cursor.position, *range);
-                    lags.push(CursorLag { log: log.name.clone(), cursor: name.to_owned(), records });
-                }
+    /// Lag of each cursor in the logs that this node leads, or led before they fell asleep, for
+    /// `most` cursors at most, and a lower bound of the number of further ones. Cursors with a
+    /// position in a log without a replica here are not counted. Wakes no log.
+    pub async fn cursor_lags(&self, most: usize) -> (Vec<CursorLag>, usize) {
+        let inner = self.inner();
+        let (logs, mut left_out) = {
+            let logs = inner.logs().lock();
+            let ids: BTreeSet<LogId> =
+                logs.with_cursors.iter().take(most).chain(logs.active().keys()).copied().collect();
+            (ids, logs.with_cursors.len().saturating_sub(most))
+        };
+        let mut lags = Vec::new();
+        for log in logs {
+            let Some(log) = inner.observe(log).await.filter(|log| log.is_last_leader) else { continue };
+            let cursors: Vec<_> = log.view.local_cursors(|cursors| {
+                cursors.named("", "").map(|(name, it)| (name.to_owned(), it.of, it.position)).collect()
             });
+            for (cursor, of, position) in cursors {
+                if lags.len() >= most {
+                    left_out += usize::from(of.is_none_or(|of| inner.logs().lock().get(of).is_some()));
+                    continue;
+                }
+                let range = match of {
+                    Some(of) => inner.observe(of).await.map(|of| of.range),
+                    None => Some(log.range),
+                };
+                let records = range.map(|range| behind(position, range));
+                lags.extend(records.map(|records| CursorLag { log: log.name.clone(), cursor, records }));
+            }
         }
         (lags, left_out)
     }

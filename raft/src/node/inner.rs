@@ -1,7 +1,7 @@
 //! Parts of a node, and the start from its data directory.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 
 use quipu_protocol::environment::Environment;
@@ -98,6 +98,7 @@ impl Inner {
             catalog: watch::channel(None).0,
             logs: ReplicaTable::new(),
             uncompared: watch::Sender::default(),
+            is_leaving: AtomicBool::new(false),
             wake_ups: AtomicU64::new(0),
             reachable: tokio::sync::Mutex::default(),
             progress: watch::channel(Progress::default()).0,

@@ -39,6 +39,8 @@ pub struct ObservedLog {
     pub status: Option<GroupStatus>,
     /// Range of records that can be read here.
     pub range: OffsetRange,
+    /// True if it has run for longer than an election takes, and knows no leader.
+    pub is_leaderless: bool,
     /// True if the replica leads, or did so before the log fell asleep.
     pub(super) is_last_leader: bool,
     pub(super) view: LogView,
@@ -195,6 +197,7 @@ impl Inner {
     pub(super) async fn observe(&self, group: LogId) -> Option<ObservedLog> {
         let here = self.logs.lock().get(group)?;
         let key = ReplicaKey { group, replica: here.replica };
+        let settled_at = here.state.log().map(|replica| replica.activity().started() + self.election_limit());
         let (view, status) = match here.state {
             LogState::Running(replica) => (LogView::clone(&replica), Some(replica.group().status())),
             LogState::Asleep(sleep) if self.journal.stalled().is_none() => {
@@ -206,7 +209,10 @@ impl Inner {
             Some(status) => status.role == Role::Leader,
             None => self.last_leader(key, &self.catalog_log(group)?).is_some_and(|place| place.replica == key.replica),
         };
-        Some(ObservedLog { name: self.log_name(group), status, range: view.range(), is_last_leader, view })
+        let is_leaderless = status.as_ref().is_some_and(|status| status.leader.is_none())
+            && settled_at.is_some_and(|at| at <= self.environment.clock.monotonic());
+        let (name, range) = (self.log_name(group), view.range());
+        Some(ObservedLog { name, status, range, is_leaderless, is_last_leader, view })
     }
 }
 

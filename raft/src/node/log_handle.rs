@@ -148,7 +148,8 @@ impl LogHandle {
         }
     }
 
-    /// Waits until the record at `offset` can be read here.
+    /// Waits until the record at `offset` can be read here. Wakes the log only if this replica is
+    /// known to lack entries.
     ///
     /// # Errors
     /// If the replica has failed or was removed.
@@ -159,7 +160,12 @@ impl LogHandle {
                 Source::Asleep(_, view) if view.range().end() > offset => Ok(()),
                 Source::Asleep(sleep, view) => {
                     let has_ended = |here: Option<LocalLog>| match here.map(|here| here.state) {
-                        Some(LogState::Asleep(current)) if current == *sleep => None,
+                        Some(LogState::Asleep(current)) if current == *sleep => {
+                            if self.node.logs.lock().sleeper(view.key().group).is_some_and(|it| it.is_behind) {
+                                self.node.wake(view.key(), current, Cause::Request);
+                            }
+                            None
+                        }
                         _ => Some(Err(StopReason::Shutdown)),
                     };
                     self.node.logs.wait_for(view.key().group, has_ended).await

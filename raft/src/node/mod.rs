@@ -44,7 +44,7 @@ mod sleep;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -115,7 +115,9 @@ pub(crate) struct Inner {
     /// Replicas that the catalog assigns to this node, by log.
     logs: ReplicaTable,
     /// Sleeping logs whose last entries have to be compared with each peer.
-    uncompared: watch::Sender<BTreeMap<NodeId, BTreeSet<LogId>>>,
+    uncompared: watch::Sender<BTreeMap<NodeId, sleep::Uncompared>>,
+    /// See [`RaftNode::leave`].
+    is_leaving: AtomicBool,
     /// Number of times that a sleeping replica was started.
     wake_ups: AtomicU64,
     /// Nodes that answered when all were last asked, and the time of the last answer.
@@ -402,9 +404,16 @@ impl RaftNode {
     }
 
     /// Transfers the leadership of every group that this node leads to an up-to-date replica,
-    /// where there is one. Call this before a shutdown.
+    /// where there is one.
     pub async fn hand_over(&self) {
         self.inner().hand_over().await;
+    }
+
+    /// Like [`hand_over`](Self::hand_over), and the node takes no leadership of a log that wakes up
+    /// from now on. Call this before a shutdown.
+    pub async fn leave(&self) {
+        self.inner().is_leaving.store(true, Ordering::Relaxed);
+        self.hand_over().await;
     }
 
     /// Stops every replica and closes the journal.

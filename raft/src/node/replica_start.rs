@@ -44,35 +44,37 @@ impl Inner {
         } else {
             // Replicas that were interrupted in their work come first.
             let was_busy = held.is_some_and(|held| held.committed != held.last);
-            logs.set_asleep(key, None, if was_busy { Duration::ZERO } else { self.environment.clock.monotonic() });
+            logs.set_asleep(key, if was_busy { Duration::ZERO } else { self.environment.clock.monotonic() });
             drop(logs);
             return self.compare_later(key.group);
         };
         logs.set(key, LogState::Starting);
         drop(logs);
-        self.spawn("replica", Arc::clone(self).run_replica(key, cause));
+        self.spawn("replica", Arc::clone(self).run_replica(key, cause, None));
     }
 
     /// Starts a sleeping replica, unless `sleep` has ended.
     pub(super) fn wake(self: &Arc<Self>, key: ReplicaKey, sleep: SleepId, cause: Cause) {
         let mut logs = self.logs.lock();
         if logs.still_sleeps(key.group, sleep) {
+            let now = self.environment.clock.monotonic();
+            let slept = logs.sleeper(key.group).and_then(|it| Some(now.saturating_sub(it.since?)));
             logs.set(key, LogState::Starting);
             drop(logs);
             self.wake_ups.fetch_add(1, Ordering::Relaxed);
-            self.spawn("replica", Arc::clone(self).run_replica(key, cause));
+            self.spawn("replica", Arc::clone(self).run_replica(key, cause, slept));
         }
     }
 
     /// Starts a replica, and marks it as failed if that fails or if it stops by itself.
-    async fn run_replica(self: Arc<Self>, key: ReplicaKey, cause: Cause) {
+    async fn run_replica(self: Arc<Self>, key: ReplicaKey, cause: Cause, slept: Option<Duration>) {
         let (Some(catalog), Some(log)) = (self.catalog(), self.catalog_log(key.group)) else {
             // The log was deleted, or the node ends.
             self.logs.lock().remove(key.group);
             return self.check_again(key.group);
         };
         let failed = |reason| LogState::Failed { reason, damaged: self.journal.damage(key).is_some() };
-        match self.run_until_stopped(&catalog, key, &log, cause).await {
+        match self.run_until_stopped(&catalog, key, &log, cause, slept).await {
             Ok(StopReason::Shutdown) => {}
             Ok(reason) => {
                 let failed = failed(reason.to_string());
@@ -101,6 +103,7 @@ impl Inner {
         key: ReplicaKey,
         log: &CatalogLog,
         cause: Cause,
+        slept: Option<Duration>,
     ) -> Result<StopReason, StartError> {
         let role = prepare_start(&self.journal, key, &log.founders).await?;
         // The starts are boxed: their futures are large, and this one lasts.
@@ -113,6 +116,7 @@ impl Inner {
         }
         let replica = Box::pin(start_log(self, catalog, key, log)).await?;
         let group = replica.group();
+        replica.activity().set_last_sleep(slept);
         self.watch_leaders(group, self.last_leader(key, log).map(|place| place.node));
         if matches!(cause, Cause::Request) {
             replica.activity().touch();

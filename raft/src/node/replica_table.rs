@@ -113,6 +113,8 @@ pub(crate) struct SleepId(u64);
 pub(crate) struct Sleeper {
     replica: ReplicaId,
     sleep: SleepId,
+    /// Time at which it stopped; `None` if it has not run since the node started.
+    pub(crate) since: Option<Duration>,
     /// Term whose leader has put the log to sleep, if that is known.
     pub(crate) ended_term: Option<Term>,
     /// True if another replica has newer entries.
@@ -160,6 +162,8 @@ pub(crate) struct Replicas {
     checks: BTreeSet<(Duration, LogId)>,
     /// Sleeping replicas with records, by their size.
     sizes: BTreeSet<(u64, LogId)>,
+    /// Sleeping replicas whose cursors this node reports in its metrics.
+    pub(crate) with_cursors: BTreeSet<LogId>,
     views: BTreeMap<LogId, LogView>,
     /// Replicas that replace lost ones, and are not known to vote yet.
     pub(crate) joining: BTreeSet<LogId>,
@@ -240,15 +244,26 @@ impl Replicas {
         }
     }
 
-    /// Begins a sleep of `key`, with a check at the given time.
-    pub(crate) fn set_asleep(&mut self, key: ReplicaKey, ended_term: Option<Term>, check_at: Duration) {
+    /// Begins a sleep of `key`, with a check at the given time. Returns `None` if the node has ended.
+    pub(crate) fn set_asleep(&mut self, key: ReplicaKey, check_at: Duration) -> Option<&mut Sleeper> {
         self.take(key.group);
         if !self.is_closed {
             self.sleeps += 1;
             let sleep = SleepId(self.sleeps);
-            self.asleep.insert(key.group, Sleeper { replica: key.replica, sleep, ended_term, ..Sleeper::default() });
+            self.asleep.insert(key.group, Sleeper { replica: key.replica, sleep, ..Sleeper::default() });
             self.schedule_check(key.group, check_at);
         }
+        self.sleeper(key.group)
+    }
+
+    /// Records that another replica has newer entries. Returns false if `log` does not sleep.
+    pub(crate) fn mark_behind(&mut self, log: LogId, now: Duration) -> bool {
+        let Some(sleeper) = self.sleeper(log) else { return false };
+        sleeper.is_behind = true;
+        self.schedule_check(log, now);
+        // Readers that wait for these entries wake the replica before its turn.
+        self.signals.of(log).notify_waiters();
+        true
     }
 
     /// Removes the replica of `log`.
@@ -262,6 +277,7 @@ impl Replicas {
         if let Some(sleeper) = self.asleep.remove(&log) {
             self.checks.remove(&(sleeper.check_at.unwrap_or_default(), log));
             self.sizes.remove(&(sleeper.bytes, log));
+            self.with_cursors.remove(&log);
             self.views.remove(&log);
         }
         self.signals.of(log).notify_waiters();

@@ -110,7 +110,7 @@ impl Inner {
         }
         let Some(catalog) = self.catalog() else { return true };
         let me = catalog.view(|catalog| catalog.nodes().get(&self.config.node).map(|node| node.catalog_voter));
-        let votes = |status: &GroupStatus, replica: ReplicaId| status.membership.is_voter(replica);
+        let votes = |status: &GroupStatus, replica: ReplicaId| status.membership.is_settled_voter(replica);
         if me.is_none_or(|should_vote| should_vote && !votes(&catalog.status(), catalog.key().replica)) {
             return true;
         }

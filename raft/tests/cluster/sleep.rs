@@ -66,6 +66,15 @@ async fn request_to_any_node_has_the_last_leader_elected_in_the_next_term() {
 }
 
 #[tokio::test]
+async fn node_that_shuts_down_is_not_elected_by_a_log_that_wakes_up() {
+    let cluster = sleeping(Cluster::new(3).with_stable_leaders(), 1).await;
+    let (leaving, _) = cluster.leader("log-0").await;
+    all_sleep(&cluster, 1).await;
+    cluster.node(leaving).leave().await;
+    assert_ne!(cluster.leader("log-0").await.0, leaving);
+}
+
+#[tokio::test]
 async fn local_reads_descriptions_and_metrics_wake_nothing() {
     let cluster = sleeping(Cluster::new(3).with_stable_leaders(), 1).await;
     let before = wake_ups(&cluster);
@@ -152,7 +161,7 @@ async fn returning_node_wakes_only_the_logs_that_have_changed() {
 async fn replica_that_was_cut_off_catches_up_without_a_request() {
     let mut cluster = sleeping(Cluster::new(3), 1).await;
     let name = log_name("log-0");
-    cluster.wires.cut(&address(3));
+    [1, 2].into_iter().for_each(|node| cluster.wires.cut_between(&address(node), &address(3)));
     let appended = async || {
         for node in [1, 2] {
             let replica = cluster.node(node).log(&name).await.ok()?;
@@ -167,9 +176,43 @@ async fn replica_that_was_cut_off_catches_up_without_a_request() {
     cluster.eventually("the majority sleeps", sleep).await;
     // The follower knows as well that a member was missing.
     cluster.kill(leader);
-    cluster.wires.mend(&address(3));
+    [1, 2].into_iter().for_each(|node| cluster.wires.mend_between(&address(node), &address(3)));
     all_sleep(&cluster, 1).await;
     assert_eq!(read(&mut local(&cluster, 3).await).await, ["first", "second"]);
+}
+
+#[tokio::test]
+async fn waiting_reader_wakes_a_replica_that_is_behind_before_its_turn() {
+    let mut cluster = sleeping(Cluster::new(3), 1).await;
+    cluster.node(3).shutdown().await;
+    cluster.kill(3);
+    cluster.append("log-0", "second").await;
+    all_sleep(&cluster, 1).await;
+    cluster.start(3).await;
+    cluster.ready(3).await;
+    // Ends the queue of wake-ups.
+    cluster.node(3).leave().await;
+    let mut handle = local(&cluster, 3).await;
+    assert_eq!(cluster.within("the reader gets the record", handle.wait_past(Offset::new(1))).await, Ok(()));
+}
+
+#[tokio::test]
+async fn logs_without_a_majority_do_not_take_turns_in_the_queue() {
+    const LOGS: usize = 4 * NodeConfig::BACKGROUND_WAKE_UPS;
+    let mut cluster = sleeping(Cluster::new(3), LOGS).await;
+    let change = LogAlteration { retention_ms: Some(Some(8_000)), ..LogAlteration::default() };
+    let names: Vec<_> = (0..LOGS).map(|number| log_name(&format!("log-{number}"))).collect();
+    for altered in join_all(names.iter().map(|name| cluster.node(1).alter_log(name, None, change))).await {
+        altered.expect("it is altered");
+    }
+    cluster.kill(2);
+    cluster.kill(3);
+    let (node, before) = (cluster.node(1), wake_ups(&cluster));
+    let rests = async || {
+        let is_calm = node.sleeping_count() == LOGS && node.wake_queue_delay().is_zero();
+        (wake_ups(&cluster) > before && is_calm).then_some(())
+    };
+    cluster.eventually("trims are due, and the queue is empty all the same", rests).await;
 }
 
 #[tokio::test]

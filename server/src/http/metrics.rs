@@ -76,7 +76,7 @@ impl Snapshot {
         let shown = usize::try_from(shared.settings.metrics_logs).unwrap_or(usize::MAX);
         let logs = node.observe_logs(shown).await;
         let most = usize::try_from(shared.settings.metrics_cursors).unwrap_or(usize::MAX);
-        let (cursors, cursors_left_out) = node.cursor_lags(&logs, most);
+        let (cursors, cursors_left_out) = node.cursor_lags(most).await;
         let lease_pins = node.lease_pins(&logs[..logs.len().min(shown)]);
         Self {
             ready: state.health.is_serving(),
@@ -218,14 +218,18 @@ impl Snapshot {
             self.logs.iter().filter(|log| log.status.as_ref().is_some_and(which)).count()
         };
         let led = running(|status| status.role == Role::Leader);
-        let leaderless = running(|status| status.leader.is_none());
+        let leaderless = self.logs.iter().filter(|log| log.is_leaderless).count();
         let damaged = self.failed_replicas.iter().filter(|failed| failed.damaged).count();
         page.gauge("quipu_replicas", "Running replicas of logs", running(|_| true))?;
         page.gauge("quipu_replicas_asleep", "Replicas that do not run because their logs are idle", self.asleep)?;
         let delay = "Longest wait of a sleeping replica for its turn to resync or to trim";
         page.gauge("quipu_wake_queue_delay_seconds", delay, self.wake_queue_delay_seconds)?;
         page.gauge("quipu_replicas_led", "Running replicas that lead", led)?;
-        page.gauge("quipu_replicas_leaderless", "Running replicas that know no leader", leaderless)?;
+        page.gauge(
+            "quipu_replicas_leaderless",
+            "Running replicas that know no leader, apart from new ones",
+            leaderless,
+        )?;
         page.gauge(
             "quipu_replicas_failed",
             "Replicas of logs that should run here and do not",

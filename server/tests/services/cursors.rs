@@ -266,6 +266,24 @@ async fn metrics_contain_the_lag_of_a_limited_number_of_cursors() {
 }
 
 #[tokio::test]
+async fn metrics_contain_the_cursors_of_sleeping_logs_without_series_of_their_own() {
+    let settings = [("log.cursor_commit_interval_ms", 0), ("server.metrics_logs", 0), ("raft.sleep_after_ms", 100)];
+    let node = Node::with_log_as(config_with(1, &settings)).await;
+    node.append(LOG, batch(&["a", "b", "c"])).await.expect("is appended");
+    node.commits(to("a", 1)).await.expect("is committed");
+    let lag = format!("quipu_cursor_lag_records{{log=\"{LOG}\",cursor=\"a\"}}");
+    within(async {
+        loop {
+            let metrics = metrics(&node.environment).await;
+            if metrics["quipu_replicas_asleep"] == 1.0 && metrics.get(&lag) == Some(&2.0) {
+                break;
+            }
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn log_has_a_maximum_number_of_cursors() {
     let node = prompt().await;
     let most = 1_000;

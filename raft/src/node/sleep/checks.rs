@@ -4,6 +4,7 @@
 //! sleep begins, when its log is altered, when it lacks entries, and when retention may be due.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quipu_protocol::{DiskLease, point};
@@ -15,6 +16,10 @@ use crate::catalog::CatalogLog;
 use crate::log::{Lease, LogView};
 use crate::node::{Inner, SleepId};
 
+/// Time by which each sleeping replica lengthens the pause before a postponed check. This bounds
+/// the rate of such checks.
+const RETRY_DELAY_PER_REPLICA: Duration = Duration::from_millis(1);
+
 /// Work of a sleeping replica.
 enum Work {
     None,
@@ -24,14 +29,16 @@ enum Work {
     Trim(Duration),
 }
 
-/// Makes the checks that are due, until the node ends.
+/// Makes the checks that are due, until the node begins to shut down.
 pub(super) async fn run(node: Arc<Inner>) {
     if node.ready().await.is_err() {
         return;
     }
     let (permits, clock) = (Arc::new(Semaphore::new(node.config.background_wake_ups)), &node.environment.clock);
     // The semaphore is never closed.
-    while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
+    while let Ok(permit) = Arc::clone(&permits).acquire_owned().await
+        && !node.is_leaving.load(Ordering::Relaxed)
+    {
         let next = node.logs.lock().take_check(clock.monotonic());
         match next {
             Ok((key, sleep)) => node.check(key, sleep, permit).await,
@@ -47,6 +54,9 @@ impl Inner {
         let view = self.load_view(key, &log).await;
         let work = view.as_ref().map_or(Work::Replicate, |view| self.work_of(view, &log));
         let usage = view.as_ref().and_then(|view| view.disk_usage().ok());
+        let reports_cursors = self.last_leader(key, &log).is_some_and(|place| place.replica == key.replica)
+            && view.as_ref().is_some_and(|view| view.local_cursors(|cursors| cursors.totals().count > 0));
+        let (lacks_majority, is_clock_untrusted) = (self.lacks_majority(key.group), self.peers.clock().is_untrusted());
         let votes = view.is_some_and(|view| view.membership().is_settled_voter(key.replica));
         // The last leader trims. The others follow one by one if it does not.
         let before = self.candidates(key).into_iter().take_while(|place| place.replica != key.replica);
@@ -63,17 +73,32 @@ impl Inner {
         if let Some((bytes, lease)) = usage {
             logs.set_size(key.group, bytes, lease.map(|Lease { holder, until, .. }| DiskLease { holder, until }));
         }
+        logs.with_cursors.extend(reports_cursors.then_some(key.group));
+        let sleeping = u32::try_from(logs.sleeping().len()).unwrap_or(u32::MAX);
+        let retry_delay = self.config.group.election_max + RETRY_DELAY_PER_REPLICA * sleeping;
         let Some(sleeper) = logs.sleeper(key.group) else { return };
+        let rested_at = sleeper.since.map(|since| since + self.config.group.election_max).unwrap_or_default();
         let should_lead = match work {
             _ if sleeper.is_behind => false,
+            // Its last run has left this work, and the next one may do so too.
+            Work::Replicate if now < rested_at => return logs.schedule_check(key.group, rested_at),
             Work::Replicate => false,
             Work::None => return,
             Work::Trim(Duration::ZERO) if turn.is_zero() || sleeper.is_trim_overdue => true,
             Work::Trim(left) => {
                 sleeper.is_trim_overdue = left.is_zero();
-                return logs.schedule_check(key.group, now.saturating_add(if left.is_zero() { turn } else { left }));
+                let pause = match left {
+                    Duration::ZERO => turn,
+                    _ if is_clock_untrusted => left.max(retry_delay),
+                    _ => left,
+                };
+                return logs.schedule_check(key.group, now.saturating_add(pause));
             }
         };
+        if lacks_majority {
+            // It would hold its permit for several election timeouts, and delay the other logs.
+            return logs.schedule_check(key.group, now + retry_delay);
+        }
         drop(logs);
         if should_lead {
             point!("woken-for-retention");

@@ -3,6 +3,7 @@
 //! A node compares all its logs after its start, and a single log if it fell asleep without one of
 //! its members. The replica that is behind wakes the log, so that its node sets the pace.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,14 @@ const MAX_LOGS: usize = 4096;
 /// Longest wait for an answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Comparisons that wait for one peer.
+#[derive(Default)]
+pub(in crate::node) struct Uncompared {
+    logs: BTreeSet<LogId>,
+    /// True if the last attempt got no answer.
+    is_silent: bool,
+}
+
 /// Compares logs with peers, until the node ends.
 pub(super) async fn run(node: Arc<Inner>) {
     let mut uncompared = node.uncompared.subscribe();
@@ -36,22 +45,22 @@ impl Inner {
     /// Has `log` compared with all its other nodes, as soon as they answer.
     pub(in crate::node) fn compare_later(&self, log: LogId) {
         for peer in self.other_nodes_of(log) {
-            self.uncompared.send_modify(|peers| peers.entry(peer).or_default().extend([log]));
+            self.uncompared.send_modify(|peers| peers.entry(peer).or_default().logs.extend([log]));
         }
     }
 
     /// Cancels the comparisons of a log whose replica is removed.
     pub(in crate::node) fn cancel_comparisons(&self, log: LogId) {
-        self.uncompared.send_modify(|peers| peers.retain(|_, logs| !logs.remove(&log) || !logs.is_empty()));
+        self.uncompared.send_modify(|peers| peers.retain(|_, it| !it.logs.remove(&log) || !it.logs.is_empty()));
     }
 
     async fn compare_with(&self, peer: NodeId) {
         // A peer that is down costs one empty request, however many logs wait for it.
         if self.peers.compare(peer, Vec::new(), ANSWER_TIMEOUT).await.is_err() {
-            return;
+            return self.uncompared.send_modify(|peers| _ = peers.entry(peer).and_modify(|it| it.is_silent = true));
         }
         let (mut logs, mut again) = (Vec::new(), Vec::new());
-        self.uncompared.send_modify(|peers| logs.extend(peers.remove(&peer).unwrap_or_default()));
+        self.uncompared.send_modify(|peers| logs.extend(peers.remove(&peer).unwrap_or_default().logs));
         let mut pages = logs.chunks(MAX_LOGS);
         for page in pages.by_ref() {
             // Logs that are awake are compared when they fall asleep, if necessary.
@@ -65,7 +74,7 @@ impl Inner {
         }
         again.extend(pages.flatten());
         if !again.is_empty() {
-            self.uncompared.send_modify(|peers| peers.entry(peer).or_default().extend(again));
+            self.uncompared.send_modify(|peers| peers.entry(peer).or_default().logs.extend(again));
         }
     }
 
@@ -115,13 +124,18 @@ impl Inner {
 
     /// Makes the replica of `log` catch up. Returns false if it does not sleep.
     fn mark_behind(&self, log: LogId) -> bool {
-        let mut logs = self.logs.lock();
-        let Some(sleeper) = logs.sleeper(log) else { return false };
-        sleeper.is_behind = true;
-        logs.schedule_check(log, self.environment.clock.monotonic());
-        drop(logs);
-        point!("sleeping-replica-behind");
-        true
+        let sleeps = self.logs.lock().mark_behind(log, self.environment.clock.monotonic());
+        if sleeps {
+            point!("sleeping-replica-behind");
+        }
+        sleeps
+    }
+
+    /// True if so many nodes of `log` fail to answer comparisons that it can have no leader.
+    pub(super) fn lacks_majority(&self, log: LogId) -> bool {
+        let (others, uncompared) = (self.other_nodes_of(log), self.uncompared.borrow());
+        let silent = others.iter().filter(|node| uncompared.get(node).is_some_and(|it| it.is_silent)).count();
+        2 * silent > others.len()
     }
 
     fn other_nodes_of(&self, log: LogId) -> Vec<NodeId> {

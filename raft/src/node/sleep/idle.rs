@@ -28,6 +28,9 @@ use crate::peers::{GroupNetwork, convert};
 
 /// With more replicas awake on a node, logs sleep after [`CROWDED_SLEEP_AFTER`] at the latest.
 const CROWDED: usize = 256;
+/// The same limit for logs whose last sleep was short. With more replicas awake, heartbeats would
+/// leave little CPU time for requests.
+const CROWDED_FOR_LIGHT_SLEEPERS: usize = 2_048;
 /// Heartbeats for this long cost about as much CPU time as a sleep and a wake-up.
 const CROWDED_SLEEP_AFTER: Duration = Duration::from_secs(1);
 
@@ -92,8 +95,12 @@ impl Inner {
                 drop(permit.take());
             }
             let is_leaderless = now >= had_leader.unwrap_or(activity.started()) + self.election_limit();
-            let Some(limit) = self.sleep_after() else { return };
+            let Some(limit) = self.sleep_after(replica) else { return };
             let mut pause = activity.until_idle(limit);
+            if is_leaderless && !pause.is_zero() {
+                // Clients keep it awake, for as long as it lacks a majority.
+                drop(permit.take());
+            }
             if !pause.is_zero() {
                 retry_delay = FIRST_RETRY_DELAY;
             } else if role == Role::Leader {
@@ -114,10 +121,10 @@ impl Inner {
         }
     }
 
-    /// Time without requests after which a log sleeps at present.
-    fn sleep_after(&self) -> Option<Duration> {
-        let is_crowded = self.logs.lock().active().len() > CROWDED;
-        self.config.sleep_after.map(|limit| if is_crowded { limit.min(CROWDED_SLEEP_AFTER) } else { limit })
+    /// Time without requests after which `replica` sleeps at present.
+    fn sleep_after(&self, replica: &LogReplica) -> Option<Duration> {
+        let awake = self.logs.lock().active().len();
+        Some(idle_limit(self.config.sleep_after?, awake, replica.activity().last_sleep()))
     }
 
     /// Returns a decision if neither this leader nor a member that answers has work left.
@@ -154,7 +161,7 @@ impl Inner {
             _ => return None,
         };
         let last = replica.group().quiet_at().filter(|last| Some(convert::send_entry_id(*last)) == request.last);
-        let (Some(last), Some(limit)) = (last, self.sleep_after()) else { return Some(false) };
+        let (Some(last), Some(limit)) = (last, self.sleep_after(&replica)) else { return Some(false) };
         if !request.decided {
             return Some(replica.activity().until_idle(limit).is_zero());
         }
@@ -221,11 +228,36 @@ impl Inner {
         if votes {
             logs.joining.remove(&key.group);
         }
-        logs.set_asleep(key, decision.map(|decision| decision.last.term), now + pause);
+        if let Some(sleeper) = logs.set_asleep(key, now + pause) {
+            (sleeper.since, sleeper.ended_term) = (Some(now), decision.map(|decision| decision.last.term));
+        }
         drop(logs);
         if decision.is_none_or(|decision| !decision.is_unanimous) {
             point!("slept-without-a-member");
             self.compare_later(key.group);
         }
+    }
+}
+
+/// Time without requests after which a log sleeps, while so many replicas are `awake` on its node.
+/// `last_sleep` is the length of the sleep from which it woke up.
+///
+/// A log that was needed again soon gets the full time. Otherwise logs that are used in turn would
+/// each sleep before their next request, and the wake-ups would make the turns longer still.
+fn idle_limit(configured: Duration, awake: usize, last_sleep: Option<Duration>) -> Duration {
+    let crowded = if last_sleep.is_some_and(|it| it < configured) { CROWDED_FOR_LIGHT_SLEEPERS } else { CROWDED };
+    if awake > crowded { configured.min(CROWDED_SLEEP_AFTER) } else { configured }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn crowded_node_keeps_only_logs_awake_that_were_needed_again_soon() {
+        let seconds = Duration::from_secs;
+        let limit = |awake, last_sleep: Option<u64>| idle_limit(seconds(30), awake, last_sleep.map(seconds)).as_secs();
+        assert_eq!([limit(256, None), limit(257, None), limit(257, Some(30))], [30, 1, 1]);
+        assert_eq!([limit(2_048, Some(29)), limit(2_049, Some(29))], [30, 1]);
     }
 }

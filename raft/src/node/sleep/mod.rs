@@ -35,6 +35,8 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::Inner;
 use crate::peers::SleepControl;
 
+pub(super) use comparison::Uncompared;
+
 /// Longest wait of a request for a replica that is being started.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -64,7 +66,7 @@ pub(super) fn spawn_tasks(node: &Arc<Inner>) {
 
 impl Inner {
     /// Time within which a reachable majority elects a leader, even after split votes.
-    fn election_limit(&self) -> Duration {
+    pub(super) fn election_limit(&self) -> Duration {
         self.config.group.election_max * 4
     }
 }

@@ -5,6 +5,7 @@
 //! votes wake the other replicas.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use quipu_protocol::peer::{Wake, request};
 use quipu_protocol::{LogId, Term, point};
@@ -110,7 +111,8 @@ impl Inner {
     pub(super) async fn campaign_once(&self, key: ReplicaKey) -> bool {
         let Some(LogState::Running(replica)) = self.logs.state(key) else { return false };
         let group = replica.group();
-        if self.journal.stalled().is_some() || group.status().role == Role::Learner {
+        let is_leaving = self.is_leaving.load(Ordering::Relaxed);
+        if is_leaving || self.journal.stalled().is_some() || group.status().role == Role::Learner {
             return false;
         }
         if group.last_heartbeat().is_none() && replica.activity().claim_campaign() {

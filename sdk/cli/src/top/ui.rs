@@ -111,7 +111,7 @@ impl Ui {
             Sort::Rate => logs.sort_by(|a, b| b.records.unwrap_or(-1.0).total_cmp(&a.records.unwrap_or(-1.0))),
             Sort::Lag => logs.sort_by_key(|log| std::cmp::Reverse((log.lag, log.behind))),
             Sort::End => logs.sort_by_key(|log| std::cmp::Reverse(log.log.range.end())),
-            Sort::Leader => logs.sort_by_key(|log| log.log.leader),
+            Sort::Leader => logs.sort_by_key(|log| (log.log.leader, log.log.is_asleep())),
         }
         if self.reversed {
             logs.reverse();
