@@ -48,3 +48,8 @@ pub use types::{
     Acquired, BatchOutcome, Command, CommandOutcome, CursorAnswer, CursorRefusal, Member, Reply, Resolution, Trimmed,
     TypeConfig,
 };
+
+/// Directives of a log filter that turn off two modules of openraft. They log an error for each
+/// message that is in flight while a replica stops, as it does to sleep. This crate reports replicas
+/// that fail.
+pub const MUTED_LOGS: &str = "openraft::core::heartbeat::worker=off,openraft::raft::raft_inner=off";

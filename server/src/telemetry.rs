@@ -8,6 +8,7 @@
 use std::io::IsTerminal;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use quipu_raft::MUTED_LOGS;
 use tracing_subscriber::filter::{ParseError, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -114,7 +115,8 @@ fn refused(filter: &str, reason: String) -> TelemetryError {
 /// reports itself.
 fn quiet_libraries(directive: &str) -> String {
     match directive.to_ascii_lowercase().as_str() {
-        level @ ("warn" | "info" | "debug" | "trace") => format!("error,quipu={level}"),
+        "error" => format!("error,{MUTED_LOGS}"),
+        level @ ("warn" | "info" | "debug" | "trace") => format!("error,{MUTED_LOGS},quipu={level}"),
         _ => directive.to_owned(),
     }
 }
@@ -140,7 +142,7 @@ fn log_panics() {
 
 #[cfg(test)]
 mod tests {
-    use super::{MAX_FILTER_BYTES, parse, quiet_libraries};
+    use super::{MAX_FILTER_BYTES, MUTED_LOGS, parse, quiet_libraries};
 
     #[test]
     fn invalid_log_filter_is_refused_with_the_reason() {
@@ -165,8 +167,7 @@ mod tests {
 
     #[test]
     fn plain_log_level_applies_to_quipu_and_directives_apply_as_given() {
-        assert_eq!(quiet_libraries("DEBUG"), "error,quipu=debug");
-        assert_eq!(quiet_libraries("error"), "error");
+        assert_eq!(quiet_libraries("DEBUG"), format!("error,{MUTED_LOGS},quipu=debug"));
         assert_eq!(quiet_libraries("openraft=info"), "openraft=info");
         let parsed = |filter: &str| parse(filter).expect("a filter").to_string();
         assert_eq!(parsed("info,quipu_raft=trace"), parsed("quipu_raft=trace,quipu=info,error"));

@@ -18,6 +18,7 @@ mod errors;
 mod leader_wait;
 mod membership_change;
 mod options;
+mod pacing;
 mod purges;
 mod quiet;
 mod staleness;
@@ -81,6 +82,7 @@ struct Inner<M: Machine> {
     staleness: Mutex<staleness::StalenessTracker>,
     /// Notified after each heartbeat that reports the progress of a leader.
     heartbeats: Notify,
+    missed_beats: pacing::MissedBeats,
     acks: Arc<AckTracker>,
     leader_wait: Mutex<leader_wait::LeaderWait>,
     /// Longest wait for a majority.
@@ -147,6 +149,7 @@ impl<M: Machine> Group<M> {
             stopped,
             staleness,
             heartbeats: Notify::new(),
+            missed_beats: pacing::MissedBeats::default(),
             acks,
             leader_wait: Mutex::default(),
             quorum_timeout: options.election_max,

@@ -39,6 +39,7 @@ impl Inner {
     pub(super) fn spawn_tasks(self: &Arc<Self>) {
         self.watch_journal();
         self.spawn("peer-commits", Arc::clone(self).save_peer_commits());
+        self.spawn("heartbeats", Arc::clone(self).beat());
         self.spawn("disk-watch", disk_watch::run(Arc::downgrade(self)));
         self.spawn("space", scrub::watch_space(Arc::downgrade(self)));
         self.spawn("scrub", scrub::run(self.journal.clone(), Arc::clone(&self.environment.clock), &self.config));
@@ -98,6 +99,14 @@ impl Inner {
             node.fail(Fatal::OldDisk { by, reason });
         });
         Ok(())
+    }
+
+    /// Makes all leaders on this node send their heartbeats at the same moment.
+    async fn beat(self: Arc<Self>) {
+        loop {
+            self.environment.clock.sleep(self.config.group.heartbeat).await;
+            self.peers.registry().all().iter().for_each(|(_, local)| local.endpoint.on_beat());
+        }
     }
 
     /// Saves the commits that peers report, so that an old copy of a peer's disk is noticed

@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt as _};
 use quipu_protocol::peer::peers_server::Peers as PeersRpc;
 use quipu_protocol::peer::{
     CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchReply, FetchRequest, Fetched, Frame,
@@ -11,13 +11,10 @@ use quipu_protocol::peer::{
     fetch_reply, join_reply, propose_reply, refusal as refused, status_reply,
 };
 use quipu_protocol::{Index, LogId, NodeId, peer};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Inner;
-use crate::peers::bounds::STREAM_QUEUE;
-use crate::peers::{Peers, StreamKind, refusal, session};
+use crate::peers::{Peers, StreamKind, bundles, refusal, session};
 
 /// The service that a node's peers call.
 #[derive(Clone)]
@@ -37,12 +34,12 @@ impl PeersService {
     }
 
     fn stream(&self, stream_kind: StreamKind, inbound: Streaming<Frame>) -> Response<Frames> {
-        let (outbound, frames) = mpsc::channel(STREAM_QUEUE);
+        let (outbound, frames) = bundles::channel();
         let session = session::serve(Arc::clone(self.peers()), stream_kind, inbound, outbound);
         // Ends with the stream: when the peer closes it or opens another one, or when this
         // node's server stops.
         self.peers().environment().tasks.spawn("peer-session", Box::pin(session)).detach();
-        Response::new(Box::pin(ReceiverStream::new(frames)))
+        Response::new(Box::pin(frames.map(Ok)))
     }
 
     /// Checks the sender and the recipient of a unary call.

@@ -35,7 +35,10 @@ pub(crate) const MAX_APPENDS_IN_FLIGHT: usize = 64;
 /// Largest total size of these appends, in bytes. A single larger append is sent by itself.
 pub(crate) const MAX_APPEND_BYTES_IN_FLIGHT: usize = 8 << 20;
 
-/// Number of messages that can wait between a stream's task and the network.
+/// Largest number of pieces that are passed to a connection at once.
+pub(crate) const MAX_BUNDLE_PIECES: usize = 1024;
+
+/// Number of such bundles that can wait between a stream's task and the network.
 pub(crate) const STREAM_QUEUE: usize = 4;
 
 /// Longest time to open a stream, including the peer's introduction.

@@ -51,7 +51,7 @@ use crate::gauge::Gauge;
 
 pub(crate) use disk_history::{DiskReports, check_starts, refusal};
 pub(crate) use framing::pieces::{Arrived, Incoming};
-pub(crate) use framing::{StreamKind, convert};
+pub(crate) use framing::{StreamKind, bundles, convert};
 pub(crate) use inbound::registry::{LocalReplica, Registry, SleepControl};
 pub(crate) use inbound::session;
 pub(crate) use outbound::network::GroupNetwork;

@@ -1,6 +1,7 @@
 //! Messages between nodes: their types, their division into pieces, and the clock readings
 //! that go with them.
 
+pub(crate) mod bundles;
 pub(crate) mod convert;
 pub(super) mod pieces;
 pub(super) mod readings;

@@ -47,6 +47,8 @@ pub(crate) trait Endpoint: Send + Sync {
     fn heartbeat(&self, echo: u64) -> Option<Heartbeat>;
     /// Processes the progress that the leader reports.
     fn on_heartbeat(&self, heartbeat: Heartbeat);
+    /// Sends heartbeats, as a leader. Called once in each heartbeat interval.
+    fn on_beat(&self);
     /// Stamp for an answer to the leader.
     fn stamp(&self) -> u64;
     /// Status of the group, as the replica knows it.
@@ -79,8 +81,11 @@ impl<M: Machine> Endpoint for Group<M> {
         if let Err(why) = self.admission().check_append(&request) {
             return refused_as_malformed(why);
         }
-        let raft = self.raft().clone();
-        Box::pin(self.scope(async move { raft.append_entries(request).await.map_err(|error| error.to_string()) }))
+        let (raft, missed_beats) = (self.raft().clone(), self.missed_beats());
+        Box::pin(self.scope(async move {
+            let answer = raft.append_entries(request).await.map_err(|error| error.to_string());
+            answer.inspect(|answer| missed_beats.on_answer(answer))
+        }))
     }
 
     fn append_all(
@@ -150,6 +155,10 @@ impl<M: Machine> Endpoint for Group<M> {
 
     fn on_heartbeat(&self, heartbeat: Heartbeat) {
         Self::on_heartbeat(self, heartbeat);
+    }
+
+    fn on_beat(&self) {
+        Self::on_beat(self);
     }
 
     fn stamp(&self) -> u64 {

@@ -24,14 +24,14 @@ use quipu_protocol::{LogId, NodeId, ReplicaId, Term};
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::Streaming;
 
 use super::load::{Load, ServedStream};
 use super::registry::Endpoint;
 use crate::peers::bounds::{MAX_HANDLED, MAX_HANDLED_BYTES, MAX_LANES, OPEN_TIMEOUT, PIECE_BYTES};
 use crate::peers::framing::pieces::{Arrived, Flow, Incoming, Outgoing};
 use crate::peers::framing::readings::Readings;
-use crate::peers::framing::{StreamKind, convert};
+use crate::peers::framing::{StreamKind, bundles, convert};
 use crate::peers::{DiskReports, Peers, refusal};
 use crate::types::TypeConfig;
 
@@ -40,7 +40,7 @@ pub(crate) async fn serve(
     peers: Arc<Peers>,
     stream_kind: StreamKind,
     inbound: Streaming<Frame>,
-    outbound: mpsc::Sender<Result<Frame, Status>>,
+    outbound: bundles::Sender,
 ) {
     let mut is_closed = peers.is_closed.subscribe();
     tokio::select! {
@@ -54,7 +54,7 @@ async fn serve_stream(
     peers: Arc<Peers>,
     stream_kind: StreamKind,
     mut inbound: Streaming<Frame>,
-    outbound: mpsc::Sender<Result<Frame, Status>>,
+    outbound: bundles::Sender,
 ) {
     let admitted = match peers.environment().clock.timeout(OPEN_TIMEOUT, inbound.message()).await {
         Ok(Ok(Some(Frame { kind: Some(frame::Kind::Introduction(from)) }))) => {
@@ -68,7 +68,7 @@ async fn serve_stream(
         Ok(_) => frame::Kind::Introduction(peers.me()),
         Err(refusal) => frame::Kind::Refusal(refusal.clone()),
     };
-    if outbound.send(Ok(Frame { kind: Some(first) })).await.is_err() {
+    if outbound.send(bundles::single(first)).await.is_err() {
         return;
     }
     match admitted {
@@ -92,7 +92,7 @@ async fn serve_stream(
 /// Channels of an admitted stream.
 struct Connection {
     inbound: Streaming<Frame>,
-    outbound: mpsc::Sender<Result<Frame, Status>>,
+    outbound: bundles::Sender,
     reports: DiskReports,
     /// Local replicas that were removed since the stream was admitted.
     replicas_gone: mpsc::UnboundedReceiver<ReplicaKey>,
@@ -105,7 +105,7 @@ struct Session {
     stream_kind: StreamKind,
     load: Arc<Load>,
     inbound: Streaming<Frame>,
-    outbound: mpsc::Sender<Result<Frame, Status>>,
+    outbound: bundles::Sender,
     reports: DiskReports,
     replicas_gone: mpsc::UnboundedReceiver<ReplicaKey>,
     readings: Readings,
@@ -200,15 +200,9 @@ impl Session {
             biased;
             permit = self.outbound.clone().reserve_owned(), if sending => {
                 let permit = permit.map_err(|_| "the peer is gone".to_owned())?;
-                if let Some(mut piece) = next_piece(&mut self.receipts, &mut self.outgoing) {
-                    piece.journal_commit = self.peers.journal.get();
-                    if self.stream_kind == StreamKind::Control {
-                        let clock = &self.peers.environment().clock;
-                        let now = clock.monotonic();
-                        piece.clock = self.readings.next(now, clock.wall(), || self.peers.clock().readings(now));
-                    }
-                    permit.send(Ok(Frame { kind: Some(frame::Kind::Piece(piece)) }));
-                }
+                bundles::gather().await;
+                self.take_answers();
+                permit.send(bundles::collect(|| self.next_piece()));
             }
             Some(answered) = self.handlers.next() => self.answer(answered),
             Some(event) = self.lane_events.next() => self.lane_event(event),
@@ -219,6 +213,30 @@ impl Session {
             }
         }
         Ok(())
+    }
+
+    /// Queues the answers that are ready.
+    fn take_answers(&mut self) {
+        while let Some(Some(answered)) = self.handlers.next().now_or_never() {
+            self.answer(answered);
+        }
+        while let Some(Some(event)) = self.lane_events.next().now_or_never() {
+            self.lane_event(event);
+        }
+    }
+
+    fn next_piece(&mut self) -> Option<Piece> {
+        let mut piece = match self.receipts.pop() {
+            Some(request) => Piece { request, ..Piece::default() },
+            None => self.outgoing.next(|_| true)?,
+        };
+        piece.journal_commit = self.peers.journal.get();
+        if self.stream_kind == StreamKind::Control {
+            let clock = &self.peers.environment().clock;
+            let now = clock.monotonic();
+            piece.clock = self.readings.next(now, clock.wall(), || self.peers.clock().readings(now));
+        }
+        Some(piece)
     }
 
     fn report_load(&self) {
@@ -386,13 +404,6 @@ impl Session {
         }
         let body = Reply { kind: Some(answered.kind) }.encode_to_vec();
         self.outgoing.push(Flow(answered.request), answered.request, body.into());
-    }
-}
-
-fn next_piece(receipts: &mut Vec<u64>, outgoing: &mut Outgoing) -> Option<Piece> {
-    match receipts.pop() {
-        Some(request) => Some(Piece { request, ..Piece::default() }),
-        None => outgoing.next(|_| true),
     }
 }
 

@@ -6,21 +6,22 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quipu_protocol::peer::{Frame, frame};
-use tokio::sync::{mpsc, oneshot};
+use quipu_protocol::peer::{Frame, Piece, frame};
+use tokio::sync::oneshot;
 use tokio_stream::StreamExt;
 use tonic::Streaming;
 
 use super::{Call, CallError, CallState, LinkTask, Reservation, StreamKind};
 use crate::peers::DiskReports;
 use crate::peers::bounds::MAX_CALLS;
+use crate::peers::framing::bundles;
 use crate::peers::framing::pieces::{Arrived, Incoming, Outgoing};
 use crate::peers::framing::readings::Readings;
 
 /// The stream while it is open.
 pub(super) struct Stream<'a> {
     link: &'a mut LinkTask,
-    outbound: mpsc::Sender<Frame>,
+    outbound: bundles::Sender,
     inbound: Streaming<Frame>,
     reports: DiskReports,
     outgoing: Outgoing,
@@ -47,7 +48,7 @@ struct Pending {
 impl<'a> Stream<'a> {
     pub(super) fn new(
         link: &'a mut LinkTask,
-        outbound: mpsc::Sender<Frame>,
+        outbound: bundles::Sender,
         inbound: Streaming<Frame>,
         reports: DiskReports,
     ) -> Self {
@@ -91,7 +92,12 @@ impl<'a> Stream<'a> {
             biased;
             frame = self.inbound.next() => self.receive(frame),
             room = self.outbound.clone().reserve_owned(), if sending => {
-                self.send(room.map_err(|_| "the stream was closed".to_owned())?);
+                let room = room.map_err(|_| "the stream was closed".to_owned())?;
+                bundles::gather().await;
+                while self.pending.len() < MAX_CALLS && let Ok(call) = self.link.calls.try_recv() {
+                    self.take(call);
+                }
+                room.send(bundles::collect(|| self.next_piece()));
                 Ok(())
             }
             call = self.link.calls.recv(), if self.pending.len() < MAX_CALLS => match call {
@@ -105,11 +111,11 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// Sends the next piece.
-    fn send(&mut self, room: mpsc::OwnedPermit<Frame>) {
+    /// Returns the next piece, which counts as sent.
+    fn next_piece(&mut self) -> Option<Piece> {
         let pending = &self.pending;
         let wanted = |request| pending.get(&request).is_some_and(|it: &Pending| !it.reply.is_closed());
-        let Some(mut piece) = self.outgoing.next(wanted) else { return };
+        let mut piece = self.outgoing.next(wanted)?;
         piece.journal_commit = self.link.journal.get();
         let now = self.link.clock.monotonic();
         if self.link.stream_kind == StreamKind::Control {
@@ -121,7 +127,7 @@ impl<'a> Stream<'a> {
             pending.state.sent.store(piece.last, Ordering::Relaxed);
         }
         self.link.progress.set(now);
-        room.send(Frame { kind: Some(frame::Kind::Piece(piece)) });
+        Some(piece)
     }
 
     fn take(&mut self, call: Call) {

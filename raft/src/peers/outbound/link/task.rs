@@ -5,14 +5,13 @@ use quipu_protocol::NodeId;
 use quipu_protocol::peer::peers_client::PeersClient;
 use quipu_protocol::peer::{Frame, frame};
 use quipu_protocol::transport::{self, ChannelOptions};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::stream::Stream;
 use super::{CallError, LinkTask, StreamKind};
 use crate::peers::DiskReports;
-use crate::peers::bounds::{FIRST_BACKOFF, MAX_BACKOFF, OPEN_TIMEOUT, STREAM_QUEUE};
+use crate::peers::bounds::{FIRST_BACKOFF, MAX_BACKOFF, OPEN_TIMEOUT};
+use crate::peers::framing::bundles;
 use crate::peers::framing::readings::ReportedClocks;
 
 /// Number of consecutive failures after which the operator is informed. A peer that restarts is
@@ -45,17 +44,16 @@ impl LinkTask {
     }
 
     /// Opens the stream and exchanges introductions.
-    async fn open(&self) -> Result<(mpsc::Sender<Frame>, Streaming<Frame>, DiskReports), String> {
+    async fn open(&self) -> Result<(bundles::Sender, Streaming<Frame>, DiskReports), String> {
         let peers = self.peers.upgrade().ok_or("this node is shutting down")?;
         let address = peers.address(self.node).ok_or_else(|| format!("node {}'s address is not known", self.node))?;
         let channel = transport::channel(&peers.environment, &address, ChannelOptions::default())
             .map_err(|error| error.to_string())?;
         let mut client = PeersClient::new(channel);
-        let (outbound, frames) = mpsc::channel(STREAM_QUEUE);
-        let introduction = Frame { kind: Some(frame::Kind::Introduction(peers.me())) };
+        let (outbound, frames) = bundles::channel();
+        let introduction = bundles::single(frame::Kind::Introduction(peers.me()));
         outbound.try_send(introduction).map_err(|error| error.to_string())?;
         let opening = async {
-            let frames = ReceiverStream::new(frames);
             let reply = match self.stream_kind {
                 StreamKind::Control => client.control(frames).await,
                 StreamKind::Data => client.data(frames).await,
@@ -69,7 +67,7 @@ impl LinkTask {
                     let reports = peers.admit(&from).map_err(|refusal| {
                         let message = refusal.message.clone();
                         // The peer may have no other way to learn of the refusal.
-                        let _ = outbound.try_send(Frame { kind: Some(frame::Kind::Refusal(refusal)) });
+                        let _ = outbound.try_send(bundles::single(frame::Kind::Refusal(refusal)));
                         message
                     })?;
                     Ok((inbound, reports))
