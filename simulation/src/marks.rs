@@ -24,6 +24,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("catalog-copy-lags", "a node could not answer because its copy of the catalog was too old"),
     ("cluster-bootstrapped", "a node bootstrapped the cluster"),
     ("cluster-joined", "a node joined an existing cluster"),
+    ("commit-notice-replaced", "an append carried the commit index in place of an append without entries"),
     ("compaction-point-advanced", "a replica wrote a snapshot to its journal, to purge the entries before it"),
     ("corruption-found", "damaged entries were found while their journal was open"),
     ("corruption-repaired", "a node found bit rot on its disk, and is complete again"),

@@ -1,5 +1,6 @@
 //! Calls from this node to its peers.
 
+mod commit_notices;
 pub(super) mod link;
 mod matched;
 pub(super) mod network;

@@ -22,6 +22,7 @@ use prost::Message;
 use quipu_protocol::peer::{self, Reply, Request, reply, request};
 use quipu_protocol::{LogId, NodeId, ReplicaId};
 
+use super::commit_notices::{Combined, CommitNotices};
 use super::link::CallError;
 use super::matched::{AppendReply, Contradiction, Matched};
 use crate::peers::Peers;
@@ -336,8 +337,11 @@ struct Appends<'s, S> {
     session: u64,
     /// `None` once the input has ended.
     input: Option<S>,
+    notices: CommitNotices,
     under_way: FuturesOrdered<futures_util::future::BoxFuture<'static, Sent>>,
     bytes: usize,
+    /// An answered append that comes after notices which are not answered yet.
+    answered: Option<Sent>,
 }
 
 /// An append and its answer.
@@ -345,6 +349,8 @@ struct Sent {
     previous: Option<crate::types::RaftLogId>,
     last: Option<crate::types::RaftLogId>,
     bytes: usize,
+    /// See [`Combined::replaces`].
+    replaces: usize,
     answer: Result<AppendReply, RpcError>,
 }
 
@@ -354,13 +360,20 @@ where
 {
     fn new(link: &'s ReplicaLink, input: S) -> Self {
         let session = link.peers.next_session.fetch_add(1, Ordering::Relaxed);
-        Self { link, session, input: Some(input), under_way: FuturesOrdered::new(), bytes: 0 }
+        let (notices, under_way) = (CommitNotices::default(), FuturesOrdered::new());
+        Self { link, session, input: Some(input), notices, under_way, bytes: 0, answered: None }
     }
 
     /// Returns the next answer. A failure is the last one.
     async fn next(state: Option<Self>) -> Option<(Result<StreamAppendResult<TypeConfig>, RpcError>, Option<Self>)> {
         let mut state = state?;
+        if let Some(sent) = state.answered.take() {
+            return Some(state.answer(sent));
+        }
+        let clock = &state.link.peers.environment().clock;
         loop {
+            let deadline = state.notices.deadline();
+            let is_due = async { clock.sleep(deadline.unwrap_or_default().saturating_sub(clock.monotonic())).await };
             let room = state.under_way.is_empty()
                 || (state.under_way.len() < MAX_APPENDS_IN_FLIGHT && state.bytes < MAX_APPEND_BYTES_IN_FLIGHT);
             tokio::select! {
@@ -370,24 +383,44 @@ where
                     return Some(state.answer(sent));
                 }
                 request = next_of(&mut state.input), if room && state.input.is_some() => match request {
-                    Some(request) => state.send(&request),
-                    None => state.input = None,
+                    Some(request) => {
+                        let appends = state.notices.on_append(request, clock.monotonic());
+                        appends.into_iter().flatten().for_each(|append| state.send(append));
+                    }
+                    None => {
+                        state.input = None;
+                        state.send_notice();
+                    }
                 },
+                () = is_due, if deadline.is_some() => state.send_notice(),
                 else => return None,
             }
         }
     }
 
-    fn send(&mut self, request: &AppendEntriesRequest<TypeConfig>) {
+    fn send_notice(&mut self) {
+        if let Some(notice) = self.notices.flush() {
+            self.send(notice);
+        }
+    }
+
+    fn send(&mut self, Combined { append: request, replaces }: Combined) {
         let bytes = request.entries.iter().map(payload_bytes).sum();
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         self.bytes += bytes;
-        let answer = self.link.append(request, self.session);
-        self.under_way.push_back(answer.map(move |answer| Sent { previous, last, bytes, answer }).boxed());
+        let answer = self.link.append(&request, self.session);
+        self.under_way.push_back(answer.map(move |answer| Sent { previous, last, bytes, replaces, answer }).boxed());
     }
 
-    fn answer(self, sent: Sent) -> (Result<StreamAppendResult<TypeConfig>, RpcError>, Option<Self>) {
+    fn answer(mut self, sent: Sent) -> (Result<StreamAppendResult<TypeConfig>, RpcError>, Option<Self>) {
+        // A failure ends the stream, so that it needs only one answer.
+        if sent.replaces > 0 && sent.answer.as_ref().is_ok_and(|answered| answered.response.is_success()) {
+            quipu_protocol::point!("commit-notice-replaced");
+            let previous = sent.previous;
+            self.answered = Some(Sent { replaces: sent.replaces - 1, ..sent });
+            return (Ok(Ok(previous)), Some(self));
+        }
         let check = |answered| self.link.matched.lock().expect(POISONED).check(sent.previous, sent.last, answered);
         let answer = sent.answer.and_then(|answered| {
             check(answered).map_err(|error| {

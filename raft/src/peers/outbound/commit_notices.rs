@@ -1,0 +1,131 @@
+//! Lets the next append of a busy log carry the commit index.
+//!
+//! After each commit, openraft sends its followers an append without entries: a commit notice. That
+//! doubles the messages of a log with one append in flight.
+//!
+//! ```text
+//!   from openraft   entries  notice entries  notice entries  notice
+//!   sent            entries  notice entries         entries  ·· 1 ms ·· notice
+//! ```
+//!
+//! A notice waits only if the one before it was followed by entries within [`MAX_DELAY`]. Followers
+//! of a log with pauses between its appends learn of each commit at once.
+
+use std::time::Duration;
+
+use openraft::raft::AppendEntriesRequest;
+
+use crate::types::TypeConfig;
+
+/// Longest time for which a notice waits.
+const MAX_DELAY: Duration = Duration::from_millis(1);
+
+type Append = AppendEntriesRequest<TypeConfig>;
+
+/// An append to send.
+#[derive(Debug)]
+pub(super) struct Combined {
+    pub(super) append: Append,
+    /// Number of notices before it that are not sent. They have the same previous entry, so that the
+    /// success of this append is theirs too.
+    pub(super) replaces: usize,
+}
+
+/// Notices of one stream of appends.
+#[derive(Default)]
+pub(super) struct CommitNotices {
+    is_busy: bool,
+    /// Time of the first notice after the last entries.
+    first_at: Option<Duration>,
+    waiting: Option<Combined>,
+}
+
+impl CommitNotices {
+    /// Returns what has to be sent for the next `append` of the stream, in order.
+    pub(super) fn on_append(&mut self, append: Append, now: Duration) -> [Option<Combined>; 2] {
+        let covers = |it: &mut Combined| it.append.prev_log_id == append.prev_log_id && it.append.vote == append.vote;
+        let replaces = self.waiting.take_if(covers).map_or(0, |replaced| replaced.replaces + 1);
+        let (uncovered, next) = (self.waiting.take(), Combined { append, replaces });
+        if !next.append.entries.is_empty() {
+            self.is_busy = self.first_at.take().map_or(self.is_busy, |at| now <= at + MAX_DELAY);
+            return [uncovered, Some(next)];
+        }
+        self.first_at.get_or_insert(now);
+        if self.is_busy {
+            self.waiting = Some(next);
+            return [uncovered, None];
+        }
+        [uncovered, Some(next)]
+    }
+
+    /// Time at which the waiting notice has to be sent, if there is one.
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        self.waiting.as_ref().and(self.first_at).map(|at| at + MAX_DELAY)
+    }
+
+    /// Returns the waiting notice, at its deadline or at the end of the stream.
+    pub(super) fn flush(&mut self) -> Option<Combined> {
+        self.is_busy = false;
+        self.waiting.take()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::entry::RaftEntry as _;
+    use quipu_protocol::{Index, Term};
+    use quipu_storage::journal::EntryId;
+
+    use super::*;
+    use crate::types::{self, Vote};
+
+    /// Passes on an append after the entry `previous` at so many microseconds. Returns the number of
+    /// entries and of replaced notices of each append that is sent.
+    fn sent(notices: &mut CommitNotices, micros: u64, previous: u64, entries: u64) -> Vec<(usize, usize)> {
+        let id = |index| types::log_id(EntryId { term: Term::new(1), index: Index::new(index) });
+        let entries = (1..=entries).map(|at| openraft::Entry::new_blank(id(previous + at))).collect();
+        let append = Append { vote: Vote::new(1, 1), prev_log_id: Some(id(previous)), entries, leader_commit: None };
+        let sent = notices.on_append(append, Duration::from_micros(micros));
+        sent.into_iter().flatten().map(|it| (it.append.entries.len(), it.replaces)).collect()
+    }
+
+    fn busy() -> CommitNotices {
+        let mut notices = CommitNotices::default();
+        assert_eq!(sent(&mut notices, 0, 1, 0), [(0, 0)]);
+        assert_eq!(sent(&mut notices, 500, 1, 1), [(1, 0)]);
+        notices
+    }
+
+    #[test]
+    fn notices_of_a_log_with_pauses_never_wait() {
+        let mut notices = CommitNotices::default();
+        for index in 0..3 {
+            assert_eq!(sent(&mut notices, 5_000 * index, index, 1), [(1, 0)]);
+            assert_eq!(sent(&mut notices, 5_000 * index + 500, index + 1, 0), [(0, 0)]);
+        }
+    }
+
+    #[test]
+    fn next_entries_of_a_busy_log_replace_its_notices() {
+        let mut notices = busy();
+        assert_eq!([sent(&mut notices, 1_000, 2, 0), sent(&mut notices, 1_100, 2, 0)], [[], []]);
+        assert_eq!(sent(&mut notices, 1_200, 2, 3), [(3, 2)]);
+        assert_eq!(notices.deadline(), None);
+    }
+
+    #[test]
+    fn last_notice_is_sent_at_the_deadline_of_the_first() {
+        let mut notices = busy();
+        assert_eq!([sent(&mut notices, 1_000, 2, 0), sent(&mut notices, 1_900, 2, 0)], [[], []]);
+        assert_eq!(notices.deadline(), Some(Duration::from_millis(2)));
+        assert_eq!(notices.flush().map(|it| it.replaces), Some(1));
+        assert_eq!(sent(&mut notices, 2_100, 2, 0), [(0, 0)]);
+    }
+
+    #[test]
+    fn append_after_another_entry_replaces_no_notice() {
+        let mut notices = busy();
+        assert_eq!(sent(&mut notices, 1_000, 2, 0), []);
+        assert_eq!(sent(&mut notices, 1_100, 1, 1), [(0, 0), (1, 0)]);
+    }
+}
