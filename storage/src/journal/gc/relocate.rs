@@ -14,6 +14,9 @@
 //! time, and the next one is read once that is durable: an append never waits for more
 //! than one portion.
 //!
+//! The entries of the newest sealed segment wait until the next one is sealed. A log that keeps less
+//! than a segment has purged them by then, and nothing is copied.
+//!
 //! # Invariants
 //! - A frame is copied only if it is valid at that position of the file: it is checked
 //!   and staged under the same lock.
@@ -66,11 +69,13 @@ struct Pass {
     skipped: bool,
     /// True if it is part of a [`Round`].
     is_emergency: bool,
+    /// True if the entries stay where they are for now.
+    is_state_only: bool,
 }
 
 impl Pass {
     fn over(segment: Segment, is_emergency: bool) -> Self {
-        Self { segment, stage: Stage::State { after: None }, skipped: false, is_emergency }
+        Self { segment, stage: Stage::State { after: None }, skipped: false, is_emergency, is_state_only: false }
     }
 }
 
@@ -186,7 +191,8 @@ impl Shared {
             return false;
         }
         let next = background.gc.next(&background.manifest, &self.config);
-        let pass = next.map(|segment| Pass::over(segment, false));
+        let newest = background.gc.indexed;
+        let pass = next.map(|segment| Pass { is_state_only: segment.id == newest, ..Pass::over(segment, false) });
         background.gc.pass = pass;
         pass.is_some()
     }
@@ -200,6 +206,10 @@ impl Shared {
                 // An emergency pass must not use up the last space.
                 _ if pass.is_emergency && self.limit_writes().is_err() => Step::Aborted,
                 Stage::State { after } => self.relocate_state(&mut pass, after),
+                Stage::Entries { .. } if pass.is_state_only => {
+                    pass.skipped = true;
+                    Step::Finished
+                }
                 Stage::Entries { at } => self.relocate_entries(&mut pass, at),
             };
             let mut background = self.background();

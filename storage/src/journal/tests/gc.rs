@@ -45,6 +45,15 @@ fn purged_journal_stays_small() {
 }
 
 #[test]
+fn log_that_keeps_a_part_of_a_segment_is_never_copied() {
+    let (journal, _) = Memory::new(1).open(tiny(8 * SEGMENT_BYTES));
+    churn(&journal, key(1), 0, 1000, 8);
+    let counters = journal.0.counters();
+    assert!(counters.recycled_segments > 20 && counters.created_segments <= 5, "{counters:?}");
+    assert_eq!(counters.relocated_bytes, 0);
+}
+
+#[test]
 fn reports_of_peer_commits_cause_no_commits_and_outlive_their_segments() {
     let memory = Memory::new(7);
     let (journal, _) = memory.open(tiny(SEGMENT_BYTES));
