@@ -88,6 +88,12 @@ impl Replica {
         self.group.status().committed
     }
 
+    /// Last applied entry.
+    #[cfg(test)]
+    pub(crate) fn applied(&self) -> tokio::sync::watch::Receiver<Option<EntryId>> {
+        self.group.applied()
+    }
+
     /// Reason why the replica stopped; `None` while it runs.
     pub fn stopped(&self) -> Option<StopReason> {
         self.group.stopped().now_or_never()

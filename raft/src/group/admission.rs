@@ -54,7 +54,9 @@ impl Admission {
     /// Checks an append. Entries that are applied here are in the log of every later leader.
     pub(crate) fn check_append(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), String> {
         self.check_vote(&request.vote)?;
-        let Some(applied) = *self.applied.borrow() else { return Ok(()) };
+        // A deposed leader may have other entries. openraft rejects it, and reports the newer term.
+        let applied = self.applied.borrow().filter(|applied| applied.term.get() <= request.vote.leader_id.term);
+        let Some(applied) = applied else { return Ok(()) };
         let sent = request.prev_log_id.iter().chain(request.entries.iter().map(|entry| &entry.log_id));
         for sent in sent.map(types::entry_id).take_while(|sent| sent.index <= applied.index) {
             let own = match sent.index == applied.index {
@@ -78,5 +80,38 @@ impl Admission {
             }
             _ => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::entry::RaftEntry as _;
+    use quipu_protocol::Index;
+    use quipu_protocol::peer::{appended, reply, request};
+
+    use super::*;
+    use crate::fuzzing::Replica;
+    use crate::peers::convert;
+
+    /// Append of the leader of `term` with entry 1, which is of the term `written_in`, as committed.
+    fn append(term: u64, written_in: u64) -> request::Kind {
+        let id = |term, index| types::log_id(EntryId { term: Term::new(term), index: Index::new(index) });
+        let request = AppendEntriesRequest {
+            vote: Vote::new_committed(term, 2),
+            prev_log_id: Some(id(0, 0)),
+            entries: vec![types::Entry::new_blank(id(written_in, 1))],
+            leader_commit: Some(id(written_in, 1)),
+        };
+        request::Kind::Append(convert::send_append(&request, 0))
+    }
+
+    #[tokio::test]
+    async fn other_entries_than_the_applied_ones_are_an_error_unless_their_leader_is_deposed() {
+        let replica = Replica::start(quipu_sdk::system::environment()).await;
+        replica.answer(append(2, 2)).await;
+        replica.applied().wait_for(|applied| applied.is_some_and(|it| it.index.get() == 1)).await.unwrap();
+        let reply::Kind::Appended(to_deposed) = replica.answer(append(1, 1)).await else { panic!("a refusal") };
+        assert!(matches!(to_deposed.outcome, Some(appended::Outcome::Higher(_))), "{to_deposed:?}");
+        assert!(matches!(replica.answer(append(3, 1)).await, reply::Kind::Refusal(_)));
     }
 }
