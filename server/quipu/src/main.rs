@@ -30,6 +30,11 @@ use quipu_cli::connection::ConnectionArguments;
 use quipu_cli::failure::code::REFUSED;
 use quipu_cli::{ClientCommand, report};
 
+/// Replicas that wake up and fall asleep fragment the heap of glibc, which then is slow and returns
+/// no memory.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// A replicated commit log.
 ///
 /// A record is acknowledged after a majority of its log's replicas has written it to disk. Nodes
