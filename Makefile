@@ -50,6 +50,10 @@ build: set-up ## build the quipu binary
 restart-bench: build ## measure how fast a node with 2 GiB serves again after SIGKILL
 	scripts/restart-bench "$(QUIPU)"
 
+.PHONY: profile
+profile: build ## draw a flame graph of three nodes during BENCH (default: "append")
+	scripts/profile "$(QUIPU)" "$(TARGET)/profile.svg" $(BENCH)
+
 .PHONY: set-up
 set-up:
 	@scripts/set-up

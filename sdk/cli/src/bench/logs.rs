@@ -23,15 +23,12 @@ const CALLS_IN_FLIGHT: usize = 64;
 /// Number of the last creations that are measured separately, if there are more.
 const LAST_CREATIONS: usize = 1_000;
 
-/// Longest wait until the logs sleep. The nodes may be configured to keep them awake.
-const SLEEP_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// Value of each record.
 const VALUE: Bytes = Bytes::from_static(&[b'x'; 1024]);
 
 /// Measure the cost of many logs.
 ///
-/// Creates logs and appends one record to each, with 64 calls in flight. Waits up to 60 s until
+/// Creates logs and appends one record to each, with 64 calls in flight. Waits until
 /// they sleep, and measures the CPU time of the nodes. Wakes the busy logs one after the other, and
 /// spreads appends of 1 KiB evenly over them. Then it deletes all logs. Prints the rate and the
 /// latency of each phase.
@@ -49,6 +46,10 @@ pub struct LogsArguments {
     /// Number of logs that are woken and kept busy, from 1 to 100000; all if there are fewer.
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     busy_logs: u32,
+    /// Longest wait until the logs sleep, in milliseconds, from 0 to 3600000. Nodes may be configured
+    /// to keep them awake.
+    #[arg(long, value_name = "MS", default_value_t = 60_000, value_parser = clap::value_parser!(u64).range(..=3_600_000))]
+    sleep_wait_ms: u64,
     /// Length of each measurement of idle logs, in milliseconds, from 1 to 3600000.
     #[arg(long, value_name = "MS", default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
     idle_ms: u64,
@@ -138,7 +139,8 @@ async fn measure(
     let append_first = async |at: usize| append(&producer(&logs[at])?).await;
     phases.push(Phase::run("first appends", logs.len(), CALLS_IN_FLIGHT, environment, append_first).await?);
 
-    let asleep = environment.clock.timeout(SLEEP_TIMEOUT, wait_for_sleep(logs, client, environment)).await;
+    let sleep_wait = Duration::from_millis(arguments.sleep_wait_ms);
+    let asleep = environment.clock.timeout(sleep_wait, wait_for_sleep(logs, client, environment)).await;
     let have_slept = asleep.ok().transpose()?.is_some();
     let all_idle_cpu = idle_cpu(idle, client, environment).await?;
 
