@@ -29,6 +29,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<v1::CreateLogRequest>,
     ) -> Result<Response<v1::CreateLogResponse>, Status> {
+        let _busy = self.shared.active_requests.token();
         let v1::CreateLogRequest { name, config } = request.into_inner();
         let name = named(&name)?;
         let created = logs::create(&self.shared, &name, config.unwrap_or_default()).await.map_err(status)?;
@@ -36,6 +37,7 @@ impl Cluster for ClusterService {
     }
 
     async fn alter_log(&self, request: Request<v1::AlterLogRequest>) -> Result<Response<v1::AlterLogResponse>, Status> {
+        let _busy = self.shared.active_requests.token();
         let v1::AlterLogRequest { name, change, id } = request.into_inner();
         let log = LogRef { name: named(&name)?, id: log_id(id) };
         let altered = logs::alter(&self.shared, log, change.unwrap_or_default()).await.map_err(status)?;
@@ -46,6 +48,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<v1::DeleteLogRequest>,
     ) -> Result<Response<v1::DeleteLogResponse>, Status> {
+        let _busy = self.shared.active_requests.token();
         let v1::DeleteLogRequest { name, id } = request.into_inner();
         let log = LogRef { name: named(&name)?, id: log_id(id) };
         let (id, deleted) = logs::delete(&self.shared, log).await.map_err(status)?;
@@ -97,6 +100,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<v1::AllocateProducerRequest>,
     ) -> Result<Response<v1::AllocateProducerResponse>, Status> {
+        let _busy = self.shared.active_requests.token();
         let log = request.into_inner().log;
         let log = if log.is_empty() { None } else { Some(log_name(&log).map_err(status)?) };
         let allocated = logs::allocate_producer(&self.shared).await.map_err(status)?;
