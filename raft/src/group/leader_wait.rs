@@ -36,20 +36,21 @@ impl LeaderWait {
 
 impl<M: Machine> Group<M> {
     /// Waits until this replica accepts commands or knows another leader, for at most 250 ms.
-    pub async fn wait_for_leader(&self) {
+    /// Returns false if neither is the case then.
+    pub async fn wait_for_leader(&self) -> bool {
         let mut metrics = self.inner.raft.metrics();
         if self.knows_leader(&metrics.borrow_and_update()) {
-            return;
+            return true;
         }
         let (clock, term) = (&self.inner.environment.clock, metrics.borrow_watched().current_term);
         let left = self.inner.leader_wait.lock().expect(POISONED).time_left(term, clock.monotonic());
         if left.is_zero() {
-            return;
+            return false;
         }
         let elected =
             async { while metrics.changed().await.is_ok() && !self.knows_leader(&metrics.borrow_and_update()) {} };
         // Without a leader, the caller's request is refused as usual.
-        let _ = clock.timeout(left, elected).await;
+        clock.timeout(left, elected).await.is_ok()
     }
 
     /// Records that the process of the leader of `term` has ended.

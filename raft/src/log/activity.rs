@@ -48,8 +48,13 @@ impl Activity {
 
     /// Records a request. Returns false if the replica is falling asleep.
     pub(crate) fn touch(&self) -> bool {
+        self.expect_request(Duration::ZERO)
+    }
+
+    /// Like [`touch`](Self::touch), for a request that arrives `within` this time.
+    pub(super) fn expect_request(&self, within: Duration) -> bool {
         let mut usage = self.lock();
-        usage.last = Some(self.clock.monotonic());
+        usage.last = usage.last.max(Some(self.clock.monotonic() + within));
         !usage.is_closed
     }
 

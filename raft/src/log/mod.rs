@@ -123,6 +123,9 @@ pub enum LeasePolicy {
     Drop,
 }
 
+/// Time within which a client retries a request that found no leader. The SDK waits up to 500 ms.
+const RETRY_WAIT: Duration = Duration::from_secs(2);
+
 /// A running replica of a log; clones are handles to the same one.
 #[derive(Clone)]
 pub struct LogReplica {
@@ -361,7 +364,7 @@ impl LogReplica {
     /// Leases of the log, number of the last grant, and the log's range, at least as new as the
     /// call. Only the leader can answer.
     pub async fn leases(&self) -> Result<(Vec<Lease>, u64, OffsetRange), BarrierError> {
-        self.inner.group.barrier().await?;
+        self.barrier().await?;
         let (leases, grants, range) = self.inner.group.view(|log| (log.leases(), log.lease_grants(), log.range()));
         Ok((self.by_clock(leases), grants, range))
     }
@@ -397,7 +400,7 @@ impl LogReplica {
     /// Current writer and range of the log. Both include everything that was acknowledged before
     /// the call. Only the leader can answer.
     pub async fn writer(&self) -> Result<(WriterStatus, OffsetRange), BarrierError> {
-        self.inner.group.barrier().await?;
+        self.barrier().await?;
         Ok(self.inner.group.view(|log| (log.writer(), log.range())))
     }
 
@@ -433,7 +436,7 @@ impl LogReplica {
     /// Calls `look` with the log's cursors, and returns its result with the log's range. Both
     /// include everything that was acknowledged before the call. Only the leader can answer.
     pub async fn cursors<T>(&self, look: impl FnOnce(CursorView<'_>) -> T) -> Result<(T, OffsetRange), BarrierError> {
-        self.inner.group.barrier().await?;
+        self.barrier().await?;
         Ok(self.inner.group.view(|log| (look(CursorView::of(log)), log.range())))
     }
 
@@ -463,8 +466,23 @@ impl LogReplica {
     /// Readable range of the log. Includes everything that was acknowledged before the call. Only
     /// the leader can answer.
     pub async fn linearizable_range(&self) -> Result<OffsetRange, BarrierError> {
-        self.inner.group.barrier().await?;
+        self.barrier().await?;
         Ok(self.range())
+    }
+
+    /// See [`Group::barrier`]. The log does not fall asleep meanwhile.
+    async fn barrier(&self) -> Result<(), BarrierError> {
+        let _awake = self.inner.activity.keep_awake();
+        self.inner.group.barrier().await
+    }
+
+    /// Holds a request during an election, for at most 250 ms. The log stays awake for the request,
+    /// or for its retry: otherwise each retry would meet another election.
+    pub async fn wait_for_leader(&self) {
+        let Inner { group, activity, .. } = &*self.inner;
+        let _awake = activity.keep_awake();
+        let has_leader = group.wait_for_leader().await;
+        activity.expect_request(if has_leader { Duration::ZERO } else { RETRY_WAIT });
     }
 
     /// Waits until the record at `offset` can be read here. Fails once this replica has stopped.

@@ -58,7 +58,7 @@ impl Log {
         let LogRef { name, id } = log;
         let found = shared.node.log_as(&name, id).await;
         let replica = found.map_err(|error| error_mapping::of_lookup_for_leader(&name, error))?;
-        replica.group().wait_for_leader().await;
+        replica.wait_for_leader().await;
         Ok(Self { name, replica, shared: Arc::clone(shared) })
     }
 

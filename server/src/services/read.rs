@@ -98,7 +98,7 @@ async fn settled_range(
     }
     let found = shared.node.log_as(name, log.id).await;
     let replica = found.map_err(|error| error_mapping::of_lookup_for_leader(name, error))?;
-    replica.group().wait_for_leader().await;
+    replica.wait_for_leader().await;
     let range =
         replica.linearizable_range().await.map_err(|error| error_mapping::of_range(&shared.node, name, error))?;
     Ok((shared.node.handle_of(replica), range))
