@@ -147,7 +147,7 @@ impl Node {
         state.most_tasks = state.most_tasks.max(alive);
         // With a relay, its tasks cannot be told apart from the node's own.
         let alive = if self.host.message_faults.is_some() { 0 } else { alive };
-        Tasks { alive: alive as u64, peers, retention_logs, changing }
+        Tasks { alive: alive as u64, peers, retention_logs, changing, calls: 0 }
     }
 
     /// Replaces its disk. No process may be running.

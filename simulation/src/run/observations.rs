@@ -15,7 +15,7 @@ use crate::violation::Violation;
 impl Run<'_> {
     /// Observes all nodes.
     pub(super) fn observe_nodes(&mut self) {
-        let now = self.now();
+        let (now, calls) = (self.now(), self.history.pending() as u64);
         self.always.forget(self.recreated.lock().unwrap_or_else(PoisonError::into_inner).gone());
         for node in self.cluster.nodes.values() {
             let Some(server) = node.server() else { continue };
@@ -27,7 +27,7 @@ impl Run<'_> {
                 replicas: raft.replicas(),
                 failed: raft.failed_replicas(),
                 footprint: server.footprint(),
-                tasks: self.tasks_of(node),
+                tasks: Tasks { calls, ..self.tasks_of(node) },
                 recoveries: &|key| raft.recoveries(key),
                 entries: &|key, index| raft.journal().entry_id(key, index),
                 dropped: &|key| {

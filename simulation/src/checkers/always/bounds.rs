@@ -5,7 +5,7 @@
 //!   tasks ≤ OWN
 //!           + replicas × (A_REPLICA + other members × (A_MEMBER + A_QUESTION))
 //!           + peers × A_PEER + logs with retention
-//!           + connections × A_CONNECTION + requests × A_REQUEST + ENDING
+//!           + connections × A_CONNECTION + requests × A_REQUEST + calls + ENDING
 //!   once calm: no questions, requests or ending tasks, and only the peers' connections
 //! ```
 
@@ -49,6 +49,9 @@ pub(crate) struct Tasks {
     pub(crate) retention_logs: u64,
     /// Number of replicas that are being started or stopped.
     pub(crate) changing: u64,
+    /// Number of clients' calls without an answer. A peer may have forwarded each of them to this
+    /// node, which does not count it as a request.
+    pub(crate) calls: u64,
 }
 
 /// Checks that no queue exceeds its bound.
@@ -66,7 +69,7 @@ pub(super) fn tasks_are_bounded(observed: &Observation<'_>, violations: &mut Vec
     let needed = base(&observed.replicas, observed.tasks) + connections * A_CONNECTION + requests * A_REQUEST;
     let questions = observed.replicas.iter().map(|(_, _, status)| others(status) * A_QUESTION).sum::<u64>();
     let changing = observed.tasks.changing * (A_REPLICA + observed.tasks.peers * A_MEMBER);
-    let bound = needed + questions + changing + ENDING;
+    let bound = needed + questions + changing + observed.tasks.calls + ENDING;
     let Tasks { alive, peers, .. } = observed.tasks;
     if alive > bound {
         let details = format!(
