@@ -65,7 +65,7 @@ impl NodeConfig {
     /// See [`sleep_after`](Self::sleep_after).
     pub const SLEEP_AFTER: Duration = Duration::from_secs(30);
     /// See [`background_wake_ups`](Self::background_wake_ups).
-    pub const BACKGROUND_WAKE_UPS: usize = 8;
+    pub const BACKGROUND_WAKE_UPS: usize = 4;
     /// See [`scrub_bytes_per_second`](Self::scrub_bytes_per_second).
     pub const SCRUB_BYTES_PER_SECOND: u64 = 8 << 20;
     /// See [`scrub_interval`](Self::scrub_interval).

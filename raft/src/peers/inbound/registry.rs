@@ -174,8 +174,11 @@ impl<M: Machine> Endpoint for Group<M> {
     }
 
     fn change_membership(&self, change: MembershipChange) -> ReplyFuture<()> {
-        let raft = self.raft().clone();
+        let (raft, group) = (self.raft().clone(), self.clone());
         Box::pin(self.scope(async move {
+            // A new leader refuses changes until a majority has acknowledged it.
+            group.wait_for_leader().await;
+            drop(group);
             let ids = |set: BTreeSet<ReplicaId>| set.into_iter().map(ReplicaId::get).collect::<BTreeSet<u64>>();
             let done = match change {
                 MembershipChange::AddLearner { replica, node } => {
