@@ -119,7 +119,7 @@ impl Scenario {
             false => (chance.random_range(2..=6), 300, chance.random_range(1..=4)),
         };
         self.settings.insert("raft.background_wake_ups".to_owned(), wake_ups);
-        // As many replicas as the faults of this scenario require.
+        // The faults of this scenario require this number of replicas.
         self.clients[0].jobs.push(Job::Visit {
             logs,
             replicas: self.logs[0].replicas,
