@@ -7,7 +7,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use futures_util::FutureExt;
 use prost::Message;
 use quipu_protocol::environment::Environment;
@@ -188,15 +188,15 @@ pub fn pieces(pieces: impl IntoIterator<Item = peer::Piece>) {
         let sent = piece.clone();
         let Ok(arrived) = incoming.take(piece) else { return };
         match arrived {
-            Arrived::Part { request } => {
+            Arrived::Part { request, .. } => {
                 assert!(!sent.last && request == sent.request, "a part is of the message that was sent");
                 model.entry(request).or_default().extend_from_slice(&sent.body);
             }
-            Arrived::Whole { request, body } => {
+            Arrived::Whole { request, mut body } => {
                 assert!(sent.last && request == sent.request, "a message is whole with its last piece");
                 let mut whole = model.remove(&request).unwrap_or_default();
                 whole.extend_from_slice(&sent.body);
-                assert!(body == whole, "a message is its pieces");
+                assert!(body.copy_to_bytes(body.remaining()) == whole, "a message is its pieces");
             }
             Arrived::Abandoned { request } => {
                 assert!(sent.abandoned && request == sent.request, "a message is abandoned by its sender");

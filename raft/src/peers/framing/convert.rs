@@ -128,10 +128,7 @@ pub(crate) fn receive_append(append: peer::Append) -> Result<AppendEntriesReques
         bounded("term", sent.term)?;
         bounded("index", sent.index)?;
         let id = EntryId { term: Term::new(sent.term), index: Index::new(sent.index) };
-        // A slice would keep the whole message in memory as long as the journal
-        // caches this entry.
-        let payload = Bytes::copy_from_slice(&sent.payload);
-        let entry = quipu_storage::journal::Entry { id, payload };
+        let entry = quipu_storage::journal::Entry { id, payload: sent.payload };
         entries.push(entry::from_stored(entry).map_err(|error| unreadable("an entry", error))?);
     }
     let term = append.commit.map_or(term, |commit| commit.term.max(term));

@@ -2,6 +2,7 @@
 //! that go with them.
 
 pub(crate) mod bundles;
+pub(super) mod chunks;
 pub(crate) mod convert;
 pub(super) mod pieces;
 pub(super) mod readings;

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, FuturesUnordered, SelectAll};
 use futures_util::{FutureExt, Stream, StreamExt};
@@ -29,6 +29,7 @@ use tonic::Streaming;
 use super::load::{Load, ServedStream};
 use super::registry::Endpoint;
 use crate::peers::bounds::{MAX_HANDLED, MAX_HANDLED_BYTES, MAX_LANES, OPEN_TIMEOUT, PIECE_BYTES};
+use crate::peers::framing::chunks::Chunks;
 use crate::peers::framing::pieces::{Arrived, Flow, Incoming, Outgoing};
 use crate::peers::framing::readings::Readings;
 use crate::peers::framing::{StreamKind, bundles, convert};
@@ -278,7 +279,7 @@ impl Session {
             self.peers.record_clocks(self.node, seen);
         }
         match self.incoming.take(piece).map_err(|error| error.to_string())? {
-            Arrived::Part { request } => self.receipts.push(request),
+            Arrived::Part { request, needs_receipt } => self.receipts.extend(needs_receipt.then_some(request)),
             Arrived::Abandoned { .. } => {}
             Arrived::Whole { request, body } => self.handle(request, body),
         }
@@ -288,8 +289,8 @@ impl Session {
         Ok(())
     }
 
-    fn handle(&mut self, id: u64, body: Bytes) {
-        self.handled.begin(id, body.len());
+    fn handle(&mut self, id: u64, body: Chunks) {
+        self.handled.begin(id, body.remaining());
         let refuse = |reason, why: String| Answered { request: id, kind: reply::Kind::Refusal(refusal(reason, why)) };
         let malformed = |why: String| refuse(refused::Reason::Malformed, why);
         let request = match Request::decode(body) {
@@ -403,7 +404,7 @@ impl Session {
             appended.boot = self.peers.boot;
         }
         let body = Reply { kind: Some(answered.kind) }.encode_to_vec();
-        self.outgoing.push(Flow(answered.request), answered.request, body.into());
+        self.outgoing.push(Flow(answered.request), answered.request, Bytes::from(body));
     }
 }
 

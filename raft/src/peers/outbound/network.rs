@@ -28,6 +28,7 @@ use super::matched::{AppendReply, Contradiction, Matched};
 use crate::peers::Peers;
 use crate::peers::bounds::{FIRST_BACKOFF, MAX_APPEND_BYTES_IN_FLIGHT, MAX_APPENDS_IN_FLIGHT, MAX_BACKOFF};
 use crate::peers::framing::StreamKind;
+use crate::peers::framing::chunks::Chunks;
 use crate::peers::framing::convert::{self, RaftSnapshot};
 use crate::peers::framing::pieces::Flow;
 use crate::types::{Member, TypeConfig, Vote};
@@ -129,7 +130,7 @@ impl ReplicaLink {
             catalog_version: self.peers.registry().settled(),
             kind: Some(kind),
         };
-        let body: Bytes = request.encode_to_vec().into();
+        let body = Chunks::encode(request);
         // Replica ids are unique in the cluster, so the id and the kind identify the flow.
         let flow = Flow(self.to.get() << 2 | flow as u64);
         let reply = self.peers.link(self.node, stream_kind).call(flow, body, stream_kind);

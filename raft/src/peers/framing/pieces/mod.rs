@@ -11,9 +11,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Buf as _;
 use quipu_protocol::peer::Piece;
 
+use super::chunks::Chunks;
 use crate::peers::bounds::{MAX_CALLS, MAX_MESSAGE_BYTES, MAX_UNFINISHED_BYTES, PIECE_BYTES};
 
 /// Requests whose order is kept, for example those of one group to one replica.
@@ -34,20 +35,21 @@ pub(crate) struct Outgoing {
 
 struct Body {
     request: u64,
-    rest: Bytes,
+    rest: Chunks,
     size: usize,
     started: bool,
 }
 
 impl Outgoing {
     /// Queues a complete request or reply.
-    pub(crate) fn push(&mut self, flow: Flow, request: u64, body: Bytes) {
+    pub(crate) fn push(&mut self, flow: Flow, request: u64, body: impl Into<Chunks>) {
+        let body: Chunks = body.into();
         let queue = self.flows.entry(flow).or_default();
         if queue.is_empty() {
             self.turns.push_back(flow);
         }
         self.bodies += 1;
-        queue.push_back(Body { request, size: body.len(), rest: body, started: false });
+        queue.push_back(Body { request, size: body.remaining(), rest: body, started: false });
     }
 
     /// Returns the next piece to send.
@@ -115,8 +117,8 @@ impl Body {
             *started_bytes -= self.size;
             return Piece { request: self.request, abandoned: true, ..Piece::default() };
         }
-        let body = self.rest.split_to(self.rest.len().min(PIECE_BYTES));
-        let last = self.rest.is_empty();
+        let body = self.rest.split_front(PIECE_BYTES);
+        let last = !self.rest.has_remaining();
         match (self.started, last) {
             (false, false) => *started_bytes += self.size,
             (true, true) => *started_bytes -= self.size,
@@ -130,13 +132,7 @@ impl Body {
 /// Reassembles the messages that arrive on a stream.
 #[derive(Default)]
 pub(crate) struct Incoming {
-    unfinished: BTreeMap<u64, Unfinished>,
-    bytes: usize,
-}
-
-#[derive(Default)]
-struct Unfinished {
-    pieces: Vec<Bytes>,
+    unfinished: BTreeMap<u64, Chunks>,
     bytes: usize,
 }
 
@@ -147,13 +143,15 @@ pub(crate) enum Arrived {
     Part {
         /// Request to which the message belongs.
         request: u64,
+        /// True once for each [`PIECE_BYTES`] of the message.
+        needs_receipt: bool,
     },
     /// The message is complete.
     Whole {
         /// Request to which the message belongs.
         request: u64,
         /// The complete message.
-        body: Bytes,
+        body: Chunks,
     },
     /// The sender will not finish the message.
     Abandoned {
@@ -191,25 +189,28 @@ impl Incoming {
             return Err(IncomingError::Empty);
         }
         if last && !self.unfinished.contains_key(&request) {
-            return Ok(Arrived::Whole { request, body });
+            return Ok(Arrived::Whole { request, body: body.into() });
         }
         if self.unfinished.len() >= MAX_CALLS && !self.unfinished.contains_key(&request) {
             return Err(IncomingError::Count);
         }
         let message = self.unfinished.entry(request).or_default();
-        message.bytes += body.len();
+        let before = message.remaining();
         self.bytes += body.len();
-        message.pieces.push(body);
-        if message.bytes > MAX_MESSAGE_BYTES {
+        message.push(body);
+        if message.remaining() > MAX_MESSAGE_BYTES {
             return Err(IncomingError::Message);
         }
         if self.bytes > MAX_UNFINISHED_BYTES {
             return Err(IncomingError::Unfinished);
         }
         if !last {
-            return Ok(Arrived::Part { request });
+            return Ok(Arrived::Part {
+                request,
+                needs_receipt: message.remaining() / PIECE_BYTES > before / PIECE_BYTES,
+            });
         }
-        Ok(Arrived::Whole { request, body: self.forget(request).unwrap_or_default().joined() })
+        Ok(Arrived::Whole { request, body: self.forget(request).unwrap_or_default() })
     }
 
     /// Number of incomplete messages, and the bytes that have arrived of them.
@@ -218,21 +219,10 @@ impl Incoming {
     }
 
     /// Drops what has arrived of a message.
-    fn forget(&mut self, request: u64) -> Option<Unfinished> {
+    fn forget(&mut self, request: u64) -> Option<Chunks> {
         let message = self.unfinished.remove(&request)?;
-        self.bytes -= message.bytes;
+        self.bytes -= message.remaining();
         Some(message)
-    }
-}
-
-impl Unfinished {
-    fn joined(self) -> Bytes {
-        // The size of the data that has arrived, not a claimed size.
-        let mut whole = BytesMut::with_capacity(self.bytes);
-        for piece in self.pieces {
-            whole.extend_from_slice(&piece);
-        }
-        whole.freeze()
     }
 }
 

@@ -1,4 +1,4 @@
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use quipu_protocol::peer::Piece;
 
 use super::{Arrived, Flow, Incoming, IncomingError, Outgoing};
@@ -42,13 +42,23 @@ fn interleaved_requests_arrive_complete() {
     let mut incoming = Incoming::default();
     let mut arrived = Vec::new();
     for piece in drain(&mut outgoing) {
-        if let Arrived::Whole { request, body } = incoming.take(piece).expect("within bounds") {
-            arrived.push((request, body));
+        if let Arrived::Whole { request, mut body } = incoming.take(piece).expect("within bounds") {
+            arrived.push((request, body.copy_to_bytes(body.remaining())));
         }
     }
     arrived.sort_by_key(|(request, _)| *request);
     assert_eq!(arrived.into_iter().map(|(_, body)| body).collect::<Vec<_>>(), bodies);
     assert_eq!(incoming.bytes, 0);
+}
+
+#[test]
+fn receipts_follow_the_bytes_of_a_message_and_not_its_pieces() {
+    let mut incoming = Incoming::default();
+    let needs_receipt = [50, PIECE_BYTES, PIECE_BYTES / 2, PIECE_BYTES / 2].map(|bytes| {
+        let piece = Piece { request: 1, body: vec![0; bytes].into(), ..Piece::default() };
+        incoming.take(piece) == Ok(Arrived::Part { request: 1, needs_receipt: true })
+    });
+    assert_eq!(needs_receipt, [false, true, false, true]);
 }
 
 #[test]

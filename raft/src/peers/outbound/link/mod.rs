@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::Buf as _;
 use futures_util::future::{self, Either};
 use quipu_protocol::NodeId;
 use quipu_protocol::environment::{Clock, Task};
@@ -29,6 +29,7 @@ use crate::clocks::NodeClock;
 use crate::peers::Peers;
 use crate::peers::bounds::{MAX_CALLS, MAX_MESSAGE_BYTES, MAX_QUEUED_BYTES};
 use crate::peers::framing::StreamKind;
+use crate::peers::framing::chunks::Chunks;
 use crate::peers::framing::pieces::Flow;
 
 /// A call got no reply. The peer may have acted on it, unless the error says that it was never
@@ -66,8 +67,8 @@ pub(crate) struct Link {
 
 struct Call {
     flow: Flow,
-    body: Bytes,
-    reply: oneshot::Sender<Result<Bytes, CallError>>,
+    body: Chunks,
+    reply: oneshot::Sender<Result<Chunks, CallError>>,
     state: Arc<CallState>,
     _reservation: Reservation,
 }
@@ -186,9 +187,9 @@ impl Link {
     pub(in crate::peers) fn call(
         &self,
         flow: Flow,
-        body: Bytes,
+        body: Chunks,
         stream_kind: StreamKind,
-    ) -> impl Future<Output = Result<Bytes, CallError>> + Send + use<> {
+    ) -> impl Future<Output = Result<Chunks, CallError>> + Send + use<> {
         let state = Arc::new(CallState { progress: Moment::default(), sent: AtomicBool::new(false) });
         let started = self.clock.monotonic();
         state.progress.set(started);
@@ -221,15 +222,15 @@ impl Link {
     fn enqueue(
         &self,
         flow: Flow,
-        body: Bytes,
-        reply: oneshot::Sender<Result<Bytes, CallError>>,
+        body: Chunks,
+        reply: oneshot::Sender<Result<Chunks, CallError>>,
         state: Arc<CallState>,
     ) -> Result<(), CallError> {
         let over = |bound, limit| Err(CallError::Overloaded { bound, limit });
-        if body.len() > MAX_MESSAGE_BYTES {
+        if body.remaining() > MAX_MESSAGE_BYTES {
             return over("max_message_bytes", MAX_MESSAGE_BYTES as u64);
         }
-        let room = Reservation::take(&self.queued, body.len() as u64)?;
+        let room = Reservation::take(&self.queued, body.remaining() as u64)?;
         match self.calls.try_send(Call { flow, body, reply, state, _reservation: room }) {
             Ok(()) => Ok(()),
             Err(mpsc::error::TrySendError::Full(_)) => over("max_calls", MAX_CALLS as u64),
