@@ -20,7 +20,6 @@
 //! - A reclaimed segment holds nothing that recovery needs after a crash: all its live
 //!   data is in a later segment, followed by a mark.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quipu_protocol::point;
@@ -110,10 +109,7 @@ impl Shared {
         }
         let kv = self.kv.as_ref();
         let (Some(indexed), Some(replicas)) = (index::indexed(kv)?, index::replicas(kv)?) else { return Ok(()) };
-        let mut state_bytes = BTreeMap::new();
-        for (segment, bytes) in replicas.iter().flat_map(|(_, replica)| replica.state_bytes()) {
-            *state_bytes.entry(segment).or_default() += bytes;
-        }
+        let state_bytes = replicas.iter().map(|(_, replica)| replica).collect();
         background.gc.indexed(indexed.segment, state_bytes, 0);
         Ok(())
     }
@@ -142,13 +138,13 @@ impl Shared {
         let (start, spares) = (packing.reached(), state.committer.spares() as u64);
         let low = state.low_space;
         let segments = spares + low.map_or(0, |low| self.reserve(low));
-        let state_bytes = state.state_bytes();
+        let state_bytes = state.state_bytes.clone();
         drop(state);
         let missing = low.map_or(0, |low| low.bound.saturating_sub(low.free));
         let (mut written, mut freed) = (0, 0);
         let (mut fitting, mut best) = (None, None);
         for segment in candidates {
-            let state_bytes = state_bytes.get(&segment.id).copied().unwrap_or(0);
+            let state_bytes = state_bytes.in_segment(segment.id);
             let Some(live_bytes) = self.pack(segment.id, state_bytes, &mut packing)? else { break };
             (written, freed) = (packing.reached() - start, freed + segment.bytes);
             if written > MAX_RELOCATED_SEGMENTS * segment_bytes {
@@ -260,7 +256,7 @@ impl Shared {
 
     /// Finds the segments through `through` that hold no live data.
     fn find_dead(&self, through: u64) -> Result<(), KvError> {
-        let first_with_state = self.lock().state_bytes().first_key_value().map_or(u64::MAX, |(first, _)| *first);
+        let first_with_state = self.lock().state_bytes.first_segment().unwrap_or(u64::MAX);
         let candidates = self.background().reclaimable();
         let mut dead = None;
         for segment in candidates.iter().take_while(|it| it.id <= through && it.id < first_with_state) {

@@ -23,7 +23,6 @@
 //! - Reads use the old location until the new one is indexed. If the old one is reclaimed
 //!   earlier, they use the new one as soon as it is durable.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quipu_protocol::{Index, point};
@@ -35,7 +34,7 @@ use crate::journal::Shared;
 use crate::journal::entry::{Entry, ReplicaKey};
 use crate::journal::error::{DamagedPart, ReadError};
 use crate::journal::frame::{self, Frame};
-use crate::journal::index::{self, FrameRef, LiveBytes};
+use crate::journal::index::{self, FrameRef, LiveBytes, StateBytes};
 use crate::journal::manifest::{Manifest, Segment};
 use crate::journal::segment::path;
 
@@ -50,7 +49,7 @@ pub(in crate::journal) struct GcState {
     indexed: u64,
     /// Bytes of hard state and snapshots in each segment, when the last indexed one was
     /// sealed.
-    state_bytes: BTreeMap<u64, u64>,
+    state_bytes: StateBytes,
     /// Reads with a lower number may use older locations.
     barrier: u64,
     /// All live data of the segments through this one was relocated.
@@ -106,14 +105,14 @@ impl GcState {
 
     /// Records that the index covers segment `id`, on stable storage, with the
     /// `state_bytes` as of its seal.
-    pub(in crate::journal) fn indexed(&mut self, id: u64, state_bytes: BTreeMap<u64, u64>, barrier: u64) {
+    pub(in crate::journal) fn indexed(&mut self, id: u64, state_bytes: StateBytes, barrier: u64) {
         (self.indexed, self.state_bytes, self.barrier) = (id, state_bytes, barrier);
     }
 
     /// Returns whether segment `id` is indexed and holds no newest vote, purge point or
     /// snapshot.
     pub(in crate::journal) fn has_no_state(&self, id: u64) -> bool {
-        id < self.indexed && self.state_bytes.first_key_value().is_none_or(|(first, _)| id < *first)
+        id < self.indexed && self.state_bytes.first_segment().is_none_or(|first| id < first)
     }
 
     /// Number of the first read that uses the current locations of the index.
@@ -157,7 +156,7 @@ impl GcState {
         let left = || manifest.segments.iter().filter(|it| it.id > self.relocated_through && it.id <= self.indexed);
         let oldest = *left().next()?;
         let usage = self.live_bytes.usage(oldest.id);
-        let live_bytes = usage.live_bytes + self.state_bytes.get(&oldest.id).copied().unwrap_or(0);
+        let live_bytes = usage.live_bytes + self.state_bytes.in_segment(oldest.id);
         let mostly_dead = live_bytes * 100 <= oldest.sealed.unwrap_or(0) * (100 - config.mostly_dead_percent);
         let usages = left().map(|segment| self.live_bytes.usage(segment.id));
         let (entry_bytes, live_bytes) =

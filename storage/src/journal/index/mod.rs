@@ -35,6 +35,7 @@ mod keys;
 mod live_bytes;
 mod rows;
 mod sealed;
+mod state_bytes;
 
 use std::collections::VecDeque;
 
@@ -44,15 +45,13 @@ use quipu_protocol::Index;
 pub(super) use live_bytes::LiveBytes;
 pub(super) use rows::Indexed;
 pub(super) use sealed::{SealedReplica, SealedSegment, add_segment};
+pub(super) use state_bytes::StateBytes;
 
 use super::entry::{EntryId, ReplicaKey, Vote};
 use super::error::Damage;
-use super::format::{DIRECTORY_ITEM, FRAME_HEADER, Position};
+use super::format::Position;
 use super::frame::{Change, Terms};
 use crate::kv::{Batch, Kv, KvError, Space};
-
-/// Size of a hard state frame with its item in the commit's directory, in bytes.
-const HARD_STATE_FRAME_BYTES: u64 = (FRAME_HEADER + DIRECTORY_ITEM) as u64;
 
 /// Number of rows that are written or read at once.
 const ROWS: usize = 10_000;
@@ -259,16 +258,14 @@ impl FileReplica {
         self.has_unrepairable |= is_unrepairable;
     }
 
-    /// Segment and size of each part of its hard state, and of its snapshot.
-    pub(super) fn state_bytes(&self) -> impl Iterator<Item = (u64, u64)> {
-        let small = self.hard_state_segments.used().map(|segment| (segment, HARD_STATE_FRAME_BYTES));
-        small.chain(self.snapshot.map(|snapshot| (snapshot.place.segment, u64::from(snapshot.length))))
-    }
-
     /// Drops the frames of segments through `id`, which the index covers.
     pub(super) fn drop_through(&mut self, id: u64) {
         while self.frames.front().is_some_and(|frame| frame.place.segment <= id) {
             self.frames.pop_front();
+        }
+        if self.frames.is_empty() {
+            // The log may stay idle.
+            self.frames.shrink_to_fit();
         }
     }
 }

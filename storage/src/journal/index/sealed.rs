@@ -1,12 +1,10 @@
 //! Changes to the index when a segment is sealed.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use quipu_protocol::Index;
 
 use super::rows::{self, Indexed};
-use super::{FileReplica, FrameRef, LiveBytes, ROWS, keys};
+use super::{FileReplica, FrameRef, LiveBytes, ROWS, StateBytes, keys};
 use crate::journal::entry::{EntryId, ReplicaKey};
 use crate::kv::{Batch, Kv, KvError, Space};
 
@@ -27,7 +25,7 @@ pub(in crate::journal) struct SealedSegment {
     /// Replicas with frames in it, as of its end.
     pub(in crate::journal) replicas: Vec<SealedReplica>,
     /// Bytes of hard state and snapshots in each segment, as of its end.
-    pub(in crate::journal) state_bytes: BTreeMap<u64, u64>,
+    pub(in crate::journal) state_bytes: StateBytes,
 }
 
 /// Adds a sealed segment's rows; durable after the next flush.

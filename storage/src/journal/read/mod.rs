@@ -25,7 +25,7 @@ use super::error::{Damage, DamagedPart, ReadError};
 use super::format::{FrameHeader, Kind, Position};
 use super::frame;
 use super::index::{self, FrameRef, SnapshotRef};
-use super::write::state::{JournalState, Replica};
+use super::write::state::JournalState;
 use super::{ReadDone, SnapshotDone};
 use crate::disk::AlignedBuffer;
 use queue::{ReadClass, ReadTicket};
@@ -112,7 +112,7 @@ impl Shared {
 
     /// See [`Journal::read_snapshot`](super::Journal::read_snapshot).
     pub(super) fn read_snapshot(self: &Arc<Self>, key: ReplicaKey, done: SnapshotDone) {
-        let newest = move |shared: &Self| shared.lock().replicas.get(&key).and_then(Replica::snapshot);
+        let newest = move |shared: &Self| shared.lock().replicas.get(&key).and_then(|replica| replica.snapshot());
         if newest(self).is_none() {
             return done(Ok(None));
         }
@@ -262,7 +262,7 @@ impl Shared {
         }
         let state = self.lock();
         let replica = state.replicas.get(&plan.key);
-        if let Some(purged) = replica.and_then(Replica::purged).filter(|it| reading.next <= it.index) {
+        if let Some(purged) = replica.and_then(|it| it.purged()).filter(|it| reading.next <= it.index) {
             return Err(ReadError::Purged { purged: purged.index });
         }
         match replica.and_then(|replica| replica.tail.last()) {

@@ -27,7 +27,6 @@ use super::index::{self, FrameRef};
 use super::manifest::Segment;
 use super::read::queue::ReadClass;
 use super::read::{NONE, clip, searched_end, update_locations};
-use super::write::state::Replica;
 use super::{Done, Shared};
 use crate::disk::AlignedBuffer;
 
@@ -107,7 +106,7 @@ impl Shared {
         let mut survey = Survey::default();
         // Recovery may have found damage to other data than entries, which reading the
         // entries does not show.
-        let unrepairable = self.lock().replicas.get(&key).and_then(Replica::unrepairable);
+        let unrepairable = self.lock().replicas.get(&key).and_then(|replica| replica.unrepairable());
         if let Some(damage) = unrepairable.filter(|_| from == Index::new(0)) {
             let first = damage.index.unwrap_or_default();
             survey.corrupt_ranges.push(CorruptRange {
@@ -118,7 +117,7 @@ impl Shared {
                 repairable: false,
             });
         }
-        let snapshot = self.lock().replicas.get(&key).and_then(Replica::snapshot);
+        let snapshot = self.lock().replicas.get(&key).and_then(|replica| replica.snapshot());
         if let Some(snapshot) = snapshot.filter(|_| from == Index::new(0)) {
             match self.snapshot(key, &snapshot) {
                 Ok(_) => {}

@@ -83,7 +83,7 @@ impl Shared {
             }
             Command::Seal { segment, end, sequence } => {
                 let (replicas, entry_bytes) = state.seal(segment);
-                let state_bytes = state.state_bytes();
+                let state_bytes = state.state_bytes.clone();
                 let nonce = state.segments.get(&segment).map_or(0, |segment| segment.nonce);
                 let indexed = Indexed { segment, nonce, end, sequence, entry_bytes };
                 state.unindexed.push_back(SealedSegment { indexed, replicas, state_bytes });

@@ -178,6 +178,10 @@ impl TailCache {
             tail.base = oldest.as_ref().map(|recent| recent.entry.id);
             self.release(oldest);
         }
+        if tail.recent.is_empty() {
+            // The log may stay idle, and this memory is outside the budget.
+            tail.recent.shrink_to_fit();
+        }
     }
 }
 

@@ -58,7 +58,8 @@ impl JournalState {
                 self.entry_bytes += u64::from(*length);
             }
             let replica = self.replicas.entry(item.key).or_default();
-            let follows = replica.file.apply(frame.change(), Position { segment, byte: *byte }, *length);
+            let place = Position { segment, byte: *byte };
+            let follows = self.state_bytes.track(&mut replica.file, |file| file.apply(frame.change(), place, *length));
             assert!(follows, "{}: frames are staged in the order that was checked", item.key);
             if matches!(frame, Frame::Snapshot { .. }) {
                 replica.staged_snapshots = replica.staged_snapshots.saturating_sub(1);

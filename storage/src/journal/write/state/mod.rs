@@ -37,7 +37,7 @@ use crate::journal::entry::{Entry, EntryId, ReplicaKey, ReplicaState, Vote};
 use crate::journal::error::JournalError;
 use crate::journal::format::{DESCRIPTOR, segment_for};
 use crate::journal::frame::Frame;
-use crate::journal::index::{self, FileReplica, SealedSegment};
+use crate::journal::index::{self, FileReplica, SealedSegment, StateBytes};
 use crate::journal::manifest::Segment;
 use crate::journal::peers::{self, PeerCommit};
 use crate::journal::segment::SegmentFile;
@@ -80,8 +80,11 @@ pub(in crate::journal) struct JournalState {
     /// Memory that entries of abandoned frames use in the cache, in bytes.
     abandoned_bytes: u64,
     /// Retired replicas stay until the index covers their retirement: at most as many as
-    /// fit into one segment.
-    pub(in crate::journal) replicas: BTreeMap<ReplicaKey, Replica>,
+    /// fit into one segment. Boxed, because ascending keys leave half of a tree's slots empty.
+    pub(in crate::journal) replicas: BTreeMap<ReplicaKey, Box<Replica>>,
+    /// Bytes of hard state and snapshots in each segment. Counts frames that were placed
+    /// but may not be durable yet, except when a segment is being sealed.
+    pub(in crate::journal) state_bytes: StateBytes,
     /// Those of `replicas` that have had damage since the journal was opened.
     pub(in crate::journal) once_damaged: BTreeSet<ReplicaKey>,
     /// Keys of retired replicas that are no longer in `replicas`, at most
@@ -154,7 +157,8 @@ impl JournalState {
             touched,
             entry_bytes,
             once_damaged: replicas.iter().filter(|(_, file)| file.damage.is_some()).map(|(key, _)| *key).collect(),
-            replicas: replicas.into_iter().map(|(key, file)| (key, Replica::recovered(file))).collect(),
+            state_bytes: replicas.values().collect(),
+            replicas: replicas.into_iter().map(|(key, file)| (key, Box::new(Replica::recovered(file)))).collect(),
             retired_keys: VecDeque::new(),
             cache: TailCache::new(config.tail_cache_bytes),
             tickets: Ticket::default(),
@@ -541,17 +545,6 @@ impl JournalState {
             _ => None,
         });
         staged.sum()
-    }
-
-    /// Bytes of hard state and snapshots in each segment. Counts frames that were placed
-    /// but may not be durable yet, except when a segment is being sealed.
-    pub(in crate::journal) fn state_bytes(&self) -> BTreeMap<u64, u64> {
-        let mut state_bytes = BTreeMap::new();
-        let kept = self.replicas.values().filter(|replica| !replica.file.retired);
-        for (segment, bytes) in kept.flat_map(|replica| replica.file.state_bytes()) {
-            *state_bytes.entry(segment).or_default() += bytes;
-        }
-        state_bytes
     }
 
     /// Returns whether anything can be staged.
