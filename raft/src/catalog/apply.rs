@@ -226,7 +226,7 @@ impl Catalog {
             return Outcome::LogDeleted(LogDeleted { deleted: false });
         }
         let is_meant = |log: &&CatalogLog| log.kind == GroupKind::Records && log.name.as_str() == deletion.name;
-        match self.logs.get(&id).filter(is_meant) {
+        match self.logs.get(&id).map(Box::as_ref).filter(is_meant) {
             None => Outcome::Error(ApiError::unknown_log(&deletion.name)),
             Some(log) => {
                 self.names.remove(&log.name);
@@ -256,7 +256,7 @@ impl Catalog {
         }
         let log = CatalogLog { kind, name, config, wanted: founders.clone(), founders };
         self.loads.add(&log);
-        self.logs.insert(id, log);
+        self.logs.insert(id, Box::new(log));
         id
     }
 

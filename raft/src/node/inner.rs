@@ -160,7 +160,7 @@ impl Inner {
 
     /// Entry of a log or a coordinator in the local copy of the catalog.
     pub(crate) fn catalog_log(&self, id: LogId) -> Option<CatalogLog> {
-        self.view(|catalog| catalog.logs().get(&id).cloned()).flatten()
+        self.view(|catalog| catalog.logs().get(&id).map(|log| CatalogLog::clone(log))).flatten()
     }
 
     /// Groups that have to be checked again, as requested since the last call.

@@ -28,7 +28,8 @@ use placement::Loads;
 pub struct Catalog {
     pub(super) cluster: ClusterId,
     pub(super) nodes: BTreeMap<NodeId, CatalogNode>,
-    pub(super) logs: BTreeMap<LogId, CatalogLog>,
+    /// Boxed, because ascending keys leave half of a tree's slots empty.
+    pub(super) logs: BTreeMap<LogId, Box<CatalogLog>>,
     /// Logs by name, without coordinators. Derived from `logs`.
     pub(super) names: BTreeMap<LogName, LogId>,
     /// Coordinators among the logs. Derived from `logs`.
@@ -211,7 +212,7 @@ impl Catalog {
     }
 
     /// The logs and the coordinators.
-    pub fn logs(&self) -> &BTreeMap<LogId, CatalogLog> {
+    pub fn logs(&self) -> &BTreeMap<LogId, Box<CatalogLog>> {
         &self.logs
     }
 
@@ -330,7 +331,7 @@ impl Catalog {
                 catalog.names.insert(log.name.clone(), id);
             }
             catalog.loads.add(&log);
-            catalog.logs.insert(id, log);
+            catalog.logs.insert(id, Box::new(log));
         }
         let coordinators = catalog.logs.iter().filter(|(_, log)| log.kind == GroupKind::ReaderGroups);
         catalog.coordinators = coordinators.map(|(id, _)| *id).collect();

@@ -159,7 +159,7 @@ fn coordinators_get_up_to_three_replicas_as_nodes_join() {
 }
 
 fn coordinators(story: &Story) -> impl Iterator<Item = &CatalogLog> {
-    story.catalog.coordinators().into_iter().map(|id| &story.catalog.logs()[&id])
+    story.catalog.coordinators().into_iter().map(|id| &*story.catalog.logs()[&id])
 }
 
 #[test]

@@ -53,7 +53,7 @@ fn change_next(node: &Arc<Inner>, catalog: &Group<Catalog>, busy: &Arc<Mutex<BTr
     }
     let wanted = catalog.view(|catalog| match group {
         LogId::CATALOG => Some(wanted_in_catalog(catalog.nodes())),
-        log => catalog.logs().get(&log).map(wanted_in_log),
+        log => catalog.logs().get(&log).map(|log| wanted_in_log(log)),
     });
     let Some(wanted) = wanted else { return false };
     let Some(step) = next_change(&wanted, &status) else { return !is_settled(&wanted, &status) };
