@@ -81,7 +81,7 @@ impl StalenessTracker {
     pub(super) fn on_heartbeat(&mut self, heartbeat: Heartbeat, reach: u64) {
         self.settle(reach);
         self.furthest = self.furthest.max(heartbeat.end);
-        let given = self.stamps.iter().find(|(stamp, _)| *stamp == heartbeat.echo).map(|(_, given)| *given);
+        let given = self.stamps.iter().rfind(|(stamp, _)| *stamp == heartbeat.echo).map(|(_, given)| *given);
         // Moments before the start of the clock are ignored.
         let as_of = given.and_then(|given| given.checked_sub(Duration::from_millis(heartbeat.majority_ms)));
         let Some(as_of) = as_of.filter(|as_of| Some(*as_of) > self.as_of) else { return };
