@@ -42,6 +42,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("disk-replaced", "a node got an empty disk in place of one that was in doubt"),
     ("disk-stalled", "a node's disk completed nothing for 2 s while writes waited"),
     ("early-election", "a follower campaigned at once, because a majority had lost its leader's process"),
+    ("silent-leader-challenged", "a follower began a pre-vote in its turn, because its leader was silent"),
     ("emergency-gc-reclaimed", "below the low-space mark, a segment was released before any other was sealed"),
     ("emergency-gc-round", "below the low-space mark, live entries of old segments were relocated to free space"),
     ("entries-trimmed", "a client trimmed a log that others read"),

@@ -33,7 +33,9 @@ use openraft::RaftNetworkFactory;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal};
 use openraft::impls::ProgressResponder;
+use openraft::metrics::RaftServerMetrics;
 use openraft::network::NetSnapshot;
+use openraft::type_config::alias::WatchReceiverOf;
 use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::peer::Heartbeat;
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
@@ -83,6 +85,8 @@ struct Inner<M: Machine> {
     /// Notified after each heartbeat that reports the progress of a leader.
     heartbeats: Notify,
     missed_beats: pacing::MissedBeats,
+    beats_until_election: u64,
+    server_metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     acks: Arc<AckTracker>,
     leader_wait: Mutex<leader_wait::LeaderWait>,
     /// Longest wait for a majority.
@@ -142,6 +146,7 @@ impl<M: Machine> Group<M> {
         let staleness = Mutex::new(staleness::StalenessTracker::new(environment.random.next()));
         let inner = Inner {
             key,
+            server_metrics: raft.server_metrics(),
             raft,
             shared,
             journal,
@@ -150,6 +155,7 @@ impl<M: Machine> Group<M> {
             staleness,
             heartbeats: Notify::new(),
             missed_beats: pacing::MissedBeats::default(),
+            beats_until_election: pacing::beats_until_election(&options),
             acks,
             leader_wait: Mutex::default(),
             quorum_timeout: options.election_max,
@@ -310,6 +316,12 @@ impl<M: Machine> Group<M> {
     /// If the key-value store fails. A later call writes the state.
     pub fn checkpoint(&self) -> Result<(), KvError> {
         self.inner.shared.checkpoint()
+    }
+
+    /// Like [`checkpoint`](Self::checkpoint), but postpones a large state until the entries since the
+    /// last save are as large.
+    pub(crate) fn checkpoint_if_worthwhile(&self) -> Result<(), KvError> {
+        if self.inner.shared.is_worth_saving() { self.checkpoint() } else { Ok(()) }
     }
 
     /// True if the key-value store may have lost rows of the machine. They are restored soon.

@@ -39,7 +39,7 @@ pub(crate) fn is_successor(
 
 /// Decides between equal logs. Fibonacci hashing spreads the groups of the lost node over the
 /// others. The factor is odd, so that no two replicas have the same rank.
-fn rank(replica: ReplicaId) -> u64 {
+pub(super) fn rank(replica: ReplicaId) -> u64 {
     replica.get().wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 

@@ -337,7 +337,7 @@ impl Inner {
 /// Saves the state of every machine, as far as its entries are durable in the journal.
 fn save_states(node: &Weak<Inner>) {
     let Some(node) = node.upgrade() else { return };
-    let catalog = node.catalog().map(|catalog| (LogId::CATALOG, catalog.checkpoint()));
+    let catalog = node.catalog().map(|catalog| (LogId::CATALOG, catalog.checkpoint_if_worthwhile()));
     let logs = node.logs.lock().active().clone();
     let logs = logs.into_iter().filter_map(|(id, log)| Some((id, log.state.checkpoint()?)));
     for (group, saved) in catalog.into_iter().chain(logs) {

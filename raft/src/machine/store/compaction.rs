@@ -72,6 +72,11 @@ impl<M: Machine> Shared<M> {
         self.unpurged().is_some() || self.purgeable(step).is_ok_and(|last| last.map(|last| last.index) > self.purged())
     }
 
+    /// True unless the state is large, and the entries since its last save are smaller.
+    pub(crate) fn is_worth_saving(&self) -> bool {
+        self.state.read().expect(POISONED).unsaved >= worthwhile(0, self.snapshot_bytes.load(Ordering::Relaxed))
+    }
+
     /// Ensures that a restart does not bring back an older state than the current one: a start
     /// applies the entries that the journal has as committed. Writes no snapshot.
     pub(crate) async fn keep(&self) -> io::Result<()> {
