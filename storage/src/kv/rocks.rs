@@ -36,6 +36,10 @@ const MEMTABLE_BYTES: usize = 16 * 1024 * 1024;
 /// Maximum size of cached blocks, indexes and filters, in bytes.
 const BLOCK_CACHE_BYTES: usize = 32 * 1024 * 1024;
 
+/// Size from which a value is stored outside the tables, in bytes. A block with the catalog of many
+/// logs would exceed the cache, and each read of a nearby key would decompress it again.
+const MIN_BLOB_BYTES: u64 = 64 * 1024;
+
 /// Threads for flushes and compactions.
 const BACKGROUND_JOBS: i32 = 2;
 
@@ -228,6 +232,10 @@ fn space_options(cache: &Cache) -> Options {
     options.set_block_based_table_factory(&table);
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_write_buffer_size(MEMTABLE_BYTES / 4);
+    options.set_enable_blob_files(true);
+    options.set_min_blob_size(MIN_BLOB_BYTES);
+    options.set_blob_compression_type(DBCompressionType::Lz4);
+    options.set_enable_blob_gc(true);
     options
 }
 
@@ -388,6 +396,21 @@ mod tests {
 
     fn holds(kv: &RocksKv, key: &str) -> [bool; 3] {
         Space::ALL.map(|space| kv.get(space, key.as_bytes()).unwrap().is_some())
+    }
+
+    #[test]
+    fn read_of_a_key_does_not_load_a_large_value_beside_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let (kv, large) = (open(&directory), vec![7; 4 << 20]);
+        let mut batch = Batch::new();
+        batch.put(Space::State, "a", large.clone());
+        batch.put(Space::State, "z", "small");
+        kv.write(batch).unwrap();
+        kv.flush().unwrap();
+        assert_eq!(kv.scan(Space::State, b"aa", b"zz", 9).unwrap().len(), 1);
+        let decompressed = kv.options.get_ticker_count(super::Ticker::BytesDecompressedTo);
+        assert!(decompressed < 1 << 20, "{decompressed} bytes were decompressed");
+        assert!(kv.get(Space::State, b"a").unwrap().is_some_and(|value| value == large));
     }
 
     #[test]
