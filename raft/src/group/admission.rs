@@ -18,6 +18,7 @@ use crate::types::{self, RaftLogId, TypeConfig, Vote};
 pub(crate) const MAX_TERM_STEP: u64 = 1 << 32;
 
 /// State of a replica against which requests are checked.
+#[derive(Clone)]
 pub(crate) struct Admission {
     key: ReplicaKey,
     journal: Journal,
@@ -25,14 +26,18 @@ pub(crate) struct Admission {
 }
 
 impl<M: Machine> Group<M> {
-    /// Returns the state against which requests are checked. It does not keep the replica
-    /// running.
-    pub(crate) fn admission(&self) -> Admission {
-        Admission { key: self.inner.key, journal: self.inner.journal.clone(), applied: self.applied() }
+    /// Returns the state against which requests are checked. A clone does not keep the
+    /// replica running.
+    pub(crate) fn admission(&self) -> &Admission {
+        &self.inner.admission
     }
 }
 
 impl Admission {
+    pub(super) fn new(key: ReplicaKey, journal: Journal, applied: watch::Receiver<Option<EntryId>>) -> Self {
+        Self { key, journal, applied }
+    }
+
     /// Checks the vote that comes with a request.
     pub(crate) fn check_vote(&self, vote: &Vote) -> Result<(), String> {
         let (term, sender) = (vote.leader_id.term, vote.leader_id.voted_for);

@@ -96,9 +96,8 @@ impl<M: Machine> Group<M> {
     /// `None` unless this replica leads and has applied everything that earlier leaders
     /// acknowledged. `now` is a present or past moment of the node's monotonic clock.
     pub(crate) fn quorum_as_of(&self, now: Duration) -> Option<Duration> {
-        let applied = (*self.inner.shared.applied().borrow())?;
-        let metrics = self.inner.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let applied = self.inner.shared.last_applied()?;
+        let metrics = self.inner.metrics.borrow_watched();
         // An entry of the leader's own term comes after everything that earlier leaders
         // acknowledged.
         if metrics.state != ServerState::Leader || applied.term.get() != metrics.current_term {
@@ -119,8 +118,7 @@ impl<M: Machine> Group<M> {
     /// unless this replica leads.
     pub(crate) fn follower_ages(&self) -> BTreeMap<ReplicaId, Duration> {
         let now = self.inner.environment.clock.monotonic();
-        let metrics = self.inner.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.inner.metrics.borrow_watched();
         let term = Term::new(metrics.current_term);
         if metrics.state != ServerState::Leader || !self.holds_own_vote(term) {
             return BTreeMap::new();

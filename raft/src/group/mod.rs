@@ -33,7 +33,7 @@ use openraft::RaftNetworkFactory;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal};
 use openraft::impls::ProgressResponder;
-use openraft::metrics::RaftServerMetrics;
+use openraft::metrics::{RaftMetrics, RaftServerMetrics};
 use openraft::network::NetSnapshot;
 use openraft::type_config::alias::WatchReceiverOf;
 use quipu_protocol::environment::{Environment, Task};
@@ -86,6 +86,9 @@ struct Inner<M: Machine> {
     heartbeats: Notify,
     missed_beats: pacing::MissedBeats,
     beats_until_election: u64,
+    /// Kept, because each heartbeat reads them.
+    metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
+    admission: admission::Admission,
     server_metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     acks: Arc<AckTracker>,
     leader_wait: Mutex<leader_wait::LeaderWait>,
@@ -146,6 +149,8 @@ impl<M: Machine> Group<M> {
         let staleness = Mutex::new(staleness::StalenessTracker::new(environment.random.next()));
         let inner = Inner {
             key,
+            metrics: raft.metrics(),
+            admission: admission::Admission::new(key, journal.clone(), shared.applied()),
             server_metrics: raft.server_metrics(),
             raft,
             shared,
@@ -288,9 +293,8 @@ impl<M: Machine> Group<M> {
     pub fn status(&self) -> GroupStatus {
         let state = self.inner.journal.replica(self.inner.key);
         let durable = self.inner.journal.durable(self.inner.key);
-        let applied = *self.inner.shared.applied().borrow();
-        let metrics = self.inner.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let applied = self.inner.shared.last_applied();
+        let metrics = self.inner.metrics.borrow_watched();
         GroupStatus::of(&metrics, state.and_then(|state| state.last), durable, applied)
     }
 

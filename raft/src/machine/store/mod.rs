@@ -166,6 +166,10 @@ impl<M: Machine> Shared<M> {
         self.applied.subscribe()
     }
 
+    pub(crate) fn last_applied(&self) -> Option<EntryId> {
+        *self.applied.borrow()
+    }
+
     /// Saves the state in Kv as far as stable storage allows. A state that has to wait is written
     /// by a later call.
     pub(crate) fn checkpoint(&self) -> Result<(), KvError> {

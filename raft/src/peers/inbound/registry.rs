@@ -92,7 +92,7 @@ impl<M: Machine> Endpoint for Group<M> {
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
     ) -> BoxStream<'static, Result<AppendEntriesResponse<TypeConfig>, String>> {
-        let (raft, admission) = (self.raft().clone(), self.admission());
+        let (raft, admission) = (self.raft().clone(), self.admission().clone());
         // The stream ends here, and the sender begins another session.
         let requests = requests.take_while(move |request| {
             let admitted = admission.check_append(request);

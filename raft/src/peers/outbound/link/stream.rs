@@ -85,8 +85,9 @@ impl<'a> Stream<'a> {
     }
 
     async fn step(&mut self) -> Result<(), String> {
-        let clock = &self.link.clock;
-        let check = clock.sleep(self.check_at.saturating_sub(clock.monotonic()));
+        let (clock, check_at) = (Arc::clone(&self.link.clock), self.check_at);
+        // Most steps end before they need the timer.
+        let check = async move { clock.sleep(check_at.saturating_sub(clock.monotonic())).await };
         let sending = !self.outgoing.is_empty();
         tokio::select! {
             biased;
