@@ -15,8 +15,8 @@ use crate::wire::FromMessage;
 use crate::{
     AlterLogError, AlteredLog, Barrier, ClientConfig, ClusterStatus, ConfigError, Consistency, CreateLogError,
     CreatedLog, Cursor, CursorDescription, CursorError, DeleteLogError, LocalOffsets, LogAlteration, LogConfig,
-    LogDescription, LogError, LogFilterChange, LogRef, LogSummary, Logs, OffsetAt, Producer, ProducerConfig, ReadError,
-    Reader, ReaderConfig, RequestError, Staleness,
+    LogDescription, LogError, LogFilterChange, LogRef, LogSummary, Logs, OffsetAt, Position, Producer, ProducerConfig,
+    ReadError, ReadFrom, Reader, ReaderConfig, RequestError, Staleness,
 };
 use crate::{GroupDescription, GroupError, GroupSummary, Positions, ReaderGroup, groups};
 
@@ -106,8 +106,10 @@ impl Client {
     }
 
     /// Describes a log and each of its replicas.
-    pub async fn describe_log(&self, log: &LogName) -> Result<LogDescription, LogError> {
-        let request = || v1::DescribeLogRequest { name: log.to_string() };
+    pub async fn describe_log(&self, log: impl Into<LogRef<'_>>) -> Result<LogDescription, LogError> {
+        let log: LogRef<'_> = log.into();
+        let (log, log_id) = (log.name(), log.id_on_wire());
+        let request = || v1::DescribeLogRequest { name: log.to_string(), id: log_id };
         let call = |channel| async { ClusterClient::new(channel).describe_log(request()).await };
         let answer = self.cluster.call(Target::Any, call).await.map_err(|error| LogError::of(log, error))?;
         Ok(decode(answer)?)
@@ -139,12 +141,14 @@ impl Client {
     }
 
     /// Returns the offsets of a log that can be read.
-    pub async fn offsets(&self, log: &LogName, consistency: Consistency) -> Result<OffsetRange, LogError> {
+    pub async fn offsets(&self, log: impl Into<LogRef<'_>>, consistency: Consistency) -> Result<OffsetRange, LogError> {
+        let log: LogRef<'_> = log.into();
+        let (log, log_id) = (log.name(), log.id_on_wire());
         let target = match consistency {
             Consistency::Linearizable => Target::Leader(log.clone()),
             Consistency::Local => Target::Any,
         };
-        let offsets = offsets(&self.cluster, target, log, 0, consistency).await;
+        let offsets = offsets(&self.cluster, target, log, log_id, consistency).await;
         offsets.map(|offsets| offsets.range).map_err(|error| LogError::of(log, error))
     }
 
@@ -152,30 +156,40 @@ impl Client {
     /// after it may have earlier timestamps, since producers set them in any order.
     pub async fn offset_at(
         &self,
-        log: &LogName,
+        log: impl Into<LogRef<'_>>,
         at: Timestamp,
         consistency: Consistency,
     ) -> Result<OffsetAt, LogError> {
+        let log: LogRef<'_> = log.into();
+        let (log, log_id) = (log.name(), log.id_on_wire());
         let target = match consistency {
             Consistency::Linearizable => Target::Leader(log.clone()),
             Consistency::Local => Target::Any,
         };
-        let found = offset_at(&self.cluster, target, log, 0, at, consistency).await;
+        let found = offset_at(&self.cluster, target, log, log_id, at, consistency).await;
         found.map(|(_, found)| found).map_err(|error| LogError::of(log, error))
     }
 
     /// Returns a barrier. Every record that was acknowledged before this call lies before its end.
     /// The leader answers after confirming its majority. [Readers](ReaderConfig::after) of any
     /// replica can wait for the barrier.
-    pub async fn barrier(&self, log: &LogName) -> Result<Barrier, LogError> {
-        let settled = offsets(&self.cluster, Target::Leader(log.clone()), log, 0, Consistency::Linearizable).await;
+    pub async fn barrier(&self, log: impl Into<LogRef<'_>>) -> Result<Barrier, LogError> {
+        let log: LogRef<'_> = log.into();
+        let (log, log_id) = (log.name(), log.id_on_wire());
+        let settled = offsets(&self.cluster, Target::Leader(log.clone()), log, log_id, Consistency::Linearizable).await;
         let Offsets { log_id, range, .. } = settled.map_err(|error| LogError::of(log, error))?;
         Ok(Barrier { log: LogId::new(log_id), end: range.end() })
     }
 
     /// Returns the offsets of one replica's own copy, and how old they may be. Uses any replica if
     /// `node` is `None`.
-    pub async fn local_offsets(&self, log: &LogName, node: Option<NodeId>) -> Result<LocalOffsets, ReadError> {
+    pub async fn local_offsets(
+        &self,
+        log: impl Into<LogRef<'_>>,
+        node: Option<NodeId>,
+    ) -> Result<LocalOffsets, ReadError> {
+        let log: LogRef<'_> = log.into();
+        let (log, log_id) = (log.name(), log.id_on_wire());
         if let Some(node) = node.filter(|node| self.cluster.address_of(*node).is_none()) {
             status(&self.cluster).await.map_err(|error| read_error(log, error, None))?;
             if self.cluster.address_of(node).is_none() {
@@ -183,23 +197,27 @@ impl Client {
             }
         }
         let target = node.map_or(Target::Any, Target::Node);
-        let local = offsets(&self.cluster, target, log, 0, Consistency::Local).await;
+        let local = offsets(&self.cluster, target, log, log_id, Consistency::Local).await;
         let Offsets { range, staleness, .. } = local.map_err(|error| read_error(log, error, None))?;
         // Without a report from the node, the age is unknown.
         let staleness = staleness.unwrap_or(Staleness { leader_end: range.end(), age: None });
         Ok(LocalOffsets { range, staleness })
     }
 
-    /// Returns a cursor of a log: a named position that the log stores. The first use binds it to
-    /// the log that has the name then.
-    pub fn cursor(&self, log: &LogName, name: &CursorName) -> Cursor {
-        Cursor::new(Arc::clone(&self.cluster), log.clone(), name.clone())
+    /// Returns a cursor of a log: a named position that the log stores. Unless the log is named
+    /// [by its id](LogRef::new), the first use binds it to the log that has the name then.
+    pub fn cursor<'a>(&self, log: impl Into<LogRef<'a>>, name: &CursorName) -> Cursor {
+        Cursor::new(Arc::clone(&self.cluster), log.into(), name.clone())
     }
 
     /// Lists the cursors of a log whose names begin with `prefix`, sorted by name. An empty prefix
     /// matches all. Includes every commit that was acknowledged before.
-    pub async fn cursors(&self, log: &LogName, prefix: &str) -> Result<Vec<CursorDescription>, CursorError> {
-        cursors::list(&self.cluster, log, prefix).await
+    pub async fn cursors(
+        &self,
+        log: impl Into<LogRef<'_>>,
+        prefix: &str,
+    ) -> Result<Vec<CursorDescription>, CursorError> {
+        cursors::list(&self.cluster, log.into(), prefix).await
     }
 
     /// Creates a producer for a log. If the log does not exist, the first append fails. Unless the
@@ -214,9 +232,21 @@ impl Client {
 
     /// Creates a reader of a log. If the log does not exist, the first call of [`Reader::next`]
     /// fails.
-    pub fn reader(&self, log: &LogName, config: ReaderConfig) -> Result<Reader, ConfigError> {
+    pub fn reader<'a>(&self, log: impl Into<LogRef<'a>>, config: ReaderConfig) -> Result<Reader, ConfigError> {
+        let log: LogRef<'_> = log.into();
         config.validate()?;
-        Ok(Reader::new(Arc::clone(&self.cluster), log.clone(), config))
+        let of_barrier = config.after.map(|barrier| barrier.log).filter(|id| id.get() != 0);
+        if let Some((log, barrier)) = log.id().zip(of_barrier).filter(|(log, barrier)| log != barrier) {
+            return Err(ConfigError::BarrierOfOtherLog { log, barrier });
+        }
+        Ok(Reader::new(Arc::clone(&self.cluster), log, config))
+    }
+
+    /// Creates a reader that continues at a saved [position](Reader::position), instead of at
+    /// `config.from`. If the log was deleted, [`Reader::next`] fails with [`ReadError::UnknownLog`],
+    /// even if another log has its name now.
+    pub fn reader_at(&self, log: &LogName, position: Position, config: ReaderConfig) -> Result<Reader, ConfigError> {
+        self.reader(LogRef::new(log, position.log), ReaderConfig { from: ReadFrom::Offset(position.next), ..config })
     }
 
     /// Returns a reader group to join. Its members share the logs whose names match `pattern`,

@@ -273,6 +273,14 @@ pub enum ConfigError {
     /// An address is invalid.
     #[error(transparent)]
     BadAddress(#[from] AddressError),
+    /// A reader is to wait for a barrier of another log.
+    #[error("the barrier belongs to the log with id {barrier}, and the reader to the one with id {log}")]
+    BarrierOfOtherLog {
+        /// Id of the reader's log.
+        log: quipu_protocol::LogId,
+        /// Id of the barrier's log.
+        barrier: quipu_protocol::LogId,
+    },
     /// A duration is too short.
     #[error("{field} is {actual:?}; it has to be at least {least:?}")]
     TooShort {

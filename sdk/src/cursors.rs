@@ -10,7 +10,7 @@ use quipu_protocol::{CursorName, LogId, LogName, Offset, OffsetRange, Timestamp,
 use crate::cluster::{Cluster, NodeResponse, Target};
 use crate::requests::decode;
 use crate::wire::{MalformedResponse, TryFromMessage};
-use crate::{CursorError, LogError};
+use crate::{CursorError, LogError, LogRef};
 
 /// A cursor of a log: a named position that the log stores. It need not exist yet.
 ///
@@ -56,8 +56,8 @@ pub struct CursorDescription {
 }
 
 impl Cursor {
-    pub(crate) fn new(cluster: Arc<Cluster>, log: LogName, name: CursorName) -> Self {
-        Self { cluster, log, log_id: Arc::default(), name }
+    pub(crate) fn new(cluster: Arc<Cluster>, log: LogRef<'_>, name: CursorName) -> Self {
+        Self { cluster, log: log.name().clone(), log_id: Arc::new(log.id_on_wire().into()), name }
     }
 
     /// Returns the state of the cursor; `None` if it does not exist. Includes every commit that was
@@ -195,12 +195,12 @@ impl CursorDescription {
 /// Lists the cursors of a log whose names begin with `prefix`, sorted by name.
 pub(crate) async fn list(
     cluster: &Arc<Cluster>,
-    log: &LogName,
+    log: LogRef<'_>,
     prefix: &str,
 ) -> Result<Vec<CursorDescription>, CursorError> {
     let mut all: Vec<CursorDescription> = Vec::new();
     // The first page determines the log of the others.
-    let mut log_id = 0;
+    let (log, mut log_id) = (log.name(), log.id_on_wire());
     loop {
         let after = all.last().map(|last| last.name.to_string()).unwrap_or_default();
         let request = || v1::ListCursorsRequest {

@@ -89,6 +89,6 @@ pub use quipu_protocol::environment::Environment;
 pub use quipu_protocol::trace::{TraceContext, TraceContextError};
 pub use quipu_protocol::{
     ByteCount, ClusterId, CursorName, DiskLease, DiskUsage, Generation, LOG_SETTINGS, LogAlteration, LogConfig, LogId,
-    LogName, LogPattern, LogSetting, LogUnit, MemberId, NameError, NodeId, Offset, OffsetRange, ProducerEpoch,
-    ProducerId, ReaderGroupName, RetentionDelay, Sequence, TimeSpan, Timestamp, WriterEpoch, Writers,
+    LogName, LogPattern, LogSetting, LogUnit, MemberId, NameError, NodeId, Offset, OffsetRange, Position,
+    ProducerEpoch, ProducerId, ReaderGroupName, RetentionDelay, Sequence, TimeSpan, Timestamp, WriterEpoch, Writers,
 };

@@ -1,5 +1,6 @@
 //! References to logs: by name, or by name and id.
 
+use std::fmt;
 use std::sync::Arc;
 
 use quipu_protocol::{LogId, LogName};
@@ -39,6 +40,11 @@ impl<'a> LogRef<'a> {
         self.id
     }
 
+    /// Its id in a request: 0 if the reference has none.
+    pub(crate) fn id_on_wire(&self) -> u64 {
+        self.id.map_or(0, LogId::get)
+    }
+
     /// Returns the log's id: that of the reference, or else the one that the log's leader returns.
     /// All changes name it, so that neither a retry nor a late attempt can reach another log.
     pub(crate) async fn settled(self, cluster: &Arc<Cluster>) -> Result<LogId, CallError> {
@@ -48,6 +54,14 @@ impl<'a> LogRef<'a> {
         let leader = Target::Leader(self.name.clone());
         let found = offsets(cluster, leader, self.name, 0, Consistency::Linearizable).await?;
         Ok(LogId::new(found.log_id))
+    }
+}
+
+/// `NAME`, or `NAME@ID`.
+impl fmt::Display for LogRef<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.name)?;
+        self.id.map_or(Ok(()), |id| write!(f, "@{id}"))
     }
 }
 

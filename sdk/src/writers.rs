@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quipu_protocol::v1::records_client::RecordsClient;
-use quipu_protocol::{LogId, LogName, Offset, OffsetRange, Timestamp, WriterEpoch, v1};
+use quipu_protocol::{LogId, Offset, OffsetRange, Timestamp, WriterEpoch, v1};
 
 use crate::cluster::Target;
 use crate::requests::decode;
@@ -91,7 +91,7 @@ impl Client {
     /// was acknowledged before.
     pub async fn describe_writer(&self, log: impl Into<LogRef<'_>>) -> Result<WriterDescription, WriterError> {
         let log: LogRef<'_> = log.into();
-        let log_id = log.id().map_or(0, LogId::get);
+        let log_id = log.id_on_wire();
         let request = || v1::DescribeWriterRequest { log: log.name().to_string(), log_id };
         let call = |channel| async { RecordsClient::new(channel).describe_writer(request()).await };
         let answer = self.cluster().call(Target::Leader(log.name().clone()), call).await;
@@ -103,8 +103,10 @@ impl Client {
     /// [`AppendError::OutcomeUnknown`](crate::AppendError::OutcomeUnknown). If its records are not
     /// in the log, they never will be, since this ends the epoch of its producer. May be repeated.
     /// Concerns the log that the append was sent to, even if another one has its name now.
-    pub async fn resolve(&self, log: &LogName, append: AppendId) -> Result<Resolution, WriterError> {
-        let meant = append.log.map_or_else(|| log.into(), |id| LogRef::new(log, id));
+    pub async fn resolve(&self, log: impl Into<LogRef<'_>>, append: AppendId) -> Result<Resolution, WriterError> {
+        let named: LogRef<'_> = log.into();
+        let log = named.name();
+        let meant = append.log.map_or(named, |id| LogRef::new(log, id));
         let log_id = meant.settled(self.cluster()).await.map_err(|error| LogError::of(log, error))?.get();
         let request = || v1::ResolveRequest {
             log: log.to_string(),

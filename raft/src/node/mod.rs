@@ -353,8 +353,8 @@ impl RaftNode {
     ///
     /// # Errors
     /// If there is no such log.
-    pub async fn describe_log(&self, name: &LogName) -> Result<LogDescription, LogLookupError> {
-        let (id, log, replicas) = self.inner().look_up(name, None).await?;
+    pub async fn describe_log(&self, name: &LogName, id: Option<LogId>) -> Result<LogDescription, LogLookupError> {
+        let (id, log, replicas) = self.inner().look_up(name, id).await?;
         Ok(self.inner().describe(id, &log, &replicas).await)
     }
 

@@ -89,7 +89,7 @@ async fn description_contains_the_report_of_each_replica() {
     cluster.append("orders", "a value").await;
     let described = cluster
         .eventually("every replica has caught up", async || {
-            let described = cluster.node(3).describe_log(&log_name("orders")).await.expect("a description");
+            let described = cluster.node(3).describe_log(&log_name("orders"), None).await.expect("a description");
             let done = |it: &ReplicaDescription| it.lag == 0 && it.state.report().is_some_and(|it| it.end == 1);
             described.replicas.iter().all(done).then_some(described)
         })

@@ -101,7 +101,7 @@ async fn leader_whose_clock_is_an_hour_ahead_trims_nothing_by_age_until_it_is_ri
             (held.collect::<Vec<_>>() == [leader]).then_some(())
         })
         .await;
-    let described = cluster.node(1).describe_log(&log_name("orders")).await.expect("it is described");
+    let described = cluster.node(1).describe_log(&log_name("orders"), None).await.expect("it is described");
     assert!(described.age_retention_held);
 
     // Batches that were appended meanwhile have their age by the right time.
@@ -110,7 +110,7 @@ async fn leader_whose_clock_is_an_hour_ahead_trims_nothing_by_age_until_it_is_ri
     cluster.node(1).alter_log(&log_name("orders"), None, kept_shortly).await.expect("it is altered");
     cluster.eventually("what is old goes", async || log.range().is_empty().then_some(())).await;
     assert_eq!(cluster.leader("orders").await.0, leader);
-    let described = cluster.node(1).describe_log(&log_name("orders")).await.expect("it is described");
+    let described = cluster.node(1).describe_log(&log_name("orders"), None).await.expect("it is described");
     assert!(!described.age_retention_held);
 }
 
@@ -193,7 +193,7 @@ async fn node_that_starts_with_a_clock_a_year_ahead_keeps_and_reports_old_record
     let (_, log) = cluster.leader("orders").await;
     assert_eq!(append(&cluster, &log, numbered(id, 1)).await.range.start(), Offset::new(1));
 
-    let described = cluster.node(1).describe_log(&log_name("orders")).await.expect("it is described");
+    let described = cluster.node(1).describe_log(&log_name("orders"), None).await.expect("it is described");
     let leader = described.foremost;
     assert_eq!(leader.start, 0);
     let year = YEAR_MS.unsigned_abs();

@@ -81,7 +81,7 @@ async fn replaced(cluster: &Cluster, node: u64, old: ReplicaId) {
 /// Description of the node's replica of the log.
 async fn described(cluster: &Cluster, node: u64) -> ReplicaDescription {
     let through = cluster.ids().into_iter().find(|id| *id != node).expect("another node");
-    let described = cluster.node(through).describe_log(&log_name("orders")).await.expect("a description");
+    let described = cluster.node(through).describe_log(&log_name("orders"), None).await.expect("a description");
     described.replicas.into_iter().find(|it| it.node.get() == node).expect("its replica")
 }
 
@@ -256,7 +256,7 @@ async fn two_damaged_replicas_are_replaced_one_after_the_other() {
     cluster
         .eventually("both vote again under new ids", async || {
             // The wanted replicas are read before the voters, which change later.
-            let log = cluster.node(leader).describe_log(&log_name("orders")).await.ok()?;
+            let log = cluster.node(leader).describe_log(&log_name("orders"), None).await.ok()?;
             let (_, replica) = cluster.leader("orders").await;
             let membership = replica.group().status().membership;
             let votes = |it: &ReplicaDescription| membership.is_voter(it.replica);

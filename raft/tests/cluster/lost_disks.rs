@@ -12,7 +12,7 @@ use crate::cluster::{Cluster, address, is_up, log_name, settled_voters};
 
 /// Node and id of each of the log's replicas, as described.
 async fn described_replicas(cluster: &Cluster, through: u64, name: &str) -> Vec<(u64, u64)> {
-    let described = cluster.node(through).describe_log(&log_name(name)).await.expect("a description");
+    let described = cluster.node(through).describe_log(&log_name(name), None).await.expect("a description");
     described.replicas.iter().map(|it| (it.node.get(), it.replica.get())).collect()
 }
 

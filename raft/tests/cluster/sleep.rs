@@ -82,7 +82,7 @@ async fn local_reads_descriptions_and_metrics_wake_nothing() {
         let mut handle = local(&cluster, id).await;
         assert_eq!(read(&mut handle).await, ["first"]);
         assert_eq!(handle.confirm_newest().await, Ok(()));
-        let described = node.describe_log(&log_name("log-0")).await.expect("a description");
+        let described = node.describe_log(&log_name("log-0"), None).await.expect("a description");
         assert_eq!((described.leader, described.foremost.end), (None, 1));
         assert_eq!(node.observe_logs(10).await[0].range.end(), Offset::new(1));
         assert_eq!(cluster.eventually("its size is known", async || node.largest_logs().pop()).await.log, "log-0");

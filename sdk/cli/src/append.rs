@@ -21,8 +21,8 @@ use clap::Args;
 use futures_util::FutureExt;
 use quipu_output::counted;
 use quipu_sdk::{
-    AppendError, Client, Compression, Consistency, Delivery, LogName, Offset, Producer, ProducerConfig, Record,
-    TraceContext, WriterEpoch,
+    AppendError, Client, Compression, Consistency, Delivery, Offset, Producer, ProducerConfig, Record, TraceContext,
+    WriterEpoch,
 };
 use tokio::io::{AsyncBufRead, AsyncRead, BufReader};
 
@@ -30,6 +30,7 @@ use super::decode::{KeySeparator, LineDecoder, LineFormat};
 use super::failure::Failure;
 use super::lines::{LineError, Lines};
 use super::signals::Signals;
+use crate::log_argument::{self, LogArgument};
 
 /// Maximum number of lines that were read and are not acknowledged.
 const MAX_WAITING: usize = 100_000;
@@ -59,7 +60,7 @@ Examples:
   quipu read orders --format json | quipu append copy --format json
   echo 'state 7' | quipu append accounts --epoch 3 --expect-end 6")]
 pub(crate) struct AppendArguments {
-    /// The log's name.
+    #[arg(help = log_argument::HELP)]
     name: String,
     /// File to read; - is standard input.
     #[arg(long, value_name = "FILE", default_value = "-")]
@@ -91,7 +92,7 @@ pub(crate) struct AppendArguments {
 
 /// Appends the input. Fails if a record is not acknowledged within `timeout`.
 pub(crate) async fn run(arguments: AppendArguments, timeout: Option<Duration>, client: &Client) -> Result<(), Failure> {
-    let log: LogName = arguments.name.parse()?;
+    let log: LogArgument = arguments.name.parse()?;
     let decoder = LineDecoder { format: arguments.format, key_separator: arguments.key_separator };
     if decoder.format == LineFormat::Json && decoder.key_separator.is_some() {
         let message = "--key-separator cannot be used with --format json: a JSON record contains its key";
@@ -384,7 +385,7 @@ mod tests {
     /// A producer of a cluster that cannot be reached.
     fn producer() -> Producer {
         let client = Client::new(ClientConfig::new(["127.0.0.1:1"]), system::environment()).expect("a good address");
-        let log = "orders".parse::<LogName>().expect("a name");
+        let log = "orders".parse::<quipu_sdk::LogName>().expect("a name");
         client.producer(&log, ProducerConfig::default()).expect("a good configuration")
     }
 

@@ -4,10 +4,11 @@ use std::io::Write as _;
 
 use clap::{Args, Subcommand};
 use quipu_output::{self as output, Table, counted};
-use quipu_sdk::{Client, CursorCommit, CursorDescription, CursorName, LogId, LogName, Offset};
+use quipu_sdk::{Client, CursorCommit, CursorDescription, CursorName, LogId, Offset};
 use serde::Serialize;
 
 use super::failure::Failure;
+use crate::log_argument::{self, LogArgument};
 
 /// Commit, show, list and delete cursors: positions of readers, stored in the log.
 #[derive(Debug, Subcommand)]
@@ -29,7 +30,7 @@ Examples:
   quipu cursor commit orders billing 1300 --expect 1207
   quipu cursor commit orders billing 0 --expect none")]
 pub(crate) struct CommitArguments {
-    /// The log's name.
+    #[arg(help = log_argument::HELP)]
     log: String,
     /// The cursor's name: 1 to 255 bytes without control characters.
     cursor: String,
@@ -59,7 +60,7 @@ Examples:
   quipu cursor get orders billing
   quipu read orders --from \"$(quipu cursor get orders billing --json | jq .position)\"")]
 pub(crate) struct GetArguments {
-    /// The log's name.
+    #[arg(help = log_argument::HELP)]
     log: String,
     /// The cursor's name.
     cursor: String,
@@ -71,7 +72,7 @@ pub(crate) struct GetArguments {
 /// List a log's cursors by name, each with the number of records after it.
 #[derive(Debug, Args)]
 pub(crate) struct ListArguments {
-    /// The log's name.
+    #[arg(help = log_argument::HELP)]
     log: String,
     /// List only cursors whose names start with TEXT.
     #[arg(long, value_name = "TEXT", default_value = "")]
@@ -84,7 +85,7 @@ pub(crate) struct ListArguments {
 /// Delete a cursor. Succeeds if it does not exist.
 #[derive(Debug, Args)]
 pub(crate) struct DeleteArguments {
-    /// The log's name.
+    #[arg(help = log_argument::HELP)]
     log: String,
     /// The cursor's name.
     cursor: String,
@@ -155,7 +156,7 @@ async fn get(arguments: &GetArguments, client: &Client) -> Result<(), Failure> {
 }
 
 async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure> {
-    let log: LogName = arguments.log.parse()?;
+    let log: LogArgument = arguments.log.parse()?;
     let cursors = client.cursors(&log, &arguments.prefix).await?;
     if arguments.json {
         for cursor in &cursors {
@@ -186,7 +187,7 @@ async fn delete(arguments: &DeleteArguments, client: &Client) -> Result<(), Fail
     Ok(())
 }
 
-fn names(log: &str, cursor: &str) -> Result<(LogName, CursorName), Failure> {
+fn names(log: &str, cursor: &str) -> Result<(LogArgument, CursorName), Failure> {
     Ok((log.parse()?, cursor.parse()?))
 }
 

@@ -19,6 +19,7 @@ mod group;
 mod lease;
 pub mod lines;
 mod log;
+mod log_argument;
 mod log_level;
 mod read;
 mod record;

@@ -15,6 +15,7 @@ use super::failure::Failure;
 use super::record::Format;
 use super::report;
 use super::since::Since;
+use crate::log_argument::{self, LogArgument};
 
 /// Print records of a log.
 ///
@@ -25,6 +26,7 @@ use super::since::Since;
 Examples:
   quipu read orders
   quipu read orders --from 1000 --max-records 10 --format json
+  quipu read orders@7 --from 1000        fails if orders was deleted and created again
   quipu read orders --since -5m
   quipu read orders --since 2026-11-25T12:00:00+01:00 --max-bytes 1000000
   quipu read orders --format json | quipu append copy --format json
@@ -32,7 +34,7 @@ Examples:
   quipu read orders --replica 2 --at-least $(quipu log end orders)
   quipu read orders --local --max-age 1s")]
 pub(crate) struct ReadArguments {
-    /// The log's name.
+    #[arg(help = log_argument::HELP)]
     name: String,
     /// Start at this offset, at the log's start, or at its end.
     #[arg(long, value_name = "OFFSET|start|end", default_value = "start", conflicts_with = "since")]
@@ -136,7 +138,7 @@ pub(crate) async fn run(arguments: ReadArguments, client: &Client, environment: 
         max_age: arguments.max_age,
         ..ReaderConfig::default()
     };
-    let mut reader = client.reader(&arguments.name.parse()?, config)?;
+    let mut reader = client.reader(&arguments.name.parse::<LogArgument>()?, config)?;
     let mut output = BufWriter::with_capacity(1 << 16, std::io::stdout().lock());
     let max_bytes = arguments.max_bytes.map_or(u64::MAX, NonZeroU64::get);
     let (mut bytes, mut records) = (0, 0_u64);

@@ -12,6 +12,7 @@ use super::failure::{Failure, with_causes};
 use super::read::{Position, Trimmed};
 use super::record::Format;
 use super::{report, stdout};
+use crate::log_argument::{self, LogArgument};
 
 /// Pause between attempts, after the client has given up for the first time.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -27,7 +28,7 @@ Examples:
   quipu tail orders
   quipu tail orders --from start --format json")]
 pub(crate) struct TailArguments {
-    /// The log's name.
+    #[arg(help = log_argument::HELP)]
     name: String,
     /// Start at this offset, at the log's start, or at its end.
     #[arg(long, value_name = "OFFSET|start|end", default_value = "end")]
@@ -48,7 +49,7 @@ pub(crate) async fn run(arguments: TailArguments, client: &Client, environment: 
 async fn print(arguments: TailArguments, client: &Client, environment: &Environment) -> Result<(), Failure> {
     let on_trimmed = arguments.on_trimmed.into();
     let config = ReaderConfig { from: arguments.from.0, follow: true, on_trimmed, ..ReaderConfig::default() };
-    let mut reader = client.reader(&arguments.name.parse()?, config)?;
+    let mut reader = client.reader(&arguments.name.parse::<LogArgument>()?, config)?;
     let mut skipped = 0;
     let mut output = BufWriter::with_capacity(1 << 16, std::io::stdout().lock());
     loop {

@@ -8,6 +8,7 @@ use quipu_sdk::Client;
 use serde::Serialize;
 
 use super::failure::Failure;
+use crate::log_argument::{self, LogArgument};
 
 /// Acquire a log's writer epoch, or show its holder.
 #[derive(Debug, Subcommand)]
@@ -26,7 +27,7 @@ Examples:
   quipu writer acquire accounts --holder db-2
   quipu writer acquire accounts --holder db-2 --json      {\"epoch\":4,\"end\":1207}")]
 pub(crate) struct AcquireArguments {
-    /// The log's name.
+    #[arg(help = log_argument::HELP)]
     name: String,
     /// Name of the new holder: 1 to 256 bytes. Fenced writers see it in their errors.
     #[arg(long, value_name = "NAME")]
@@ -44,7 +45,7 @@ pub(crate) struct AcquireArguments {
 /// Show the holder of a log's writer epoch.
 #[derive(Debug, Args)]
 pub(crate) struct ShowArguments {
-    /// The log's name.
+    #[arg(help = log_argument::HELP)]
     name: String,
     /// Print one line of JSON.
     #[arg(long)]
@@ -61,7 +62,7 @@ impl WriterCommand {
 }
 
 async fn acquire(arguments: AcquireArguments, client: &Client) -> Result<(), Failure> {
-    let log = arguments.name.parse()?;
+    let log: LogArgument = arguments.name.parse()?;
     let acquired = match &arguments.request_id {
         None => client.acquire_writer(&log, &arguments.holder).await?,
         Some(hex) => {
@@ -81,7 +82,7 @@ async fn acquire(arguments: AcquireArguments, client: &Client) -> Result<(), Fai
 }
 
 async fn show(arguments: &ShowArguments, client: &Client) -> Result<(), Failure> {
-    let log = arguments.name.parse()?;
+    let log: LogArgument = arguments.name.parse()?;
     let writer = client.describe_writer(&log).await?;
     if arguments.json {
         output::print_json(&JsonWriter {

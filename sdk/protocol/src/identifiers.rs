@@ -43,6 +43,8 @@ number! {
 }
 number! {
     /// Id of a log, and of the Raft group that replicates it. Never reused.
+    #[derive(serde::Serialize, serde::Deserialize)]
+    #[serde(transparent)]
     LogId(u64)
 }
 number! {

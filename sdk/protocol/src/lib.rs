@@ -32,7 +32,7 @@ pub use log_config::{
 pub use log_pattern::LogPattern;
 pub use names::{CursorName, LogName, NameError, ReaderGroupName};
 pub use node_address::NodeAddress;
-pub use offset::{Offset, OffsetRange};
+pub use offset::{Offset, OffsetRange, Position};
 
 /// The code generated from `proto/quipu` by the crate quipu-codegen, in the order of its packages.
 mod generated {

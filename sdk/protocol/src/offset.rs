@@ -10,8 +10,13 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
+use crate::LogId;
+
 /// Position of a record in its log; contiguous from 0.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
 pub struct Offset(u64);
 
 impl Offset {
@@ -51,6 +56,16 @@ impl fmt::Display for Offset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.0, f)
     }
+}
+
+/// Place of a reader in one log. Save this instead of an offset: an offset alone would also fit a
+/// later log of the same name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Position {
+    /// Id of the log.
+    pub log: LogId,
+    /// Offset of the next record to read.
+    pub next: Offset,
 }
 
 /// The records `start..end`; empty when both are equal.
@@ -99,5 +114,17 @@ impl OffsetRange {
 impl fmt::Display for OffsetRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}..{}", self.start, self.end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn saved_position_has_a_stable_form() {
+        let (position, saved) = (Position { log: LogId::new(7), next: Offset::new(42) }, r#"{"log":7,"next":42}"#);
+        assert_eq!(serde_json::to_string(&position).unwrap(), saved);
+        assert_eq!(serde_json::from_str::<Position>(saved).unwrap(), position);
     }
 }

@@ -10,7 +10,7 @@ use super::RequestError;
 /// Error of reading a log.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ReadError {
-    /// There is no log of that name.
+    /// There is no log of that name, or the log was deleted and another one has its name now.
     #[error("there is no log {log}")]
     UnknownLog {
         /// The name.

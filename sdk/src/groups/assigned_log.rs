@@ -222,7 +222,7 @@ impl AssignedLog {
             on_trimmed: self.on_trimmed,
             ..ReaderConfig::default()
         };
-        let reader = Reader::of(Arc::clone(&self.cluster), self.name().clone(), self.target.id, config);
+        let reader = Reader::new(Arc::clone(&self.cluster), crate::LogRef::new(self.name(), self.target.id), config);
         LogState::Reading(Box::new(LogReader::new(reader)))
     }
 }

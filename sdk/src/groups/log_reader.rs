@@ -65,7 +65,7 @@ impl LogReader {
         }
         let next = match records.last() {
             Some(last) => Some(last.offset.next()),
-            None if skipped > self.reported => self.reader.position(),
+            None if skipped > self.reported => self.reader.next_offset(),
             None => None,
         };
         let Some(next) = next else { return Poll::Pending };

@@ -26,12 +26,12 @@ use futures_util::Stream;
 use futures_util::future::{Either, select};
 use quipu_protocol::batch::{Header, PlacedBatch, Record};
 use quipu_protocol::environment::BoxFuture;
-use quipu_protocol::{LogId, LogName, Offset, Timestamp, v1};
+use quipu_protocol::{LogId, Offset, Position, Timestamp, v1};
 
 use crate::cluster::Cluster;
 use crate::cluster::error_class::{self, Failure};
 use crate::wire::FromMessage;
-use crate::{OnTrimmed, ReadError, ReadFrom, ReaderConfig, Staleness};
+use crate::{LogRef, OnTrimmed, ReadError, ReadFrom, ReaderConfig, Staleness};
 use opener::{OpenStream, StreamOpener};
 use record_decoder::{DecodeError, RecordDecoder};
 
@@ -40,6 +40,8 @@ pub(crate) use opener::read_error;
 /// Reads one log, record by record.
 pub struct Reader {
     cluster: Arc<Cluster>,
+    /// Known to the opener too, which is away while it opens a stream.
+    log_id: Option<LogId>,
     follow: bool,
     max_records: Option<u64>,
     /// Decodes what arrives; `None` until the first position is known.
@@ -77,12 +79,13 @@ pub struct ReadRecord {
 }
 
 impl Reader {
-    pub(crate) fn new(cluster: Arc<Cluster>, log: LogName, config: ReaderConfig) -> Self {
+    pub(crate) fn new(cluster: Arc<Cluster>, log: LogRef<'_>, config: ReaderConfig) -> Self {
         let decoder = match config.from {
             ReadFrom::Offset(offset) => Some(RecordDecoder::new(offset, config.max_records)),
             ReadFrom::Start | ReadFrom::End | ReadFrom::Time(_) => None,
         };
         Self {
+            log_id: log.id(),
             follow: config.follow,
             max_records: config.max_records,
             on_trimmed: config.on_trimmed,
@@ -97,15 +100,6 @@ impl Reader {
             until: None,
             cluster,
         }
-    }
-
-    /// Creates a reader of the log with this name and this id.
-    pub(crate) fn of(cluster: Arc<Cluster>, log: LogName, id: LogId, config: ReaderConfig) -> Self {
-        let mut reader = Self::new(cluster, log, config);
-        if let Some(opener) = &mut reader.opener {
-            opener.set_log_id(id.get());
-        }
-        reader
     }
 
     /// Returns the next record. Returns `None` at the log's end if `follow` is false, and after
@@ -140,14 +134,20 @@ impl Reader {
         }
     }
 
-    /// Returns the log's id; `None` before the first response. From then on, the reader never reads
-    /// a later log of the same name.
+    /// Returns the log's id; `None` before the first response, unless the reader was created with it. The
+    /// reader never reads a later log of the same name.
     pub fn log_id(&self) -> Option<LogId> {
-        self.opener.as_ref().and_then(StreamOpener::log_id)
+        self.log_id
+    }
+
+    /// Returns the position after the records that were returned so far; `None` until the log's id and
+    /// the first offset are known. [`Client::reader_at`](crate::Client::reader_at) continues there.
+    pub fn position(&self) -> Option<Position> {
+        Some(Position { log: self.log_id?, next: self.next_offset()? })
     }
 
     /// Offset of the next record; `None` until it is known.
-    pub(crate) fn position(&self) -> Option<Offset> {
+    pub(crate) fn next_offset(&self) -> Option<Offset> {
         self.decoder.as_ref().map(RecordDecoder::position)
     }
 
@@ -225,6 +225,7 @@ impl Reader {
             unreachable!("an opener that is not at home is opening a stream");
         };
         let (opener, opened) = opening.await;
+        self.log_id = opener.log_id();
         (self.opener, self.opening) = (Some(opener), None);
         let open = opened?;
         if let (None, Some(position)) = (&self.decoder, open.position) {
@@ -286,6 +287,7 @@ impl Reader {
         if let Some(opener) = &mut self.opener {
             opener.succeeded(&open.address, !answer.batches.is_empty());
             opener.set_log_id(answer.log_id);
+            self.log_id = opener.log_id();
         }
         self.staleness = answer.staleness.map(FromMessage::of);
         self.until.get_or_insert(Offset::new(answer.end));

@@ -10,7 +10,7 @@ use tonic::Streaming;
 
 use crate::cluster::error_class::{self, ErrorClass, Failure};
 use crate::cluster::{CallError, Cluster, MAX_MESSAGE_BYTES, ReadingChannel, Refusal, RetryLoop, Target};
-use crate::{Consistency, ReadError, ReadFrom, ReaderConfig, RequestError, requests};
+use crate::{Consistency, LogRef, ReadError, ReadFrom, ReaderConfig, RequestError, requests};
 
 /// Opens the streams of a reader, one after another.
 pub(super) struct StreamOpener {
@@ -43,14 +43,15 @@ pub(super) struct OpenStream {
 }
 
 impl StreamOpener {
-    pub(super) fn new(cluster: Arc<Cluster>, log: LogName, config: ReaderConfig) -> Self {
+    pub(super) fn new(cluster: Arc<Cluster>, log: LogRef<'_>, config: ReaderConfig) -> Self {
+        let log_id = log.id().or(config.after.map(|barrier| barrier.log)).map_or(0, LogId::get);
+        let log = log.name().clone();
         let (target, consistency) = match (config.node, config.consistency) {
             (Some(node), _) => (Target::Node(node), Consistency::Local),
             (None, Consistency::Local) => (Target::Any, Consistency::Local),
             (None, Consistency::Linearizable) => (Target::Leader(log.clone()), Consistency::Linearizable),
         };
         let retry = RetryLoop::new(Arc::clone(&cluster), target, Some(cluster.config.retry_timeout));
-        let log_id = config.after.map_or(0, |barrier| barrier.log.get());
         Self { cluster, log, log_id, config, consistency, retry, place: None, least: Offset::ZERO, resumed: false }
     }
 

@@ -5,8 +5,9 @@ use std::time::Duration;
 use crate::fake::{FakeCluster, log};
 use quipu_protocol::v1;
 use quipu_sdk::{
-    AlterLogError, AppendId, Cursor, CursorError, DeleteLogError, LeaseError, LogAlteration, LogRef, Offset,
-    ProducerConfig, ProducerEpoch, ProducerId, Sequence, TrimError, WriterEpoch, WriterError,
+    AlterLogError, AppendId, ConfigError, Consistency, Cursor, CursorError, DeleteLogError, LeaseError, LogAlteration,
+    LogError, LogRef, Offset, ProducerConfig, ProducerEpoch, ProducerId, ReadError, ReaderConfig, Sequence, TrimError,
+    WriterEpoch, WriterError,
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -163,4 +164,43 @@ async fn retried_deletion_never_reaches_a_new_log_of_the_same_name() {
     assert!(matches!(&error, DeleteLogError::UnknownLog { .. }), "{error}");
     assert_eq!(client.describe_log(&log).await.expect("the new log is there").log, second);
     assert_eq!(client.delete_log(LogRef::new(&log, second.id)).await.expect("deleted"), second);
+}
+
+#[tokio::test]
+async fn saved_position_continues_in_its_own_log_only() {
+    let cluster = FakeCluster::start(3).await;
+    cluster.fill(&["a", "b", "c"]);
+    let (client, log) = (cluster.client(), log());
+    let mut reader = client.reader(&log, ReaderConfig::default()).expect("a good configuration");
+    assert_eq!(reader.position(), None);
+    reader.next().await.expect("read");
+    let saved = reader.position().expect("a record was read");
+    let resume = async || client.reader_at(&log, saved, ReaderConfig::default()).expect("good").next().await;
+    assert_eq!(resume().await.expect("read").and_then(|record| record.value), Some("b".into()));
+
+    cluster.replace_log();
+    cluster.fill(&["x", "y", "z"]);
+    assert!(matches!(resume().await, Err(ReadError::UnknownLog { .. })));
+}
+
+#[tokio::test]
+async fn call_with_the_id_of_a_deleted_log_reads_nothing_of_its_successor() {
+    let cluster = FakeCluster::start(3).await;
+    let (client, log) = (cluster.client(), log());
+    let old = LogRef::new(&log, client.barrier(&log).await.expect("it exists").log);
+    cluster.replace_log();
+    let errors = [
+        client.describe_log(old).await.err(),
+        client.barrier(old).await.err(),
+        client.offsets(old, Consistency::Local).await.err(),
+    ];
+    assert!(errors.iter().all(|error| matches!(error, Some(LogError::UnknownLog { .. }))), "{errors:?}");
+    assert!(matches!(client.local_offsets(old, None).await, Err(ReadError::UnknownLog { .. })));
+    assert!(matches!(client.cursors(old, "").await, Err(CursorError::UnknownLog { .. })));
+    let cursor = client.cursor(old, &"mine".parse().expect("a name"));
+    assert!(matches!(cursor.get().await, Err(CursorError::UnknownLog { .. })));
+
+    let after = Some(client.barrier(&log).await.expect("it exists"));
+    let mixed = client.reader(old, ReaderConfig { after, ..ReaderConfig::default() });
+    assert!(matches!(mixed, Err(ConfigError::BarrierOfOtherLog { .. })));
 }

@@ -39,7 +39,7 @@ async fn example_follow_continues_where_it_stopped() {
         seen.push(String::from_utf8_lossy(job).into_owned());
         false
     };
-    let next = follow::run(&client, Offset::ZERO, &mut take_one).await.expect("works");
+    let next = follow::run(&client, None, &mut take_one).await.expect("works");
     follow::run(&client, next, &mut take_one).await.expect("works");
     assert_eq!(seen, ["a", "b"]);
 }

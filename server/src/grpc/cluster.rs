@@ -83,8 +83,9 @@ impl Cluster for ClusterService {
         &self,
         request: Request<v1::DescribeLogRequest>,
     ) -> Result<Response<v1::DescribeLogResponse>, Status> {
-        let name = named(&request.into_inner().name)?;
-        let described = logs::describe(&self.shared, &name).await.map_err(status)?;
+        let v1::DescribeLogRequest { name, id } = request.into_inner();
+        let log = LogRef { name: named(&name)?, id: log_id(id) };
+        let described = logs::describe(&self.shared, log).await.map_err(status)?;
         Ok(Response::new(reports::description(described)))
     }
 

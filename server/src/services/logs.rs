@@ -42,9 +42,9 @@ pub(crate) async fn list(
 }
 
 /// Describes a log and its replicas.
-pub(crate) async fn describe(shared: &SharedNode, name: &LogName) -> Result<LogDescription, v1::Error> {
-    let described = shared.node.describe_log(name).await;
-    described.map_err(|error| error_mapping::of_lookup_for_leader(name, error))
+pub(crate) async fn describe(shared: &SharedNode, log: LogRef) -> Result<LogDescription, v1::Error> {
+    let described = shared.node.describe_log(&log.name, log.id).await;
+    described.map_err(|error| error_mapping::of_lookup_for_leader(&log.name, error))
 }
 
 /// Returns a producer id that was never used before.

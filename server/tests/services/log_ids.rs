@@ -10,13 +10,13 @@ use crate::node::{LOG, Node, kind, within};
 
 /// The log's id, and its configuration.
 async fn summary(node: &Node) -> (u64, v1::LogConfig) {
-    let request = v1::DescribeLogRequest { name: LOG.to_owned() };
+    let request = v1::DescribeLogRequest { name: LOG.to_owned(), id: 0 };
     let described = within(node.cluster().describe_log(request)).await.expect("it is there").into_inner();
     let log = described.log.expect("a log");
     (log.id, log.config.expect("a configuration"))
 }
 
-/// Sends each request that changes a log, except for appends, for the log with this id.
+/// Sends each request that changes or describes a log, except for appends, for the log with this id.
 async fn change(node: &Node, log_id: u64) -> Vec<Result<(), Status>> {
     let log = LOG.to_owned();
     let trim = v1::TrimRequest { log: log.clone(), to: 1, log_id, ..v1::TrimRequest::default() };
@@ -30,12 +30,14 @@ async fn change(node: &Node, log_id: u64) -> Vec<Result<(), Status>> {
     let resolve =
         v1::ResolveRequest { log: log.clone(), producer_id: 1 << 50, log_id, ..v1::ResolveRequest::default() };
     let alteration = v1::LogAlteration { retention_ms: Some(Some(60_000)), ..v1::LogAlteration::default() };
+    let describe = v1::DescribeLogRequest { name: log.clone(), id: log_id };
     let alter = v1::AlterLogRequest { name: log, change: Some(alteration), id: log_id };
     vec![
         within(node.records().trim(trim)).await.map(|answer| assert_eq!(answer.into_inner().log_id, log_id)),
         within(node.records().acquire_writer(acquire)).await.map(drop),
         within(node.records().resolve(resolve)).await.map(drop),
         within(node.cluster().alter_log(alter)).await.map(drop),
+        within(node.cluster().describe_log(describe)).await.map(drop),
     ]
 }
 

@@ -171,7 +171,7 @@ impl Node {
 
     /// Description of [`LOG`] by the node.
     pub(crate) async fn described(&self) -> v1::DescribeLogResponse {
-        let request = v1::DescribeLogRequest { name: LOG.to_owned() };
+        let request = v1::DescribeLogRequest { name: LOG.to_owned(), id: 0 };
         within(self.cluster().describe_log(request)).await.map(Response::into_inner).expect("is described")
     }
 

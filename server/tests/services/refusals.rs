@@ -19,7 +19,8 @@ const COUNT: usize = 57;
 async fn unknown_log_is_refused_with_its_name() {
     let node = Node::start().await;
     let offsets = |consistency| node.offsets_of("nowhere", consistency);
-    let describe = within(node.cluster().describe_log(v1::DescribeLogRequest { name: "nowhere".to_owned() })).await;
+    let describe =
+        within(node.cluster().describe_log(v1::DescribeLogRequest { name: "nowhere".to_owned(), id: 0 })).await;
     let answers: [Status; 4] = [
         node.append("nowhere", batch(&["a"])).await.expect_err("no log to append to"),
         offsets(v1::Consistency::Linearizable).await.expect_err("no log to ask"),

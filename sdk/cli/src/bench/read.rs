@@ -6,11 +6,12 @@ use std::num::NonZeroU64;
 use clap::Args;
 use owo_colors::OwoColorize as _;
 use quipu_output::{self as output, counted};
-use quipu_sdk::{Client, Consistency, Environment, LogName, NodeId, ReaderConfig};
+use quipu_sdk::{Client, Consistency, Environment, NodeId, ReaderConfig};
 use serde_json::json;
 
 use super::{per_second, rounded};
 use crate::failure::Failure;
+use crate::log_argument::LogArgument;
 use crate::read::Position;
 
 /// Measure reads.
@@ -41,7 +42,7 @@ pub struct ReadArguments {
 }
 
 pub(crate) async fn run(arguments: &ReadArguments, client: &Client, environment: &Environment) -> Result<(), Failure> {
-    let log: LogName = arguments.log.parse()?;
+    let log: LogArgument = arguments.log.parse()?;
     let node = arguments.replica.map(NodeId::new);
     let config = ReaderConfig {
         from: arguments.from.0,
@@ -62,7 +63,7 @@ pub(crate) async fn run(arguments: &ReadArguments, client: &Client, environment:
     let (rate, megabytes) = (per_second(records, elapsed), per_second(bytes, elapsed) / 1e6);
     if arguments.json {
         output::print_json(&json!({
-            "log": log.as_str(),
+            "log": log.name.as_str(),
             "replica": arguments.replica,
             "records": records,
             "bytes": bytes,

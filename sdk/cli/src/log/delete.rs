@@ -4,10 +4,11 @@ use std::io::{BufRead as _, IsTerminal as _, Write as _};
 
 use clap::Args;
 use quipu_output::{self as output, counted};
-use quipu_sdk::{Client, LogId, LogName, LogRef};
+use quipu_sdk::{Client, LogId, LogRef};
 
 use super::json::JsonLog;
 use crate::failure::Failure;
+use crate::log_argument::{self, LogArgument};
 
 /// Delete a log and all its records, on every node.
 ///
@@ -20,7 +21,7 @@ Examples:
   quipu log delete orders              asks first
   quipu log delete orders --yes")]
 pub(crate) struct DeleteArguments {
-    /// The log's name.
+    #[arg(help = log_argument::HELP)]
     name: String,
     /// Do not ask for confirmation. Required if standard input is not a terminal.
     #[arg(long)]
@@ -31,7 +32,7 @@ pub(crate) struct DeleteArguments {
 }
 
 pub(super) async fn run(arguments: DeleteArguments, client: &Client) -> Result<(), Failure> {
-    let name: LogName = arguments.name.parse()?;
+    let name: LogArgument = arguments.name.parse()?;
     let meant: LogRef<'_> = if arguments.yes {
         (&name).into()
     } else {
@@ -39,19 +40,19 @@ pub(super) async fn run(arguments: DeleteArguments, client: &Client) -> Result<(
             let message = format!("the deletion of log {name} cannot be undone: confirm it with --yes");
             return Err(Failure::Usage(message));
         }
-        LogRef::new(&name, confirm(&name, client).await?)
+        LogRef::new(&name.name, confirm(&name, client).await?)
     };
     let deleted = client.delete_log(meant).await?;
     if arguments.json {
         output::print_json(&JsonLog::new(&deleted))?;
         return Ok(());
     }
-    writeln!(std::io::stdout(), "deleted {name} (id {})", deleted.id)?;
+    writeln!(std::io::stdout(), "deleted {} (id {})", deleted.name, deleted.id)?;
     Ok(())
 }
 
 /// Asks the user to confirm the deletion. Returns the log's id.
-async fn confirm(name: &LogName, client: &Client) -> Result<LogId, Failure> {
+async fn confirm(name: &LogArgument, client: &Client) -> Result<LogId, Failure> {
     let described = client.describe_log(name).await?;
     let records = counted(described.range.count(), "record", "records");
     let mut screen = std::io::stderr().lock();
@@ -60,7 +61,7 @@ async fn confirm(name: &LogName, client: &Client) -> Result<LogId, Failure> {
     drop(screen);
     let mut typed = String::new();
     std::io::stdin().lock().read_line(&mut typed).map_err(|error| Failure::system("read the answer", &error))?;
-    if typed.trim() != name.as_str() {
+    if typed.trim() != name.name.as_str() {
         return Err(Failure::Refused("nothing was deleted".to_owned()));
     }
     Ok(described.log.id)

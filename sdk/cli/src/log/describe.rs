@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use super::json::JsonConfig;
 use crate::failure::Failure;
+use crate::log_argument::{self, LogArgument};
 
 /// Show a log's configuration, offsets, size and replicas.
 ///
@@ -23,7 +24,7 @@ use crate::failure::Failure;
 /// its node started.
 #[derive(Debug, Args)]
 pub(crate) struct DescribeArguments {
-    /// The log's name.
+    #[arg(help = log_argument::HELP)]
     name: String,
     /// Print one line of JSON.
     #[arg(long)]
@@ -31,7 +32,7 @@ pub(crate) struct DescribeArguments {
 }
 
 pub(super) async fn run(arguments: DescribeArguments, client: &Client) -> Result<(), Failure> {
-    let described = client.describe_log(&arguments.name.parse()?).await?;
+    let described = client.describe_log(&arguments.name.parse::<LogArgument>()?).await?;
     if arguments.json {
         output::print_json(&JsonDescription::from(&described))?;
         return Ok(());

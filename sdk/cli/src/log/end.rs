@@ -4,10 +4,11 @@ use std::io::Write as _;
 
 use clap::Args;
 use quipu_output as output;
-use quipu_sdk::{Client, LocalOffsets, LogName, NodeId};
+use quipu_sdk::{Client, LocalOffsets, NodeId};
 use serde::Serialize;
 
 use crate::failure::Failure;
+use crate::log_argument::{self, LogArgument};
 
 /// Print a log's end: the offset of its next record.
 ///
@@ -25,7 +26,7 @@ Examples:
   quipu log end orders --replica 2 --json
   quipu read orders --replica 2 --at-least $(quipu log end orders)")]
 pub(crate) struct EndArguments {
-    /// The log's name.
+    #[arg(help = log_argument::HELP)]
     name: String,
     /// Print the end of the replica on this node. Default: print the log's end.
     #[arg(long, value_name = "NODE", conflicts_with = "local")]
@@ -39,27 +40,27 @@ pub(crate) struct EndArguments {
 }
 
 pub(super) async fn run(arguments: EndArguments, client: &Client) -> Result<(), Failure> {
-    let log: LogName = arguments.name.parse()?;
+    let log: LogArgument = arguments.name.parse()?;
     if arguments.local || arguments.replica.is_some() {
         let local = client.local_offsets(&log, arguments.replica.map(NodeId::new)).await?;
-        return print_local(&arguments, local);
+        return print_local(&arguments, &log, local);
     }
     let end = client.barrier(&log).await?.end.get();
     if arguments.json {
-        output::print_json(&JsonEnd { name: &arguments.name, end, leader_end: None, age_ms: None })?;
+        output::print_json(&JsonEnd { name: log.name.as_str(), end, leader_end: None, age_ms: None })?;
     } else {
         writeln!(std::io::stdout(), "{end}")?;
     }
     Ok(())
 }
 
-fn print_local(arguments: &EndArguments, local: LocalOffsets) -> Result<(), Failure> {
+fn print_local(arguments: &EndArguments, log: &LogArgument, local: LocalOffsets) -> Result<(), Failure> {
     let LocalOffsets { range, staleness } = local;
     let (end, leader_end) = (range.end().get(), staleness.leader_end.get());
     let age_ms = staleness.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
     if arguments.json {
         let leader_end = Some(leader_end);
-        output::print_json(&JsonEnd { name: &arguments.name, end, leader_end, age_ms })?;
+        output::print_json(&JsonEnd { name: log.name.as_str(), end, leader_end, age_ms })?;
         return Ok(());
     }
     let age = age_ms.map_or("of unknown age".to_owned(), |age| format!("at most {age} ms old"));

@@ -19,6 +19,7 @@ use self::end::EndArguments;
 use self::json::JsonLog;
 use self::settings::{AlterArguments, CreateArguments};
 use super::failure::Failure;
+use crate::log_argument::{self, LogArgument};
 
 /// Create, change, list, describe, trim and delete logs.
 #[derive(Debug, Subcommand)]
@@ -59,7 +60,7 @@ Examples:
   quipu log trim orders --to 1000000
   quipu log trim orders --to 1000000 --force      ends leases on these records")]
 pub(crate) struct TrimArguments {
-    /// The log's name.
+    #[arg(help = log_argument::HELP)]
     name: String,
     /// First offset that stays readable.
     #[arg(long, value_name = "OFFSET")]
@@ -87,7 +88,7 @@ impl LogCommand {
 }
 
 async fn trim(arguments: TrimArguments, client: &Client) -> Result<(), Failure> {
-    let (log, to) = (arguments.name.parse()?, Offset::new(arguments.to));
+    let (log, to) = (arguments.name.parse::<LogArgument>()?, Offset::new(arguments.to));
     let (range, stranded) = if arguments.force {
         let trimmed = client.trim_past_leases(&log, to).await?;
         (trimmed.range, trimmed.stranded)
@@ -102,7 +103,7 @@ async fn trim(arguments: TrimArguments, client: &Client) -> Result<(), Failure> 
     if arguments.json {
         let (start, end) = (range.start().get(), range.end().get());
         let stranded = stranded.iter().map(|lease| lease.holder.as_str()).collect();
-        output::print_json(&JsonTrimmed { name: &arguments.name, start, end, stranded })?;
+        output::print_json(&JsonTrimmed { name: log.name.as_str(), start, end, stranded })?;
         return Ok(());
     }
     let records = counted(range.count(), "record", "records");

@@ -8,6 +8,7 @@ use quipu_sdk::{Client, LOG_SETTINGS, LogAlteration, LogConfig, LogSetting, LogU
 
 use super::json::JsonLog;
 use crate::failure::Failure;
+use crate::log_argument::{self, LogArgument};
 
 /// Create a log.
 ///
@@ -39,7 +40,7 @@ Examples:
   quipu log alter orders --retention-bytes 10737418240 --retention-ms none
   quipu log alter orders --compression none,lz4 --max-timestamp-after-ms 60000")]
 pub(crate) struct AlterArguments {
-    /// The log's name.
+    #[arg(help = log_argument::HELP)]
     name: String,
     #[command(flatten)]
     change: AlterationFlags,
@@ -155,7 +156,7 @@ pub(super) async fn alter(arguments: AlterArguments, client: &Client) -> Result<
     if change == LogAlteration::default() {
         return Err(Failure::Usage("no setting is given: see quipu log alter --help".to_owned()));
     }
-    let altered = client.alter_log(&arguments.name.parse()?, change).await?;
+    let altered = client.alter_log(&arguments.name.parse::<LogArgument>()?, change).await?;
     if arguments.json {
         output::print_json(&JsonLog::changed(&altered.log, altered.changed))?;
         return Ok(());

@@ -54,7 +54,7 @@ impl Sampler {
             self.names = listed.into_iter().map(|log| log.name).collect();
         }
         let matching: Vec<&LogName> = self.names.iter().filter(|name| name.as_str().contains(filter)).collect();
-        let requests = matching.iter().take(MAX_LOGS).map(|name| self.client.describe_log(name));
+        let requests = matching.iter().take(MAX_LOGS).map(|name| self.client.describe_log(*name));
         // Leaves out logs that were deleted meanwhile or cannot be described.
         let logs =
             stream::iter(requests).buffered(MAX_CONCURRENT).filter_map(|described| std::future::ready(described.ok()));

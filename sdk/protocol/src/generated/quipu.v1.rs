@@ -3002,6 +3002,9 @@ pub struct ListLogsResponse {
 pub struct DescribeLogRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// Id of the log; 0 for the log that has the name. Another id is rejected as UnknownLog.
+    #[prost(uint64, tag = "2")]
+    pub id: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DescribeLogResponse {

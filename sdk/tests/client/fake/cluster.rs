@@ -85,9 +85,10 @@ impl Cluster for Node {
         &self,
         request: Request<v1::DescribeLogRequest>,
     ) -> Result<Response<v1::DescribeLogResponse>, Status> {
-        let name = request.into_inner().name;
+        let v1::DescribeLogRequest { name, id } = request.into_inner();
         let state = self.world.state();
-        let Some(log) = state.logs.get(&name) else { return Err(v1::Error::unknown_log(&name).into()) };
+        let log = state.logs.get(&name).filter(|log| id == 0 || id == log.id);
+        let Some(log) = log else { return Err(v1::Error::unknown_log(&name).into()) };
         Ok(Response::new(v1::DescribeLogResponse {
             log: Some(v1::LogSummary { name, id: log.id, config: Some(log.config) }),
             start: log.start,
