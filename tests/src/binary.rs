@@ -56,7 +56,8 @@ fn is_up_to_date(binary: &Path) -> Result<(), String> {
     let sources: Vec<PathBuf> =
         sources.replace("\\ ", "\0").split_whitespace().map(|path| PathBuf::from(path.replace('\0', " "))).collect();
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ lies in the repository");
-    for source in sources.into_iter().filter(|source| source.starts_with(repository)) {
+    // The list may be older than the binary, and name files that were removed since.
+    for source in sources.into_iter().filter(|source| source.starts_with(repository) && source.exists()) {
         if modified(&source)? > built {
             return Err(format!("it is older than {}", source.display()));
         }
