@@ -76,10 +76,10 @@ groups:
           min_over_time(quipu_cursor_lag_records[1h]) > 1000
           and deriv(quipu_cursor_lag_records[1h]) > 0
         labels: { severity: warning }
-      - alert: QuipuLeaseKeepsData
+      - alert: QuipuHoldKeepsData
         expr: >-
-          min_over_time(quipu_log_lease_pinned_bytes[1h]) > 1e9
-          and deriv(quipu_log_lease_pinned_bytes[1h]) > 0
+          min_over_time(quipu_cursor_held_bytes[1h]) > 1e9
+          and deriv(quipu_cursor_held_bytes[1h]) > 0
         labels: { severity: warning }
       - alert: QuipuRewrites
         expr: rate(quipu_journal_relocated_bytes_total[1h]) > rate(quipu_journal_payload_bytes_total[1h])

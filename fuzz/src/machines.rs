@@ -103,6 +103,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
                 command("b", Action::Claim(stored::ClaimCursor { generation: 2 })),
                 command("a", Action::Delete(stored::DeleteCursor {})),
                 one(Command::Lease(lease(1))),
+                command("h", Action::Commit(stored::CommitCursor { hold_ms: 5, ..Default::default() })),
             ],
             cursor_expiry_ms: 1,
         };
@@ -114,7 +115,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         ..stored::AppendBatches::default()
     }));
     let newest =
-        stored::LogCommand { stamp: NOW + 9, steady_ms: 5, rules: 4, command, ..stored::LogCommand::default() };
+        stored::LogCommand { stamp: NOW + 9, steady_ms: 5, rules: 5, command, ..stored::LogCommand::default() };
     let newest = Bytes::from(newest.encode_to_vec());
     let appends = [
         cursors,

@@ -33,7 +33,7 @@ const APPEND_ONE: usize = 0;
 const APPEND: &str = "/quipu.v1.Records/Append";
 const READ: &str = "/quipu.v1.Records/Read";
 /// Later calls, so that the ones above keep their numbers.
-const MORE: [&str; 21] = [
+const MORE: [&str; 19] = [
     "/quipu.v1.Records/OffsetAt",
     "/quipu.v1.Cluster/AlterLog",
     "/quipu.v1.Cluster/DeleteLog",
@@ -52,9 +52,7 @@ const MORE: [&str; 21] = [
     "/quipu.v1.ReaderGroups/Leave",
     "/quipu.v1.ReaderGroups/Describe",
     "/quipu.v1.ReaderGroups/List",
-    "/quipu.v1.Records/HoldLease",
-    "/quipu.v1.Records/ReleaseLease",
-    "/quipu.v1.Records/ListLeases",
+    "/quipu.v1.Cursors/ReleaseHold",
 ];
 const HEARTBEAT: &str = "/quipu.v1.ReaderGroups/Heartbeat";
 const FIRST_OF_MORE: usize = UNARY.len() + 2;
@@ -309,19 +307,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         (24, v1::LeaveReaderGroupRequest { group: cursor(), member: 1 }.encode_to_vec()),
         (25, v1::DescribeReaderGroupRequest { group: cursor() }.encode_to_vec()),
         (26, v1::ListReaderGroupsRequest { limit: 3, ..v1::ListReaderGroupsRequest::default() }.encode_to_vec()),
-        (
-            27,
-            v1::HoldLeaseRequest {
-                log: LOG.to_owned(),
-                holder: cursor(),
-                ms: 60_000,
-                request_id: 7,
-                ..v1::HoldLeaseRequest::default()
-            }
-            .encode_to_vec(),
-        ),
-        (28, v1::ReleaseLeaseRequest { log: LOG.to_owned(), holder: cursor(), log_id: 0, grant: 1 }.encode_to_vec()),
-        (29, v1::ListLeasesRequest { log: LOG.to_owned(), log_id: 0 }.encode_to_vec()),
+        (27, v1::ReleaseHoldRequest { log: LOG.to_owned(), cursor: cursor(), number: 1, log_id: 0 }.encode_to_vec()),
         (16, v1::ChangeLogFilterRequest { filter: "info,quipu_raft=debug".to_owned() }.encode_to_vec()),
     ]);
     seeds.into_iter().map(|(how, message)| [&[how], &message[..]].concat()).collect()

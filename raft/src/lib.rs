@@ -34,10 +34,9 @@ pub mod types;
 pub use clocks::{NodeClock, Skew, Stamp};
 pub use group::{Group, GroupOptions, GroupStatus, ProposeError, Role, Staleness, StartError, StopReason};
 pub use log::{
-    AppendConditions, AppendError, Appended, BatchRefusal, CommandError, Cursor, CursorAction, CursorError,
-    CursorTotals, CursorView, Lease, LeaseError, LeasePolicy, LeaseRefusal, LeaseTotals, LogMachine, LogOptions,
-    LogReplica, LogView, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES, MAX_CURSORS,
-    MAX_HOLDER_BYTES, MAX_LEASE_HOLDER_BYTES, MAX_LEASES, Pinned, REMEMBERED_GRANTS, REMEMBERED_RENEWALS,
+    AppendConditions, AppendError, Appended, BatchRefusal, CommandError, Cursor, CursorAction, CursorError, CursorHold,
+    CursorTotals, CursorView, Hold, HoldPolicy, HoldState, HoldUsage, LogMachine, LogOptions, LogReplica, LogView,
+    MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, MAX_HOLDER_BYTES, MAX_HOLDS,
     REQUEST_ID_BYTES, ReadChunk, ReadError, Retained, Retention, SeekResult, TrimError, WeakReplica, WriterStatus,
     check_batch, limits_timestamps, next_producer_id,
 };

@@ -2,29 +2,40 @@
 //! is processed exactly once, even after a crash, or if several pipelines run by mistake.
 //!
 //! Its position in the input is a cursor of the *output*. The append that stores the results also
-//! moves the cursor: both take effect, or neither.
+//! moves the cursor: both take effect, or neither. A second cursor, of the *input*, holds the records
+//! that are not processed yet, so that neither retention nor a trim deletes them.
 //!
 //! `cargo run --release --example exactly_once_pipeline -- 127.0.0.1:7001`
 #![allow(clippy::print_stdout, reason = "an example")]
 
+use std::time::Duration;
+
 use quipu_sdk::{
-    AppendError, Client, ClientConfig, CursorRefusal, LogConfig, LogName, Offset, ProducerConfig, ReadFrom,
+    AppendError, Client, ClientConfig, CursorRefusal, LogConfig, LogName, LogRef, ProducerConfig, ReadFrom,
     ReaderConfig, system,
 };
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
+/// Time for which the input is kept after the pipeline has stopped.
+const LONGEST_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
+
 /// Converts the records of `input` to capitals and appends them to `output`, up to the input's end.
 /// Run it again after a crash, or for new records: it continues where it stopped.
 pub(crate) async fn run(client: &Client, input: &LogName, output: &LogName) -> Result<()> {
-    let id = client.describe_log(input).await?.log.id;
-    let cursor = client.cursor(output, &"capitals".parse()?);
+    let described = client.describe_log(input).await?;
+    let (id, name) = (described.log.id, "capitals".parse()?);
+    let cursor = client.cursor(output, &name);
     let producer = client.producer(output, ProducerConfig::default())?;
 
     // The position after the last append, by this process or by another one.
-    let mut position = cursor.get().await?.and_then(|cursor| cursor.position);
-    let from = ReadFrom::Offset(position.unwrap_or(Offset::ZERO));
-    let mut reader = client.reader(input, ReaderConfig { from, ..ReaderConfig::default() })?;
+    let saved = cursor.get().await?;
+    let mut position = saved.as_ref().and_then(|cursor| cursor.position);
+    // Fails if the input was deleted since, even if another log has its name now.
+    let input = LogRef::new(input, saved.and_then(|cursor| cursor.of).unwrap_or(id));
+    let first = position.unwrap_or(described.range.start());
+    let hold = client.cursor(input, &name).hold_and_renew(first, LONGEST_PAUSE).await?;
+    let mut reader = client.reader(input, ReaderConfig { from: ReadFrom::Offset(first), ..ReaderConfig::default() })?;
     while let Some(record) = reader.next().await? {
         let result = String::from_utf8(record.value.unwrap_or_default().to_vec())?.to_uppercase();
         let next = Some(record.offset.next());
@@ -40,8 +51,9 @@ pub(crate) async fn run(client: &Client, input: &LogName, output: &LogName) -> R
             // The outcome may be unknown. The cursor shows it: start again.
             Err(error) => return Err(error.into()),
         }
+        hold.advance(record.offset.next());
     }
-    Ok(())
+    Ok(hold.close().await?)
 }
 
 #[tokio::main]

@@ -44,7 +44,7 @@ mod config;
 mod cursors;
 mod errors;
 mod groups;
-mod leases;
+mod holds;
 mod listing;
 mod log_ref;
 mod logs;
@@ -62,20 +62,20 @@ pub use append_id::AppendId;
 pub use client::Client;
 pub use cluster::Silence;
 pub use config::{ClientConfig, ConfigError, Consistency, OnTrimmed, ProducerConfig, ReadFrom, ReaderConfig};
-pub use cursors::{Cursor, CursorCommit, CursorDescription};
+pub use cursors::{Cursor, CursorCommit, CursorDescription, RenewingHold};
 pub use errors::{
     AlterLogError, AppendError, ClusterMismatch, CreateLogError, CursorError, CursorRefusal, DeleteLogError,
-    FailedAttempt, GroupError, LeaseError, LogError, PositionError, ReadError, RequestError, SendError, TrimError,
-    WriterError,
+    FailedAttempt, GroupError, LogError, PositionError, ReadError, RequestError, SendError, TrimError, WriterError,
 };
 pub use groups::{
     Committed, GroupConfig, GroupDescription, GroupMember, GroupReader, GroupRecords, GroupSummary, LogAssignment,
     Positions, ReaderGroup,
 };
+pub use holds::{CursorHold, Hold, HoldState, HoldUsage};
 pub use listing::Logs;
 pub use log_ref::LogRef;
 pub use logs::{
-    AlteredLog, CreatedLog, Lease, LogDescription, LogSummary, OffsetAt, ReplicaDescription, ReplicaRole, ReplicaState,
+    AlteredLog, CreatedLog, LogDescription, LogSummary, OffsetAt, ReplicaDescription, ReplicaRole, ReplicaState,
 };
 pub use nodes::{ClusterStatus, JournalCounters, LogFilterChange, LowSpace, NodeState, NodeStatus, ServiceCounters};
 pub use producer::{Append, Delivery, Producer};
@@ -88,7 +88,7 @@ pub use quipu_protocol::batch::{Codecs, Compression, Header, Record};
 pub use quipu_protocol::environment::Environment;
 pub use quipu_protocol::trace::{TraceContext, TraceContextError};
 pub use quipu_protocol::{
-    ByteCount, ClusterId, CursorName, DiskLease, DiskUsage, Generation, LOG_SETTINGS, LogAlteration, LogConfig, LogId,
+    ByteCount, ClusterId, CursorName, DiskHold, DiskUsage, Generation, LOG_SETTINGS, LogAlteration, LogConfig, LogId,
     LogName, LogPattern, LogSetting, LogUnit, MemberId, NameError, NodeId, Offset, OffsetRange, Position,
     ProducerEpoch, ProducerId, ReaderGroupName, RetentionDelay, Sequence, TimeSpan, Timestamp, WriterEpoch, Writers,
 };

@@ -71,10 +71,8 @@ pub struct LogDescription {
     pub cursor_bytes: u64,
     /// Total size of commits and other commands to cursors in all Raft entries so far, in bytes.
     pub cursor_entry_bytes: u64,
-    /// Number of leases.
-    pub leases: u64,
-    /// Total size of grants, renewals and releases of leases in all Raft entries so far, in bytes.
-    pub lease_entry_bytes: u64,
+    /// Active holds, sorted by cursor.
+    pub holds: Vec<crate::HoldUsage>,
     /// Its replicas, sorted by node.
     pub replicas: Vec<ReplicaDescription>,
 }
@@ -154,19 +152,4 @@ impl LogDescription {
             && voters().count() * 2 > self.replicas.len()
             && voters().any(|replica| replica.state == ReplicaState::Asleep)
     }
-}
-
-/// A lease, which protects the records of a log from its offset on.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lease {
-    /// Id of the log. The lease does not apply to a later log of the same name.
-    pub log: LogId,
-    /// Name of the holder.
-    pub holder: String,
-    /// Number of the grant, unique within the log. Renewals and the release refer to it.
-    pub grant: u64,
-    /// First protected offset.
-    pub offset: Offset,
-    /// Expiry time, on the clock of the log's leader.
-    pub until: Timestamp,
 }

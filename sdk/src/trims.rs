@@ -6,22 +6,22 @@ use quipu_protocol::{Offset, OffsetRange, v1};
 use crate::cluster::Target;
 use crate::requests::decode;
 use crate::wire::{FromMessage, MalformedResponse, TryFromMessage};
-use crate::{Client, Lease, LogError, LogRef, TrimError};
+use crate::{Client, Hold, LogError, LogRef, TrimError};
 
 /// Result of a trim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trimmed {
     /// Offsets that can be read after it.
     pub range: OffsetRange,
-    /// Leases that it has ended. Always empty unless the trim was forced.
-    pub stranded: Vec<Lease>,
+    /// Holds that it has ended.
+    pub ended_holds: Vec<Hold>,
 }
 
 impl Client {
     /// Trims a log: moves its start to `to`, or to its end if that is lower. The start never moves
     /// back. Returns the offsets that can be read then. Records before the start are deleted for
-    /// good; their disk space is freed later. Fails if a [lease](Self::hold_lease) protects one of
-    /// them.
+    /// good; their disk space is freed later. Fails if a cursor [holds](crate::Cursor::hold) one of
+    /// them, unless that hold exceeds the log's `max_hold_bytes`.
     ///
     /// Retries until the outcome is known. Never changes a log that is created under the same name
     /// in the meantime. May be repeated. To repeat the call after another log may have been created
@@ -30,10 +30,10 @@ impl Client {
         self.trim_log(log.into(), to, false).await.map(|trimmed| trimmed.range)
     }
 
-    /// Same as [`trim`](Self::trim), but ignores leases. Leases that protected deleted records are
-    /// ended and returned. If an attempt has ended leases and its answer was lost, the retry does
+    /// Same as [`trim`](Self::trim), but ignores holds. Holds of deleted records are
+    /// ended and returned. If an attempt has ended holds and its answer was lost, the retry does
     /// not return them.
-    pub async fn trim_past_leases(&self, log: impl Into<LogRef<'_>>, to: Offset) -> Result<Trimmed, TrimError> {
+    pub async fn trim_past_holds(&self, log: impl Into<LogRef<'_>>, to: Offset) -> Result<Trimmed, TrimError> {
         self.trim_log(log.into(), to, true).await
     }
 
@@ -49,11 +49,11 @@ impl Client {
 
 impl TryFromMessage<v1::TrimResponse> for Trimmed {
     fn of(answer: v1::TrimResponse) -> Result<Self, MalformedResponse> {
-        let v1::TrimResponse { start, end, stranded, .. } = answer;
+        let v1::TrimResponse { start, end, ended_holds, .. } = answer;
         if start > end {
             return Err(MalformedResponse::Range { start, end });
         }
         let range = OffsetRange::new(Offset::new(start), Offset::new(end));
-        Ok(Self { range, stranded: stranded.into_iter().map(FromMessage::of).collect() })
+        Ok(Self { range, ended_holds: ended_holds.into_iter().map(FromMessage::of).collect() })
     }
 }

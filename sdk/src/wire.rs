@@ -9,8 +9,8 @@ use quipu_protocol::{
 };
 
 use crate::{
-    AlteredLog, ClusterStatus, CreatedLog, JournalCounters, LogDescription, LogSummary, LowSpace, NodeState,
-    NodeStatus, ReplicaDescription, ReplicaRole, ReplicaState, ServiceCounters,
+    AlteredLog, ClusterStatus, CreatedLog, CursorHold, Hold, HoldState, HoldUsage, JournalCounters, LogDescription,
+    LogSummary, LowSpace, NodeState, NodeStatus, ReplicaDescription, ReplicaRole, ReplicaState, ServiceCounters,
 };
 
 /// Conversion from a message that may be malformed. A private trait, since `TryFrom` would make the
@@ -73,8 +73,7 @@ impl TryFromMessage<v1::DescribeLogResponse> for LogDescription {
             cursors: answer.cursors,
             cursor_bytes: answer.cursor_bytes,
             cursor_entry_bytes: answer.cursor_entry_bytes,
-            leases: answer.leases,
-            lease_entry_bytes: answer.lease_entry_bytes,
+            holds: answer.holds.into_iter().map(FromMessage::of).collect(),
             age_retention_held: answer.age_retention_held,
             retention_delay: RetentionDelay::of_fields(answer.uncounted_ms, answer.trimmed_at),
             replicas,
@@ -196,4 +195,31 @@ impl FromMessage<v1::JournalCounters> for JournalCounters {
 /// Converts the id of a node. Ids start at 1: 0 stands for no node.
 fn node(id: u64) -> Option<NodeId> {
     Some(id).filter(|id| *id != 0).map(NodeId::new)
+}
+
+impl FromMessage<v1::Hold> for Hold {
+    fn of(hold: v1::Hold) -> Self {
+        Self { cursor: hold.cursor, offset: Offset::new(hold.offset), until: Timestamp::new(hold.until) }
+    }
+}
+
+impl FromMessage<v1::HoldUsage> for HoldUsage {
+    fn of(usage: v1::HoldUsage) -> Self {
+        Self { hold: FromMessage::of(usage.hold.unwrap_or_default()), bytes: usage.bytes }
+    }
+}
+
+impl FromMessage<v1::CursorHold> for CursorHold {
+    fn of(hold: v1::CursorHold) -> Self {
+        use v1::cursor_hold::State;
+        let state = match hold.state() {
+            State::Active => HoldState::Active,
+            State::Released => HoldState::Released,
+            State::Expired => HoldState::Expired,
+            State::TooManyBytes => HoldState::TooManyBytes,
+            State::Trimmed => HoldState::Trimmed,
+            State::Unspecified => HoldState::Unknown,
+        };
+        Self { state, duration: Duration::from_millis(hold.ms), number: hold.number }
+    }
 }

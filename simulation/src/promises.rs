@@ -114,7 +114,7 @@ pub const ALL: &[(&str, &str)] = &[
         "Once all faults are over, the last member of a reader group reads all logs of its group.",
     ),
     ("start-is-what-was-asked", "A log starts where it was trimmed, and no earlier record can be read."),
-    ("lease-holds-the-start", "Records that a lease protects are not trimmed while it is held."),
+    ("held-records-are-kept", "Records that a cursor holds are not trimmed, and its hold does not end early."),
     ("records-are-what-was-appended", "A reader gets the bytes that were appended."),
     ("readers-see-no-gap-and-no-damage", "A reader never gets an error about a gap or damage."),
     ("made-up-producers-are-rejected", "No log accepts a producer id that the catalog has not issued."),
@@ -122,8 +122,8 @@ pub const ALL: &[(&str, &str)] = &[
     ("linearizable", "One order of all calls explains every answer and agrees with real time."),
     ("cursors-linearizable", "One order of all calls to a cursor explains every answer and agrees with real time."),
     (
-        "leases-linearizable",
-        "One order of all calls to a holder's lease of a log explains every answer and agrees with real time.",
+        "holds-linearizable",
+        "One order of all calls to the hold of a cursor explains every answer and agrees with real time.",
     ),
     ("linearizable-undecided", "The search for such an order ends within its bounds."),
     // Of the process that ran it.

@@ -113,7 +113,7 @@ fn logs_of(job: &mut Job) -> [Option<&mut usize>; 2] {
         | Job::End { log, .. }
         | Job::Barrier { log, .. }
         | Job::Late { log, .. }
-        | Job::Lease { log, .. }
+        | Job::Hold { log, .. }
         | Job::Trim { log, .. }
         | Job::Remember { log, .. }
         | Job::Fight { log, .. }

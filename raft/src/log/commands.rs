@@ -10,6 +10,7 @@
 //! | 2 | active producers are not forgotten: a full log refuses new ones |
 //! | 3 | log time counts only time that passed while a leader was running; a producer id may first be used at any time |
 //! | 4 | an issued producer id that is forgotten stays refused, whatever the clocks show |
+//! | 5 | leases become cursors with holds |
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use crate::clocks::{NodeClock, Stamp};
 use crate::types;
 
 /// Version of the rules for new commands, and the newest that can be applied.
-pub(super) const RULES: u32 = 4;
+pub(super) const RULES: u32 = 5;
 
 /// The first rules under which producer ids are refused that the catalog has not issued.
 pub(super) const RULES_REFUSING_UNISSUED_IDS: u32 = 1;
@@ -33,6 +34,9 @@ pub(super) const RULES_IGNORING_CLOCK_JUMPS: u32 = 3;
 
 /// The first rules under which an entry says which producer ids have been issued.
 pub(super) const RULES_WITH_ISSUED_IDS: u32 = 4;
+
+/// The first rules without leases.
+pub(super) const RULES_WITH_HOLDS: u32 = 5;
 
 /// Producer ids that can have been issued.
 #[derive(Clone)]

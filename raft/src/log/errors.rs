@@ -9,7 +9,7 @@ use quipu_storage::journal::{self, LowSpace};
 use super::offsets::RowsError;
 use super::producers::PRODUCER_ACTIVE_MS;
 use crate::group::{ProposeError, StopReason};
-use crate::types::{CursorRefusal, Lease, LeaseRefusal};
+use crate::types::{CursorRefusal, Hold};
 
 /// Errors that every command to a log can return.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -28,7 +28,7 @@ pub enum CommandError {
         /// Value of the limit, in its unit.
         limit: u64,
     },
-    /// The leader's disk is nearly full. Nothing was changed. Trims and releases of leases still
+    /// The leader's disk is nearly full. Nothing was changed. Trims and releases of holds still
     /// work.
     #[error(
         "the disk is nearly full: {free} bytes are free, {bound} are required (low_space_bytes and a file of the journal)"
@@ -175,31 +175,12 @@ pub enum CursorError {
 /// Errors of a trim.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TrimError {
-    /// The trim would delete records that leases protect. Nothing was changed.
-    #[error("the trim would delete records that leases protect")]
-    Strands(Vec<Lease>),
+    /// The trim would delete records that cursors hold. Nothing was changed.
+    #[error("the trim would delete records that cursors hold")]
+    Held(Vec<Hold>),
     /// The trim was not proposed, or its outcome is unknown.
     #[error(transparent)]
     Propose(#[from] ProposeError),
-}
-
-/// Errors of a lease's grant, renewal or release.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LeaseError {
-    /// The log refused the request. Nothing was changed.
-    #[error(transparent)]
-    Refused(#[from] LeaseRefusal),
-    /// The requested duration exceeds the log's limit. Nothing was changed.
-    #[error("a lease of {actual} ms is too long: max_lease_ms is {limit}")]
-    TooLong {
-        /// The log's max_lease_ms.
-        limit: u64,
-        /// Requested duration in ms.
-        actual: u64,
-    },
-    /// The command was not proposed, or its outcome is unknown.
-    #[error(transparent)]
-    Command(#[from] CommandError),
 }
 
 /// Errors of a read.

@@ -13,7 +13,7 @@ mod activity;
 mod commands;
 mod cursors;
 mod errors;
-mod leases;
+mod former_leases;
 mod machine;
 mod offsets;
 mod producers;
@@ -49,23 +49,23 @@ use crate::clocks::NodeClock;
 use crate::group::{BarrierError, Group, GroupOptions, ProposeError, Role, Staleness, StartError, StopReason};
 use crate::machine::GroupTime;
 use crate::traces::Traces;
-use crate::types::{Acquired, CommandOutcome, CursorAnswer, Reply, Resolution, Trimmed, TypeConfig};
-pub use crate::types::{Cursor, Lease, LeaseRefusal, MAX_LEASE_HOLDER_BYTES, MAX_LEASES, REMEMBERED_GRANTS};
+use crate::types::{Acquired, CursorAnswer, Reply, Resolution, Trimmed, TypeConfig};
+pub use crate::types::{Cursor, CursorHold, Hold, HoldState};
 
 pub(crate) use activity::{Activity, KeepAwake};
 pub use commands::{IssuedProducers, ProducerBounds};
 pub use cursors::{
-    CursorTotals, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, REMEMBERED_COMMITS,
+    CursorTotals, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, MAX_HOLDS,
+    REMEMBERED_COMMITS,
 };
-pub use errors::{AppendError, CommandError, CursorError, LeaseError, ReadError, TrimError};
-pub use leases::{LeaseTotals, REMEMBERED_RENEWALS};
+pub use errors::{AppendError, CommandError, CursorError, ReadError, TrimError};
 pub use machine::LogMachine;
 pub(crate) use offsets::read_offset_row;
 pub use producers::{MAX_PRODUCERS, PRODUCER_EXPIRY_MS, REMEMBERED_APPENDS, allocated_at, next_producer_id};
 pub(crate) use queue::QueueFootprint;
 pub use queue::{AppendConditions, LogOptions};
 pub use read::ReadChunk;
-pub use retained::{Pinned, Retained};
+pub use retained::{HoldUsage, Retained};
 pub use retention::Retention;
 pub use seek::SeekResult;
 pub use settings::{BatchRefusal, check_batch, limits_timestamps};
@@ -114,13 +114,13 @@ impl<'a> CursorView<'a> {
     }
 }
 
-/// Behaviour of a trim that would delete records protected by leases.
+/// Behaviour of a trim that would delete records that cursors hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeasePolicy {
-    /// The trim is refused and reports the leases.
+pub enum HoldPolicy {
+    /// The trim is refused and reports the holds, unless they all exceed the log's `max_hold_bytes`.
     Refuse,
-    /// The trim is done and the leases end.
-    Drop,
+    /// The trim is done and the holds end.
+    End,
 }
 
 /// Time within which a client retries a request that found no leader. The SDK waits up to 500 ms.
@@ -294,79 +294,35 @@ impl LogReplica {
     ///
     /// # Errors
     /// Trimming again is harmless, whatever the outcome of the first attempt.
-    pub async fn trim(&self, to: Offset, leases: LeasePolicy) -> Result<Trimmed, TrimError> {
-        let leases = match leases {
-            LeasePolicy::Refuse => stored::StrandedLeases::Refuse,
-            LeasePolicy::Drop => stored::StrandedLeases::Drop,
+    pub async fn trim(&self, to: Offset, holds: HoldPolicy) -> Result<Trimmed, TrimError> {
+        let Inner { group, commands, .. } = &*self.inner;
+        let on_holds = match holds {
+            HoldPolicy::Refuse => stored::OnHolds::Refuse,
+            HoldPolicy::End => stored::OnHolds::End,
         };
-        let trim = stored::Trim { to: to.get(), leases: leases.into(), past_before: 0 };
-        match self.inner.group.propose(self.inner.commands.now(LogCommand::Trim(trim))).await? {
-            Reply::Trim(Trimmed { range, stranded }) => Ok(Trimmed { range, stranded: self.by_clock(stranded) }),
-            Reply::Strands(leases) => Err(TrimError::Strands(self.by_clock(leases))),
+        let LogConfig { retention_bytes, max_hold_bytes, .. } = self.settings();
+        let over = group.view(|log| log.over_before(to, retention_bytes, max_hold_bytes, &*self.kv, self.key()));
+        // While rows are unreadable, every hold counts as within its limit.
+        let trim =
+            stored::Trim { to: to.get(), on_holds: on_holds.into(), past_before: over.unwrap_or_default().get() };
+        match group.propose(commands.now(LogCommand::Trim(trim))).await? {
+            Reply::Trim(Trimmed { range, ended }) => Ok(Trimmed { range, ended: self.all_by_clock(ended) }),
+            Reply::Held(holds) => Err(TrimError::Held(self.all_by_clock(holds))),
             reply => unreachable!("a trim was answered by {reply:?}"),
         }
     }
 
-    /// Grants a lease to `lease.holder`, or renews the grant that `lease` names.
-    ///
-    /// If the holder already has a lease that protects as much, the command waits to be combined
-    /// with others, as cursor commands do, but at most for half of the lease's remaining time. Any
-    /// other command is proposed at once.
+    /// Ends the active hold of `cursor` if it has this number, or if that is 0. Returns true if it did.
+    /// Proposed at once, even if the disk is nearly full.
     ///
     /// # Errors
-    /// The same request id gets the same grant, whatever the outcome of the first attempt.
-    pub async fn hold_lease(&self, lease: stored::HoldLease) -> Result<Lease, LeaseError> {
-        let (limit, actual) = (self.settings().max_lease_ms, lease.ms);
-        if let Some(limit) = limit.filter(|limit| actual > *limit) {
-            return Err(LeaseError::TooLong { limit, actual });
+    /// Releasing the same number again is harmless, whatever the outcome of the first attempt.
+    pub async fn release_hold(&self, cursor: String, number: u64) -> Result<bool, ProposeError> {
+        let command = self.inner.commands.now(LogCommand::ReleaseHold(stored::ReleaseHold { cursor, number }));
+        match self.inner.group.propose(command).await? {
+            Reply::Released(released) => Ok(released),
+            reply => unreachable!("a release was answered by {reply:?}"),
         }
-        let wait = self.lease_wait(&lease);
-        match self.enqueue(Command::Lease(lease), wait).await? {
-            CommandOutcome::Lease(lease) => {
-                let lease = lease?;
-                let until = self.inner.group.view(LogMachine::log_time).by_clock(lease.until);
-                Ok(Lease { until, ..lease })
-            }
-            outcome => unreachable!("a lease was answered by {outcome:?}"),
-        }
-    }
-
-    /// Maximum time that `wanted` can wait to be combined with others, according to the holder's
-    /// lease on this replica. `None` without a limit: such a command will be refused.
-    fn lease_wait(&self, wanted: &stored::HoldLease) -> Option<Duration> {
-        let now = self.inner.commands.clock().stamp();
-        let (held, now) = self.inner.group.view(|log| (log.lease_of(&wanted.holder), log.log_time().at(now)));
-        let held = if wanted.grant == 0 {
-            // Until the new grant is made, the existing lease protects the same records.
-            let keeps = |held: &Lease| wanted.offset.is_none_or(|offset| held.offset.get() <= offset);
-            let Some(held) = held.filter(keeps) else { return Some(Duration::ZERO) };
-            held
-        } else {
-            held.filter(|held| held.grant == wanted.grant)?
-        };
-        let left = held.until.get().saturating_sub(now.get());
-        Some(Duration::from_millis(u64::try_from(left).unwrap_or_default()) / 2)
-    }
-
-    /// Releases a lease if `grant` is its current grant. Returns true if the lease existed.
-    ///
-    /// # Errors
-    /// Releasing again is harmless, whatever the outcome of the first attempt.
-    pub async fn release_lease(&self, holder: String, grant: u64) -> Result<bool, LeaseError> {
-        let command = LogCommand::ReleaseLease(stored::ReleaseLease { holder, grant });
-        let command = self.inner.commands.now(command);
-        match self.inner.group.propose(command).await.map_err(CommandError::from)? {
-            Reply::Released(released) => Ok(released?),
-            reply => unreachable!("a lease's release was answered by {reply:?}"),
-        }
-    }
-
-    /// Leases of the log, number of the last grant, and the log's range, at least as new as the
-    /// call. Only the leader can answer.
-    pub async fn leases(&self) -> Result<(Vec<Lease>, u64, OffsetRange), BarrierError> {
-        self.barrier().await?;
-        let (leases, grants, range) = self.inner.group.view(|log| (log.leases(), log.lease_grants(), log.range()));
-        Ok((self.by_clock(leases), grants, range))
     }
 
     /// Raises the log's writer epoch for `holder`, and fences writers with older epochs. A
@@ -405,32 +361,42 @@ impl LogReplica {
     }
 
     /// Executes a cursor command. Waiting commands are combined with the next append, or into one
-    /// entry per second if there is none.
+    /// entry per second if there is none. A commit that begins a hold or moves one backward does not wait.
     ///
     /// # Errors
     /// A refused command changes nothing. A commit with a request id, a claim and a deletion can
     /// be repeated, whatever the outcome of the first attempt.
     pub async fn run_cursor(&self, name: String, action: CursorAction) -> Result<CursorAnswer, CursorError> {
-        let command = stored::CursorCommand { cursor: name, action: Some(action) };
-        match self.enqueue(Command::Cursor(command), None).await? {
-            CommandOutcome::Cursor(Ok(CursorAnswer::Claimed(cursor))) => {
-                let committed_at = self.local_cursors(|cursors| cursors.committed_at(&cursor));
-                Ok(CursorAnswer::Claimed(Cursor { committed_at, ..cursor }))
-            }
-            CommandOutcome::Cursor(outcome) => Ok(outcome?),
-            outcome => unreachable!("a command to a cursor was answered by {outcome:?}"),
-        }
-    }
-
-    /// Queues `command` to be combined with others. It is proposed after `wait` at the latest.
-    async fn enqueue(&self, command: Command, wait: Option<Duration>) -> Result<CommandOutcome, CommandError> {
         let status = self.inner.group.status();
         if status.role != Role::Leader {
             // Fails now, instead of when the command would be proposed.
-            return Err(CommandError::NotLeader { leader: status.leader });
+            return Err(CommandError::NotLeader { leader: status.leader }.into());
         }
         let now = self.inner.environment.clock.monotonic();
-        self.inner.queue.push_command(command, now, wait.map(|wait| now.saturating_add(wait))).await
+        let due = self.longest_wait(&name, &action).map(|wait| now.saturating_add(wait));
+        let command = stored::CursorCommand { cursor: name, action: Some(action) };
+        match self.inner.queue.push_command(Command::Cursor(command), now, due).await?? {
+            CursorAnswer::Claimed(cursor) => {
+                let committed_at = self.local_cursors(|cursors| cursors.committed_at(&cursor));
+                Ok(CursorAnswer::Claimed(Cursor { committed_at, ..cursor }))
+            }
+            answer => Ok(answer),
+        }
+    }
+
+    /// Longest time for which `action` may wait to share an entry; `None` unless it concerns a hold.
+    /// A renewal may wait for half of the time that the hold has left.
+    fn longest_wait(&self, cursor: &str, action: &CursorAction) -> Option<Duration> {
+        let stamp = self.inner.commands.clock().stamp();
+        let (hold, now) = self.inner.group.view(|log| (log.cursors().hold_of(cursor), log.log_time().at(stamp)));
+        let begins_or_extends = |commit: &stored::CommitCursor| {
+            commit.hold_ms > 0 || hold.as_ref().is_some_and(|hold| commit.position < hold.offset.get())
+        };
+        if matches!(action, CursorAction::Commit(commit) if begins_or_extends(commit)) {
+            return Some(Duration::ZERO);
+        }
+        let left = hold?.until.get().saturating_sub(now.get());
+        Some(Duration::from_millis(u64::try_from(left).unwrap_or_default()) / 2)
     }
 
     /// Calls `look` with the log's cursors, and returns its result with the log's range. Both

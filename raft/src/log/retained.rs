@@ -1,4 +1,4 @@
-//! Sizes of a log's readable range and of the part that leases protect, computed from offset rows
+//! Sizes of a log's readable range and of the parts that cursors hold, computed from offset rows
 //! alone.
 
 use std::cmp::Reverse;
@@ -7,7 +7,7 @@ use quipu_protocol::{Offset, Timestamp};
 use quipu_storage::Kv;
 use quipu_storage::journal::{EntryId, ReplicaKey};
 
-use super::{Lease, LogMachine};
+use super::{Hold, LogMachine};
 use crate::machine::MachineError;
 
 /// Size of a log's readable range on one replica.
@@ -20,31 +20,31 @@ pub struct Retained {
     pub entries: u64,
 }
 
-/// Part of a log that leases protect, from the first protected offset to the end.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Pinned {
-    /// Number of leases that have not expired.
-    pub leases: u64,
-    /// Number of protected records.
+/// Part of a log that a cursor holds, from its position to the end.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HoldUsage {
+    /// The hold.
+    pub hold: Hold,
+    /// Number of the records.
     pub records: u64,
     /// Size of their stored batches in bytes.
     pub bytes: u64,
 }
 
 impl LogMachine {
-    /// Part of the log that is protected by leases that expire after `now`.
-    pub(super) fn pinned(&self, now: Timestamp, kv: &dyn Kv, key: ReplicaKey) -> Result<Pinned, MachineError> {
+    /// Parts of the log that are kept by holds that expire after `now`, by cursor.
+    pub(super) fn hold_usages(
+        &self,
+        now: Timestamp,
+        kv: &dyn Kv,
+        key: ReplicaKey,
+    ) -> Result<Vec<HoldUsage>, MachineError> {
         let range = self.range();
-        let leases: Vec<Lease> = self.leases().into_iter().filter(|lease| lease.until > now).collect();
-        let Some(first) = leases.iter().map(|lease| lease.offset.max(range.start())).min() else {
-            return Ok(Pinned::default());
+        let usage = |hold: Hold| {
+            let first = hold.offset.max(range.start());
+            Ok(HoldUsage { records: range.end().since(first), bytes: self.bytes_from(first, kv, key)?, hold })
         };
-        let row = (first < range.end()).then(|| self.row(first, kv, key)).transpose()?;
-        Ok(Pinned {
-            leases: leases.len() as u64,
-            records: range.end().since(first),
-            bytes: row.map_or(0, |row| self.bytes().saturating_sub(row.position)),
-        })
+        self.holds().into_iter().filter(|hold| hold.until > now).map(usage).collect()
     }
 
     /// See [`LogView::disk_usage`](super::LogView::disk_usage).
@@ -53,20 +53,21 @@ impl LogMachine {
         now: Timestamp,
         kv: &dyn Kv,
         key: ReplicaKey,
-    ) -> Result<(u64, Option<Lease>), MachineError> {
-        let range = self.range();
-        let bytes_from = |offset: Offset| -> Result<u64, MachineError> {
-            if offset >= range.end() {
-                return Ok(0);
-            }
-            Ok(self.bytes().saturating_sub(self.row(offset, kv, key)?.position))
-        };
-        let bytes = bytes_from(range.start())?;
-        let leases = self.leases().into_iter().filter(|lease| lease.until > now);
-        let first = leases.min_by_key(|lease| (lease.offset, Reverse(lease.until)));
-        let Some(lease) = first else { return Ok((bytes, None)) };
-        let kept = bytes_from(lease.offset.max(range.start()))?;
-        Ok(if kept > bytes / 2 { (kept, Some(lease)) } else { (bytes, None) })
+    ) -> Result<(u64, Option<Hold>), MachineError> {
+        let start = self.range().start();
+        let bytes = self.bytes_from(start, kv, key)?;
+        let holds = self.holds().into_iter().filter(|hold| hold.until > now);
+        let Some(first) = holds.min_by_key(|hold| (hold.offset, Reverse(hold.until))) else { return Ok((bytes, None)) };
+        let kept = self.bytes_from(first.offset.max(start), kv, key)?;
+        Ok(if kept > bytes / 2 { (kept, Some(first)) } else { (bytes, None) })
+    }
+
+    /// Size of the batches from the entry with `offset` to the end, in bytes.
+    fn bytes_from(&self, offset: Offset, kv: &dyn Kv, key: ReplicaKey) -> Result<u64, MachineError> {
+        if offset >= self.range().end() {
+            return Ok(0);
+        }
+        Ok(self.bytes().saturating_sub(self.row(offset, kv, key)?.position))
     }
 
     /// Size of the readable range, if `applied` is the last applied entry.
@@ -99,6 +100,7 @@ mod tests {
     use quipu_storage::MemoryKv;
 
     use super::*;
+    use crate::log::machine::hold_tests::hold;
     use crate::machine::Machine;
 
     const KEY: ReplicaKey = ReplicaKey { group: LogId::new(1), replica: ReplicaId::new(1) };
@@ -146,34 +148,31 @@ mod tests {
     }
 
     #[test]
-    fn pinned_bytes_count_from_the_first_unexpired_lease() {
+    fn each_unexpired_hold_keeps_the_bytes_from_its_batch_on() {
         use stored::log_command::Command;
         let mut log = LogMachine::new();
-        let pinned = |log: &LogMachine, now| log.pinned(Timestamp::new(now), &MemoryKv::new(), KEY).unwrap();
-        assert_eq!(pinned(&log, 0), Pinned::default());
+        let kept = |log: &LogMachine, now| {
+            let usages = log.hold_usages(Timestamp::new(now), &MemoryKv::new(), KEY).unwrap();
+            usages.into_iter().map(|usage| (usage.records, usage.bytes)).collect::<Vec<_>>()
+        };
         for (index, records) in [(1, 2), (2, 4), (3, 1)] {
             let batches = vec![batch(records)];
             apply(&mut log, index, Command::Append(stored::AppendBatches { batches, ..Default::default() }));
         }
-        let lease = |holder: &str, offset, ms| {
-            let lease = stored::HoldLease { holder: holder.to_owned(), offset: Some(offset), ms, ..Default::default() };
-            stored::WaitingCommand { command: Some(stored::waiting_command::Command::Lease(lease)) }
-        };
         // At log time 1.
-        let commands = vec![lease("end", 7, 300), lease("short", 0, 100), lease("within", 3, 200)];
+        let commands = vec![hold("end", 7, 300), hold("short", 0, 100), hold("within", 3, 200)];
         apply(&mut log, 4, Command::Append(stored::AppendBatches { commands, ..Default::default() }));
         let bytes = |records: &[usize]| records.iter().map(|records| batch(*records).len() as u64).sum::<u64>();
-        assert_eq!(pinned(&log, 100), Pinned { leases: 3, records: 7, bytes: bytes(&[2, 4, 1]) });
-        assert_eq!(pinned(&log, 101), Pinned { leases: 2, records: 4, bytes: bytes(&[4, 1]) });
-        assert_eq!(pinned(&log, 201), Pinned { leases: 1, records: 0, bytes: 0 });
-        assert_eq!((pinned(&log, 301), log.range().end()), (Pinned::default(), Offset::new(7)));
+        assert_eq!(kept(&log, 100), [(0, 0), (7, bytes(&[2, 4, 1])), (4, bytes(&[4, 1]))]);
+        assert_eq!(kept(&log, 101), [(0, 0), (4, bytes(&[4, 1]))]);
+        assert_eq!(kept(&log, 301), []);
 
         let usage = |now| {
-            let (bytes, lease) = log.disk_usage(Timestamp::new(now), &MemoryKv::new(), KEY).unwrap();
-            (bytes, lease.map(|lease| lease.holder))
+            let (bytes, hold) = log.disk_usage(Timestamp::new(now), &MemoryKv::new(), KEY).unwrap();
+            (bytes, hold.map(|hold| hold.cursor))
         };
         assert_eq!(usage(100), (bytes(&[2, 4, 1]), Some("short".to_owned())));
         assert_eq!(usage(101), (bytes(&[4, 1]), Some("within".to_owned())));
-        assert_eq!(usage(201), (bytes(&[2, 4, 1]), None), "the last lease keeps nothing yet");
+        assert_eq!(usage(201), (bytes(&[2, 4, 1]), None), "the last hold keeps nothing yet");
     }
 }

@@ -26,7 +26,7 @@ use quipu_storage::journal::ReplicaKey;
 use tokio::sync::{Notify, watch};
 
 use super::commands::Commands;
-use super::{Lease, LogMachine, offsets::OffsetRow};
+use super::{Hold, LogMachine, offsets::OffsetRow};
 use crate::clocks::{NodeClock, Stamp};
 use crate::group::{Group, Role};
 use crate::machine::{GroupTime, MachineError};
@@ -141,7 +141,7 @@ impl LogMachine {
         key: ReplicaKey,
     ) -> Result<Option<(Stamp, stored::Trim)>, MachineError> {
         let mut retention = Retention::of(config);
-        // While the clock may be wrong, log time stands still here: leases expire only by other
+        // While the clock may be wrong, log time stands still here: holds expire only by other
         // entries.
         let stamp = if clock.is_untrusted() {
             retention.age = None;
@@ -149,7 +149,7 @@ impl LogMachine {
         } else {
             clock.stamp()
         };
-        let trim = self.due_trim((retention, config.max_lease_bytes), stamp, kv, key)?;
+        let trim = self.due_trim((retention, config.max_hold_bytes), stamp, kv, key)?;
         // A trim that deletes nothing records the time.
         let trim = trim.or_else(|| self.is_time_due(retention.age, stamp).then(stored::Trim::default));
         Ok(trim.map(|trim| (stamp, trim)))
@@ -171,11 +171,11 @@ impl LogMachine {
             return Ok(Some(Duration::ZERO));
         }
         let (now, oldest) = (Now::of(self.log_time(), clock.stamp()), self.row(start, kv, key)?);
-        let lease_end = self.leases().iter().filter(|lease| lease.offset <= start).map(|lease| lease.until).max();
-        let leased = lease_end.map(|end| milliseconds(end.get().saturating_sub(now.log.get())));
+        let hold_end = self.holds().iter().filter(|hold| hold.offset <= start).map(|hold| hold.until).max();
+        let held = hold_end.map(|end| milliseconds(end.get().saturating_sub(now.log.get())));
         let expires = match retention.is_exceeded_by(&oldest, oldest.end() == self.range().end(), self.bytes(), now) {
-            // Kept by a lease, or because the clock may be wrong.
-            true => Some(leased.unwrap_or_default()),
+            // Kept by a hold, or because the clock may be wrong.
+            true => Some(held.unwrap_or_default()),
             false => retention.age.map(|most| most.saturating_sub(now.age(&oldest))),
         };
         let passed = milliseconds(now.log.get().saturating_sub(self.time().get()));
@@ -183,7 +183,7 @@ impl LogMachine {
         Ok(expires.into_iter().chain(time_due).min().map(|left| left.max(INTERVAL)))
     }
 
-    /// Trim that is due; `None` if it would delete nothing. It stops at leases that protect at
+    /// Trim that is due; `None` if it would delete nothing. It stops at holds that keep at
     /// most `most` bytes. `stamp` is the time with which it would be applied.
     fn due_trim(
         &self,
@@ -194,22 +194,18 @@ impl LogMachine {
     ) -> Result<Option<stored::Trim>, MachineError> {
         let now = Now::of(self.log_time(), stamp);
         let (start, end) = (self.range().start(), self.range().end());
-        // Checked before any other row is read: the answer is the same as long as the lease is
-        // held.
-        let keeps_all = |lease: Lease| lease.offset <= start && lease.until > now.log;
+        // Checked before any other row is read: the answer is the same as long as the hold is
+        // active.
+        let keeps_all = |hold: Hold| hold.offset <= start && hold.until > now.log;
         if start < end
-            && self.leases().into_iter().any(keeps_all)
+            && self.holds().into_iter().any(keeps_all)
             && !self.is_over(&self.row(start, kv, key)?, retention.bytes, most)
         {
             return Ok(None);
         }
         let Some(to) = self.start_within(retention, now, kv, key)? else { return Ok(None) };
         let past_before = self.over_before(to, retention.bytes, most, kv, key)?;
-        Ok(Some(stored::Trim {
-            to: to.get(),
-            leases: stored::StrandedLeases::Hold.into(),
-            past_before: past_before.get(),
-        }))
+        Ok(Some(stored::Trim { to: to.get(), on_holds: stored::OnHolds::Stop.into(), past_before: past_before.get() }))
     }
 
     /// Returns true if an entry has to record the log's time, where `most` is the retention age.
@@ -244,9 +240,9 @@ impl LogMachine {
         Ok(Some(RetentionDelay { uncounted: by_clock - age, until }))
     }
 
-    /// Offset before which leases protect [too many bytes](Self::is_over). Checks the leases
-    /// before `to`. A lease that is over the limit stays over it while the log grows.
-    fn over_before(
+    /// Offset before which holds keep [too many bytes](Self::is_over). Checks the holds
+    /// before `to`. A hold that is over the limit stays over it while the log grows.
+    pub(super) fn over_before(
         &self,
         to: Offset,
         kept: Option<u64>,
@@ -259,8 +255,8 @@ impl LogMachine {
             return Ok(before);
         }
         let start = self.range().start();
-        for lease in self.leases().into_iter().filter(|lease| lease.offset < to) {
-            let row = self.row(lease.offset.max(start), kv, key)?;
+        for hold in self.holds().into_iter().filter(|hold| hold.offset < to.min(self.range().end())) {
+            let row = self.row(hold.offset.max(start), kv, key)?;
             if self.is_over(&row, kept, most) {
                 before = before.max(row.end());
             }
@@ -268,7 +264,7 @@ impl LogMachine {
         Ok(before)
     }
 
-    /// Returns true if a lease of an offset in `row` protects too many bytes up to the log's end:
+    /// Returns true if a hold of an offset in `row` keeps too many bytes up to the log's end:
     /// more than `most + kept`, where `kept` is the size that retention keeps anyway.
     fn is_over(&self, row: &OffsetRow, kept: Option<u64>, most: Option<u64>) -> bool {
         let most = most.map(|most| most.saturating_add(kept.unwrap_or(0)));
@@ -308,9 +304,9 @@ pub(super) async fn enforce(
             Ok(Some((stamp, trim))) => {
                 // Ignores the outcome: the next check trims what is left.
                 let trim = commands.at(stamp, Command::Trim(trim), Bytes::new());
-                if let Ok(Reply::Trim(Trimmed { stranded, .. })) = group.propose(trim).await {
-                    for Lease { holder, offset, .. } in stranded {
-                        tracing::warn!(key = %group.key(), holder, %offset, "a lease ended because it protected more than max_lease_bytes");
+                if let Ok(Reply::Trim(Trimmed { ended, .. })) = group.propose(trim).await {
+                    for Hold { cursor, offset, .. } in ended {
+                        tracing::warn!(key = %group.key(), cursor, %offset, "a hold ended because it kept more than max_hold_bytes");
                     }
                 }
             }
@@ -333,6 +329,7 @@ mod tests {
     use quipu_storage::journal::EntryId;
 
     use super::*;
+    use crate::log::machine::hold_tests::hold;
     use crate::machine::Machine;
 
     const KEY: ReplicaKey = ReplicaKey { group: LogId::new(1), replica: ReplicaId::new(1) };
@@ -353,9 +350,8 @@ mod tests {
         (log, batch.len() as u64)
     }
 
-    fn hold(log: &mut LogMachine, index: u64, stamp: i64, lease: stored::HoldLease) {
-        let lease = stored::WaitingCommand { command: Some(stored::waiting_command::Command::Lease(lease)) };
-        let append = stored::AppendBatches { commands: vec![lease], ..stored::AppendBatches::default() };
+    fn apply(log: &mut LogMachine, index: u64, stamp: i64, command: stored::WaitingCommand) {
+        let append = stored::AppendBatches { commands: vec![command], ..stored::AppendBatches::default() };
         let command = Some(Command::Append(append));
         let command = stored::LogCommand { stamp, command, ..stored::LogCommand::default() }.encode_to_vec();
         log.apply(EntryId { term: Term::new(1), index: Index::new(index) }, &command.into()).unwrap();
@@ -382,16 +378,10 @@ mod tests {
     }
 
     #[test]
-    fn lease_over_its_size_limit_does_not_stop_retention() {
+    fn hold_over_its_size_limit_does_not_stop_retention() {
         let (mut log, bytes) = log(10);
         for (index, offset) in [(11, 2), (12, 5)] {
-            let holder = format!("from-{offset}");
-            hold(
-                &mut log,
-                index,
-                0,
-                stored::HoldLease { holder, offset: Some(offset), ms: 1_000_000, ..Default::default() },
-            );
+            apply(&mut log, index, 0, hold(&format!("from-{offset}"), offset, 1_000_000));
         }
         let over = |kept, most| log.over_before(Offset::new(9), kept, most, &MemoryKv::new(), KEY).unwrap().get();
         assert_eq!(over(None, None), 0);
@@ -402,10 +392,9 @@ mod tests {
     }
 
     #[test]
-    fn lease_at_the_start_stops_retention_until_it_expires_or_exceeds_its_limit() {
+    fn hold_at_the_start_stops_retention_until_it_expires_or_exceeds_its_limit() {
         let (mut log, bytes) = log(10);
-        let lease = stored::HoldLease { holder: "a".to_owned(), offset: Some(0), ms: 1_000, ..Default::default() };
-        hold(&mut log, 11, 10_000, lease);
+        apply(&mut log, 11, 10_000, hold("a", 0, 1_000));
         let retention = Retention { bytes: Some(3 * bytes), age: None };
         let due = |most, stamp| {
             let trim = log.due_trim((retention, most), steady(stamp), &MemoryKv::new(), KEY).unwrap();
@@ -439,8 +428,7 @@ mod tests {
         let to = log.start_within(retention(4), now, &MemoryKv::new(), KEY).unwrap();
         assert_eq!(to, Some(Offset::new(6)));
         // Older rules let log time jump with the clock, which is right again now.
-        let lease = stored::HoldLease { holder: "a".to_owned(), ms: 1, ..Default::default() };
-        hold(&mut log, 11, YEAR, lease);
+        apply(&mut log, 11, YEAR, hold("a", 0, 1));
         assert_eq!(start(&log, retention(8), 12_000), Some(3));
     }
 
@@ -469,7 +457,7 @@ mod tests {
         assert_eq!((is_due(second, 59_999), is_due(second, 60_000)), (false, true));
         assert!(!is_due(None, YEAR));
         assert!(!LogMachine::new().is_time_due(day, steady(YEAR)), "a log without records");
-        hold(&mut log, 11, YEAR, stored::HoldLease { holder: "a".to_owned(), ms: 1, ..Default::default() });
+        apply(&mut log, 11, YEAR, hold("a", 0, 1));
         assert!(log.is_time_due(None, steady(20_000)), "the clock was put back");
     }
 }

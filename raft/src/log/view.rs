@@ -4,20 +4,19 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::{LogConfig, Offset, OffsetRange, RetentionDelay, Timestamp, Writers};
+use quipu_protocol::{DiskHold, LogConfig, Offset, OffsetRange, RetentionDelay, Timestamp, Writers};
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 use quipu_storage::{Kv, KvError};
 
 use super::offsets::RowsError;
 use super::{
-    CursorView, Lease, LeaseTotals, LogMachine, Pinned, ReadChunk, ReadError, Retained, Retention, SeekResult, read,
-    seek,
+    CursorView, Hold, HoldUsage, LogMachine, ReadChunk, ReadError, Retained, Retention, SeekResult, read, seek,
 };
 use crate::clocks::NodeClock;
 use crate::group::Membership;
 use crate::machine::{MachineError, Shared};
 
-/// Records, cursors and leases of a log, as far as one replica has applied them. The view of a
+/// Records and cursors of a log, as far as one replica has applied them. The view of a
 /// running replica follows it until it stops.
 #[derive(Clone)]
 pub struct LogView {
@@ -99,11 +98,6 @@ impl LogView {
         self.state.view(|log| look(CursorView::of(log)))
     }
 
-    /// Number and size of the log's leases, as of the last entry applied here.
-    pub fn local_lease_totals(&self) -> LeaseTotals {
-        self.state.view(LogMachine::lease_totals)
-    }
-
     /// Size of the readable range, as of the last entry applied here. Reads offset rows, but no
     /// records.
     ///
@@ -115,27 +109,28 @@ impl LogView {
         self.view_rows(|log| log.retained(applied, &**kv, state.key()))
     }
 
-    /// Part of the log that leases protect, as of the last entry applied here. Reads offset rows,
-    /// but no records.
+    /// Holds that have not expired, as of the last entry applied here, with the records that each one
+    /// keeps. Reads offset rows, but no records.
     ///
     /// # Errors
     /// When the rows cannot be read.
-    pub fn pinned(&self) -> Result<Pinned, ReadError> {
+    pub fn hold_usages(&self) -> Result<Vec<HoldUsage>, ReadError> {
         let Self { state, kv, clock, .. } = self;
         let now = clock.stamp();
-        self.view_rows(|log| log.pinned(log.log_time().at(now), &**kv, state.key()))
+        let usages = self.view_rows(|log| log.hold_usages(log.log_time().at(now), &**kv, state.key()))?;
+        Ok(usages.into_iter().map(|usage| HoldUsage { hold: self.by_clock(usage.hold), ..usage }).collect())
     }
 
-    /// Size of the readable batches in bytes. If one lease protects more than half of that,
-    /// returns the protected size and the lease.
+    /// Size of the readable batches in bytes. If one hold keeps more than half of that, returns
+    /// the size that it keeps, and the hold.
     ///
     /// # Errors
     /// When the rows cannot be read.
-    pub(crate) fn disk_usage(&self) -> Result<(u64, Option<Lease>), ReadError> {
+    pub(crate) fn disk_usage(&self) -> Result<(u64, Option<DiskHold>), ReadError> {
         let Self { state, kv, clock, .. } = self;
         let now = clock.stamp();
-        let (bytes, lease) = self.view_rows(|log| log.disk_usage(log.log_time().at(now), &**kv, state.key()))?;
-        Ok((bytes, self.by_clock(lease.into_iter().collect()).pop()))
+        let (bytes, hold) = self.view_rows(|log| log.disk_usage(log.log_time().at(now), &**kv, state.key()))?;
+        Ok((bytes, hold.map(|hold| self.by_clock(hold)).map(|Hold { cursor, until, .. }| DiskHold { cursor, until })))
     }
 
     /// Set while records are past their retention age by this node's clock, but are kept because
@@ -165,10 +160,12 @@ impl LogView {
         self.state.view(LogMachine::bytes)
     }
 
-    /// Converts the expiry of `leases` to the leader's clock.
-    pub(super) fn by_clock(&self, mut leases: Vec<Lease>) -> Vec<Lease> {
-        let time = self.state.view(LogMachine::log_time);
-        leases.iter_mut().for_each(|lease| lease.until = time.by_clock(lease.until));
-        leases
+    /// Converts the expiry of `hold` to the leader's clock.
+    fn by_clock(&self, hold: Hold) -> Hold {
+        Hold { until: self.state.view(LogMachine::log_time).by_clock(hold.until), ..hold }
+    }
+
+    pub(super) fn all_by_clock(&self, holds: Vec<Hold>) -> Vec<Hold> {
+        holds.into_iter().map(|hold| self.by_clock(hold)).collect()
     }
 }

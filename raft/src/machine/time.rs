@@ -1,5 +1,5 @@
 //! Group time: the clock by which a group expires things. A log expires its producers, cursors,
-//! leases and old records by it, and a coordinator its empty reader groups.
+//! holds and old records by it, and a coordinator its empty reader groups.
 //!
 //! ```text
 //!   leader's clock   1  2  3  │ off │  8  9  │ a year ahead │  13  14

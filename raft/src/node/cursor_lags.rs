@@ -15,6 +15,8 @@ pub struct CursorLag {
     pub cursor: String,
     /// Number of unread records that still exist.
     pub records: u64,
+    /// Size of the batches that it holds, in bytes; `None` without an active hold.
+    pub held_bytes: Option<u64>,
 }
 
 impl RaftNode {
@@ -35,6 +37,8 @@ impl RaftNode {
             let cursors: Vec<_> = log.view.local_cursors(|cursors| {
                 cursors.named("", "").map(|(name, it)| (name.to_owned(), it.of, it.position)).collect()
             });
+            // Unreadable rows are restored soon.
+            let holds = log.view.hold_usages().unwrap_or_default();
             for (cursor, of, position) in cursors {
                 if lags.len() >= most {
                     left_out += usize::from(of.is_none_or(|of| inner.logs().lock().get(of).is_some()));
@@ -45,7 +49,8 @@ impl RaftNode {
                     None => Some(log.range),
                 };
                 let records = range.map(|range| behind(position, range));
-                lags.extend(records.map(|records| CursorLag { log: log.name.clone(), cursor, records }));
+                let held_bytes = holds.iter().find(|usage| usage.hold.cursor == cursor).map(|usage| usage.bytes);
+                lags.extend(records.map(|records| CursorLag { log: log.name.clone(), cursor, records, held_bytes }));
             }
         }
         (lags, left_out)

@@ -3,12 +3,12 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use quipu_protocol::{DiskLease, DiskUsage};
+use quipu_protocol::{DiskHold, DiskUsage};
 
 use super::inner::POISONED;
 use super::{Inner, RaftNode};
 use crate::group::Role;
-use crate::log::{Lease, LogReplica};
+use crate::log::LogReplica;
 
 /// Number of logs that are reported.
 const REPORTED: usize = 3;
@@ -52,13 +52,13 @@ impl Inner {
         };
         // No log has more bytes than were ever appended to it.
         logs.sort_by_key(|(appended, _)| Reverse(*appended));
-        let mut largest: Vec<(u64, Option<Lease>, LogReplica)> = Vec::new();
+        let mut largest: Vec<(u64, Option<DiskHold>, LogReplica)> = Vec::new();
         for (appended, log) in logs.into_iter().take(MAX_READ) {
             if largest.len() == REPORTED && largest.last().is_some_and(|(bytes, ..)| *bytes >= appended) {
                 break;
             }
             match log.disk_usage() {
-                Ok((bytes, lease)) => largest.push((bytes, lease, log)),
+                Ok((bytes, hold)) => largest.push((bytes, hold, log)),
                 Err(error) => {
                     tracing::warn!(key = %log.group().key(), %error, "the size of a log cannot be determined");
                 }
@@ -66,17 +66,16 @@ impl Inner {
             largest.sort_by_key(|(bytes, ..)| Reverse(*bytes));
             largest.truncate(REPORTED);
         }
-        let usage = |(bytes, lease, log): (u64, Option<Lease>, LogReplica)| {
+        let usage = |(bytes, hold, log): (u64, Option<DiskHold>, LogReplica)| {
             let id = log.group().key().group;
-            let lease = lease.map(|Lease { holder, until, .. }| DiskLease { holder, until });
             let leads = log.group().status().role == Role::Leader;
             let delay = leads.then(|| log.retention_delay(&log.settings()).ok().flatten()).flatten();
-            DiskUsage { log: self.log_name(id), bytes, lease, delay }
+            DiskUsage { log: self.log_name(id), bytes, hold, delay }
         };
         let mut largest: Vec<_> = largest.into_iter().filter(|(bytes, ..)| *bytes > 0).map(usage).collect();
         let asleep: Vec<_> = self.logs.lock().largest_sleeping().take(REPORTED).collect();
-        for (log, bytes, lease) in asleep {
-            largest.push(DiskUsage { log: self.log_name(log), bytes, lease, delay: None });
+        for (log, bytes, hold) in asleep {
+            largest.push(DiskUsage { log: self.log_name(log), bytes, hold, delay: None });
         }
         largest.sort_by_key(|usage| Reverse(usage.bytes));
         largest.truncate(REPORTED);

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use quipu_protocol::{DiskLease, LogId, ReplicaId, Term};
+use quipu_protocol::{DiskHold, LogId, ReplicaId, Term};
 use quipu_storage::KvError;
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::Notify;
@@ -125,7 +125,7 @@ pub(crate) struct Sleeper {
     check_at: Option<Duration>,
     /// See [`LogView::disk_usage`]. Known after the first check.
     bytes: u64,
-    lease: Option<Box<DiskLease>>,
+    hold: Option<Box<DiskHold>>,
 }
 
 /// See the module.
@@ -324,16 +324,16 @@ impl Replicas {
     }
 
     /// Records the size of a sleeping replica.
-    pub(crate) fn set_size(&mut self, log: LogId, bytes: u64, lease: Option<DiskLease>) {
+    pub(crate) fn set_size(&mut self, log: LogId, bytes: u64, hold: Option<DiskHold>) {
         let Some(sleeper) = self.asleep.get_mut(&log) else { return };
         self.sizes.remove(&(sleeper.bytes, log));
         self.sizes.extend((bytes > 0).then_some((bytes, log)));
-        (sleeper.bytes, sleeper.lease) = (bytes, lease.map(Box::new));
+        (sleeper.bytes, sleeper.hold) = (bytes, hold.map(Box::new));
     }
 
     /// The sleeping replicas with records, the largest first.
-    pub(crate) fn largest_sleeping(&self) -> impl Iterator<Item = (LogId, u64, Option<DiskLease>)> {
-        self.sizes.iter().rev().map(|(bytes, log)| (*log, *bytes, self.asleep[log].lease.as_deref().cloned()))
+    pub(crate) fn largest_sleeping(&self) -> impl Iterator<Item = (LogId, u64, Option<DiskHold>)> {
+        self.sizes.iter().rev().map(|(bytes, log)| (*log, *bytes, self.asleep[log].hold.as_deref().cloned()))
     }
 
     /// The view of a sleeping replica, if it is in memory.

@@ -16,7 +16,7 @@ use super::{ClusterStatus, Inner, LogDescription, LogState, NodeStatus, ReplicaD
 use crate::catalog::{Catalog, CatalogLog, Place};
 use crate::clocks::Skew;
 use crate::group::{self, GroupStatus};
-use crate::log::LogView;
+use crate::log::{HoldUsage, LogView};
 
 /// A node that does not answer within this time is reported as down.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -228,23 +228,16 @@ impl Inner {
         let holding: BTreeSet<NodeId> = holding.map(|(node, _)| *node).collect();
         let reports: BTreeMap<NodeId, ReplicaAnswer> =
             reports.into_iter().map(|(node, it)| (node, ReplicaAnswer::of(it))).collect();
-        let leads = |answer: &&ReplicaAnswer| matches!(answer, ReplicaAnswer::Replica(it) if it.role() == Role::Leader);
-        let replica = |answer: &ReplicaAnswer| match answer {
-            ReplicaAnswer::Replica(report) => Some(*report),
-            ReplicaAnswer::Silent | ReplicaAnswer::NoReplica => None,
-        };
-        let leader = reports.iter().filter(|(_, it)| leads(it));
-        let leader = leader.filter_map(|(node, it)| Some((*node, replica(it)?))).max_by_key(|(_, it)| it.term);
-        let foremost = leader.map(|(_, it)| it);
-        let foremost =
-            foremost.or_else(|| reports.values().filter_map(replica).max_by_key(|it| (it.end, it.last_index)));
-        let foremost = foremost.unwrap_or_default();
+        let replicas = || reports.iter().filter_map(|(node, answer)| Some((*node, answer.report()?)));
+        let leader = replicas().filter(|(_, it)| it.role() == Role::Leader).max_by_key(|(_, it)| it.term);
+        let foremost = leader.or_else(|| replicas().max_by_key(|(_, it)| (it.end, it.last_index)));
+        let foremost = foremost.map(|(_, it)| it.clone()).unwrap_or_default();
         let address = |node: NodeId| peers.iter().find(|it| it.node == node).map(|it| it.address.clone());
         let describe = |place: &Place| {
             let (state, lag) = match &reports[&place.node] {
                 ReplicaAnswer::Silent => (ReplicaState::Unreachable, 0),
                 ReplicaAnswer::Replica(report) if report.replica == place.replica.get() => {
-                    (ReplicaState::Reported(*report), foremost.last_index.saturating_sub(report.durable_index))
+                    (ReplicaState::Reported(report.clone()), foremost.last_index.saturating_sub(report.durable_index))
                 }
                 ReplicaAnswer::NoReplica | ReplicaAnswer::Replica(_) => (ReplicaState::NotStarted, foremost.last_index),
             };
@@ -254,8 +247,8 @@ impl Inner {
         LogDescription {
             log: self.view(|catalog: &Catalog| catalog.summary(id)).flatten(),
             leader: leader.map(|(node, _)| node),
-            foremost,
             replicas: log.wanted.iter().map(describe).collect(),
+            foremost,
             age_retention_held: log.config.retention_ms.is_some()
                 && leader.map_or_else(|| reports.keys().eq(&holding), |(node, _)| holding.contains(&node)),
         }
@@ -270,6 +263,10 @@ enum ReplicaAnswer {
 }
 
 impl ReplicaAnswer {
+    fn report(&self) -> Option<&ReplicaReport> {
+        if let Self::Replica(report) = self { Some(report) } else { None }
+    }
+
     fn of(report: Option<NodeReport>) -> Self {
         match report {
             None => Self::Silent,
@@ -301,11 +298,19 @@ fn running(status: &GroupStatus, content: ReplicaReport) -> ReplicaReport {
     }
 }
 
-/// The part of a report that describes records, cursors and leases.
+/// The part of a report that describes records and cursors.
 fn content(log: &LogView, config: &LogConfig) -> ReplicaReport {
     // Unreadable rows are restored soon. Until then the report is incomplete.
     let (range, retained) = (log.range(), log.retained().unwrap_or_default());
-    let (cursors, leases) = (log.local_cursors(|cursors| cursors.totals()), log.local_lease_totals());
+    let cursors = log.local_cursors(|cursors| cursors.totals());
+    let holds = log.hold_usages().unwrap_or_default().into_iter().map(|HoldUsage { hold, bytes, .. }| {
+        quipu_protocol::peer::HoldUsage {
+            cursor: hold.cursor,
+            offset: hold.offset.get(),
+            until: hold.until.get(),
+            bytes,
+        }
+    });
     let (uncounted_ms, trimmed_at) = RetentionDelay::fields(log.retention_delay(config).ok().flatten());
     ReplicaReport {
         start: range.start().get(),
@@ -315,8 +320,7 @@ fn content(log: &LogView, config: &LogConfig) -> ReplicaReport {
         cursors: cursors.count,
         cursor_bytes: cursors.bytes,
         cursor_entry_bytes: cursors.entry_bytes,
-        leases: leases.count,
-        lease_entry_bytes: leases.entry_bytes,
+        holds: holds.collect(),
         uncounted_ms,
         trimmed_at,
         ..ReplicaReport::default()

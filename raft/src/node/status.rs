@@ -66,7 +66,7 @@ pub struct ReplicaDescription {
 }
 
 /// The state of a replica, as far as its node reports it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum ReplicaState {
     /// Its node does not answer.
     Unreachable,
@@ -78,7 +78,7 @@ pub enum ReplicaState {
 
 impl ReplicaState {
     /// The report of the replica's node, if there is one.
-    pub fn report(self) -> Option<ReplicaReport> {
+    pub fn report(&self) -> Option<&ReplicaReport> {
         match self {
             Self::Unreachable | Self::NotStarted => None,
             Self::Reported(report) => Some(report),

@@ -1,26 +1,11 @@
 //! Outcomes of commands to a log, as its state machine reports them to the proposer.
 
 use bytes::Bytes;
+pub use quipu_protocol::stored::HoldState;
 use quipu_protocol::{LogId, Offset, OffsetRange, ProducerEpoch, Sequence, Timestamp, WriterEpoch};
 
-/// Maximum number of leases of a log.
-pub const MAX_LEASES: usize = 100;
-
-/// Maximum length of a lease holder's name in bytes.
-pub const MAX_LEASE_HOLDER_BYTES: usize = 256;
-
-/// Number of recent grants that a log remembers to detect repeated and late requests. It refuses a
-/// request that is older than all of them.
-pub const REMEMBERED_GRANTS: usize = 64;
-
-/// Outcome of a command that was proposed together with others.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CommandOutcome {
-    /// Outcome of a cursor command.
-    Cursor(Result<CursorAnswer, CursorRefusal>),
-    /// Lease that was granted or renewed, or the reason for the refusal.
-    Lease(Result<Lease, LeaseRefusal>),
-}
+/// Outcome of a cursor command that was proposed together with others.
+pub type CommandOutcome = Result<CursorAnswer, CursorRefusal>;
 
 /// Result of a cursor command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,6 +50,24 @@ pub enum CursorRefusal {
         /// Maximum number of cursors.
         limit: u64,
     },
+    /// The cursor would hold records that are trimmed.
+    #[error("the position lies before the log's start, which is {start}, and cannot be held")]
+    HoldBeforeStart {
+        /// Start of the log.
+        start: Offset,
+    },
+    /// The cursor would hold a position in another log.
+    #[error("a cursor can hold only the log that stores it")]
+    HoldOfOtherLog,
+    /// The log has the maximum number of active holds.
+    #[error("the log already has {limit} holds (max_holds)")]
+    TooManyHolds {
+        /// Maximum number of holds.
+        limit: u64,
+    },
+    /// A cursor with an active hold is not deleted.
+    #[error("the cursor holds records")]
+    Holds,
 }
 
 /// Result of a trim.
@@ -72,8 +75,8 @@ pub enum CursorRefusal {
 pub struct Trimmed {
     /// Readable offsets after the trim.
     pub range: OffsetRange,
-    /// Leases that ended because the trim deleted records that they protected.
-    pub stranded: Vec<Lease>,
+    /// Holds that ended because the trim deleted their records.
+    pub ended: Vec<Hold>,
 }
 
 /// An acquired writer epoch.
@@ -167,46 +170,28 @@ pub struct Cursor {
     /// Log time of the last commit or claim. For the leader's clock, see
     /// [`CursorView::committed_at`](crate::log::CursorView::committed_at).
     pub committed_at: Timestamp,
+    /// Its present or last hold; `None` if it never had one.
+    pub hold: Option<CursorHold>,
 }
 
-/// A lease that is held.
+/// Hold of a cursor, active or ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CursorHold {
+    /// Number of the hold, from 1. Never reused in the log.
+    pub number: u64,
+    /// Time without a commit or claim after which it ends, in ms.
+    pub ms: u64,
+    /// Active, or the reason for its end.
+    pub state: HoldState,
+}
+
+/// An active hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lease {
-    /// Name of the holder.
-    pub holder: String,
-    /// Number of the grant, starting at 1.
-    pub grant: u64,
-    /// First offset that the lease protects.
+pub struct Hold {
+    /// Name of its cursor.
+    pub cursor: String,
+    /// First offset that it keeps.
     pub offset: Offset,
-    /// Expiry in log time. A [`LogReplica`](crate::log::LogReplica) returns it by the leader's
-    /// clock.
+    /// Expiry in log time. A [`LogView`](crate::log::LogView) returns it by the leader's clock.
     pub until: Timestamp,
-}
-
-/// Reason why a lease was not granted, renewed or released. Nothing was changed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LeaseRefusal {
-    /// The log has the maximum number of leases.
-    #[error("the log already has {MAX_LEASES} leases (max_leases)")]
-    TooMany,
-    /// The log does not have the offset to protect.
-    #[error("offset out of range: a lease protects an offset within {range}, ends included")]
-    OutOfRange {
-        /// Offsets of the log.
-        range: OffsetRange,
-    },
-    /// The grant is not held any more: it expired, a forced trim removed it, or a newer grant
-    /// replaced it.
-    #[error("the grant is not held: the holder's current grant is {now:?}")]
-    NotHeld {
-        /// Number of the holder's current grant.
-        now: Option<u64>,
-    },
-    /// More leases were granted since the request than the log remembers. One of them may have
-    /// been the holder's.
-    #[error("more than {REMEMBERED_GRANTS} leases were granted since: list the leases and try again")]
-    TooLate,
-    /// The holder's name is empty or too long.
-    #[error("the holder's name must have 1 to {MAX_LEASE_HOLDER_BYTES} bytes")]
-    BadHolder,
 }

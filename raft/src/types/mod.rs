@@ -15,8 +15,8 @@ use quipu_storage::journal::EntryId;
 pub use crate::command::Command;
 use crate::runtime::Runtime;
 pub use log_outcomes::{
-    Acquired, BatchOutcome, CommandOutcome, Cursor, CursorAnswer, CursorRefusal, Lease, LeaseRefusal,
-    MAX_LEASE_HOLDER_BYTES, MAX_LEASES, REMEMBERED_GRANTS, Resolution, Trimmed,
+    Acquired, BatchOutcome, CommandOutcome, Cursor, CursorAnswer, CursorHold, CursorRefusal, Hold, HoldState,
+    Resolution, Trimmed,
 };
 
 openraft::declare_raft_types!(
@@ -63,10 +63,10 @@ pub enum Reply {
     AppendAndCommands(Vec<BatchOutcome>, Vec<CommandOutcome>),
     /// A log was trimmed.
     Trim(Trimmed),
-    /// The log was not trimmed, because these leases protect records.
-    Strands(Vec<Lease>),
-    /// True if the lease existed. An error if the holder has another grant.
-    Released(Result<bool, LeaseRefusal>),
+    /// The log was not trimmed, because of these holds.
+    Held(Vec<Hold>),
+    /// True if a hold was released.
+    Released(bool),
     /// Acquired writer epoch.
     Acquired(Acquired),
     /// Final outcome of an append.

@@ -72,7 +72,7 @@ async fn replaced(cluster: &Cluster, node: u64, old: ReplicaId) {
     cluster
         .eventually("a new replica runs in its place and votes", async || {
             let replica = described(cluster, node).await;
-            let votes = |it: ReplicaReport| it.state() == State::Running && it.role() == Role::Follower;
+            let votes = |it: &ReplicaReport| it.state() == State::Running && it.role() == Role::Follower;
             (replica.replica != old && replica.state.report().is_some_and(votes)).then_some(())
         })
         .await;
@@ -89,7 +89,7 @@ async fn described(cluster: &Cluster, node: u64) -> ReplicaDescription {
 async fn refetched(cluster: &Cluster, node: u64) -> ReplicaReport {
     cluster
         .eventually("the replica is whole again", async || {
-            let replica = described(cluster, node).await.state.report()?;
+            let replica = described(cluster, node).await.state.report().cloned()?;
             let whole = replica.state() == State::Running && replica.damaged_since == 0;
             (whole && replica.refetched_entries > 0).then_some(replica)
         })

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quipu_protocol::{Offset, stored, v1};
 use quipu_raft::group::Role;
-use quipu_raft::{AppendError, CommandError, LeasePolicy, LogReplica};
+use quipu_raft::{AppendError, CommandError, CursorAction, HoldPolicy, LogReplica};
 
 use crate::cluster::{Cluster, batch};
 
@@ -16,9 +16,9 @@ async fn leader_on_a_full_disk_refuses_appends_serves_reads_and_recovers_by_itse
         cluster.append("orders", &format!("value {number}")).await;
     }
     let (leader, log) = cluster.leader("orders").await;
-    let (holder, offset) = ("nightly-report".to_owned(), Some(4));
-    let lease = stored::HoldLease { holder, offset, ms: 1_000_000, request_id: 1, ..stored::HoldLease::default() };
-    cluster.within("a lease is granted", log.hold_lease(lease)).await.expect("the offset is there");
+    let hold = stored::CommitCursor { position: 4, hold_ms: 1_000_000, ..stored::CommitCursor::default() };
+    let hold = log.run_cursor("nightly-report".to_owned(), CursorAction::Commit(hold));
+    cluster.within("a hold begins", hold).await.expect("the offset is there");
     let disk = cluster.image(leader).0;
     disk.limit_bytes(Some(disk.size() + 1000));
     let refused =
@@ -29,22 +29,21 @@ async fn leader_on_a_full_disk_refuses_appends_serves_reads_and_recovers_by_itse
     );
     assert!(refused.has_no_side_effects());
     let usage = cluster
-        .eventually("the status names the lease that keeps the space", async || {
+        .eventually("the status names the hold that keeps the space", async || {
             let status = cluster.node(leader).status().await;
             let node = status.nodes.into_iter().find(|node| node.node.get() == leader)?.report?;
             assert!(node.low_space.is_some_and(|low| low.free_bytes < low.needed_bytes), "{:?}", node.low_space);
-            node.largest_logs.into_iter().find(|usage| !usage.lease_holder.is_empty())
+            node.largest_logs.into_iter().find(|usage| !usage.hold_cursor.is_empty())
         })
         .await;
-    assert_eq!((usage.log.as_str(), usage.lease_holder.as_str()), ("orders", "nightly-report"));
-    assert!(usage.bytes > 0 && usage.lease_until > 0, "{usage:?}");
+    assert_eq!((usage.log.as_str(), usage.hold_cursor.as_str()), ("orders", "nightly-report"));
+    assert!(usage.bytes > 0 && usage.hold_until > 0, "{usage:?}");
     let end = log.range().end();
     assert_eq!(cluster.read_all(&log, end).await[0], "value 0", "reads go on");
-    let range = cluster
-        .within("trims go on", log.trim(Offset::new(4), LeasePolicy::Refuse))
-        .await
-        .expect("it is trimmed")
-        .range;
+    let released = cluster.within("releases go on", log.release_hold("nightly-report".to_owned(), 0)).await;
+    assert_eq!(released, Ok(true));
+    let range =
+        cluster.within("trims go on", log.trim(Offset::new(4), HoldPolicy::Refuse)).await.expect("it is trimmed").range;
     assert_eq!(range.start(), Offset::new(4));
     disk.limit_bytes(None);
     let range = cluster.append("orders", "taken").await;

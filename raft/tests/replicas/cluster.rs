@@ -13,8 +13,8 @@ use quipu_protocol::environment::{Environment, Spans};
 use quipu_protocol::{ClusterId, Incarnation, LogId, NodeId, Offset, OffsetRange, ReplicaId, Timestamp};
 use quipu_raft::group::bootstrap;
 use quipu_raft::{
-    AppendError, Appended, CommandError, GroupOptions, LeasePolicy, LogOptions, LogReplica, Machine, ProposeError,
-    Role, StartError, TrimError,
+    AppendError, Appended, CommandError, GroupOptions, HoldPolicy, LogOptions, LogReplica, Machine, ProposeError, Role,
+    StartError, TrimError,
 };
 use quipu_storage::journal::{Journal, JournalConfig, Owner, ReplicaKey};
 use quipu_storage::{Kv, MemoryDisk, MemoryKv};
@@ -181,7 +181,7 @@ impl Cluster {
     pub(crate) async fn trim(&self, to: u64) -> OffsetRange {
         loop {
             let leader = self.leader().await;
-            match self.log(leader).trim(Offset::new(to), LeasePolicy::Refuse).await.map(|trimmed| trimmed.range) {
+            match self.log(leader).trim(Offset::new(to), HoldPolicy::Refuse).await.map(|trimmed| trimmed.range) {
                 Ok(range) => return range,
                 Err(TrimError::Propose(ProposeError::NotLeader { .. })) => {}
                 Err(error) => panic!("the trim failed: {error}"),

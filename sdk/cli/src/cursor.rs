@@ -1,34 +1,40 @@
 //! `quipu cursor`: named positions in a log.
 
 use std::io::Write as _;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quipu_output::{self as output, Table, counted};
-use quipu_sdk::{Client, CursorCommit, CursorDescription, CursorName, LogId, Offset};
+use quipu_sdk::{Client, Consistency, CursorCommit, CursorDescription, CursorName, LogId, Offset};
 use serde::Serialize;
 
 use super::failure::Failure;
+use crate::hold::{self, JsonCursorHold};
 use crate::log_argument::{self, LogArgument};
 
-/// Commit, show, list and delete cursors: positions of readers, stored in the log.
+/// Commit, show, list and delete cursors: positions of readers, which may hold their records.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CursorCommand {
     Commit(CommitArguments),
     Get(GetArguments),
     List(ListArguments),
+    Hold(HoldArguments),
+    Release(ReleaseArguments),
     Delete(DeleteArguments),
 }
 
 /// Move a cursor to an offset, or create it.
 ///
 /// The cursor may move forward or backward, from 0 to the log's end. By default, a log stores
-/// commits once per second, so the command may take that long.
+/// commits once per second, so the command may take that long. An active hold moves with the
+/// cursor, and its time begins again.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   quipu cursor commit orders billing 1207
   quipu cursor commit orders billing 1300 --expect 1207
-  quipu cursor commit orders billing 0 --expect none")]
+  quipu cursor commit orders billing 0 --expect none
+  quipu cursor commit orders replica-7 1200 --hold 1h")]
 pub(crate) struct CommitArguments {
     #[arg(help = log_argument::HELP)]
     log: String,
@@ -51,6 +57,39 @@ pub(crate) struct CommitArguments {
     /// Text to store with the position, up to 1024 bytes.
     #[arg(long, value_name = "TEXT", default_value = "")]
     metadata: String,
+    /// Also hold the records from the position on, as quipu cursor hold does, such as 30s or 2h.
+    /// Default: begin no hold.
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, conflicts_with = "of")]
+    hold: Option<Duration>,
+}
+
+/// Keep a log's records from a cursor's position on.
+///
+/// A trim of held records is rejected, and the error names the cursor; quipu log trim --force trims
+/// them. Retention keeps them too, up to the log's --max-hold-bytes. The hold moves with each commit
+/// of the cursor. A cursor without a position is set to the log's start.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quipu cursor hold orders replica-7 --for 1h")]
+pub(crate) struct HoldArguments {
+    #[arg(help = log_argument::HELP)]
+    log: String,
+    /// The cursor's name.
+    cursor: String,
+    /// The hold ends after this time without a commit of the cursor, such as 30s or 2h. The log's
+    /// --max-hold-ms limits it.
+    #[arg(long = "for", value_name = "DURATION", value_parser = humantime::parse_duration)]
+    duration: Duration,
+}
+
+/// End the hold of a cursor, which keeps its position. Succeeds if it has none.
+#[derive(Debug, Args)]
+pub(crate) struct ReleaseArguments {
+    #[arg(help = log_argument::HELP)]
+    log: String,
+    /// The cursor's name.
+    cursor: String,
 }
 
 /// Show a cursor, and the number of records after it.
@@ -82,7 +121,7 @@ pub(crate) struct ListArguments {
     json: bool,
 }
 
-/// Delete a cursor. Succeeds if it does not exist.
+/// Delete a cursor. Succeeds if it does not exist. Release its hold first.
 #[derive(Debug, Args)]
 pub(crate) struct DeleteArguments {
     #[arg(help = log_argument::HELP)]
@@ -115,6 +154,8 @@ impl CursorCommand {
             Self::Commit(arguments) => commit(arguments, client).await,
             Self::Get(arguments) => get(&arguments, client).await,
             Self::List(arguments) => list(&arguments, client).await,
+            Self::Hold(arguments) => begin_hold(&arguments, client).await,
+            Self::Release(arguments) => release(&arguments, client).await,
             Self::Delete(arguments) => delete(&arguments, client).await,
         }
     }
@@ -128,8 +169,34 @@ async fn commit(arguments: CommitArguments, client: &Client) -> Result<(), Failu
     let commit = arguments.of.into_iter().fold(commit, |commit, id| commit.of(LogId::new(id)));
     let expected = arguments.expect.map(|Expected(position)| position.map(Offset::new));
     let commit = expected.into_iter().fold(commit, CursorCommit::expecting);
-    cursor.commit_as(commit).await?;
+    cursor.commit_as(arguments.hold.into_iter().fold(commit, CursorCommit::holding)).await?;
     writeln!(std::io::stdout(), "{name} of {log} is at {}", arguments.position)?;
+    Ok(())
+}
+
+async fn begin_hold(arguments: &HoldArguments, client: &Client) -> Result<(), Failure> {
+    let (log, name) = names(&arguments.log, &arguments.cursor)?;
+    let cursor = client.cursor(&log, &name);
+    let found = cursor.get().await?;
+    let expected = found.as_ref().and_then(|found| found.position);
+    let position = match expected {
+        Some(position) => position,
+        None => client.offsets(&log, Consistency::Linearizable).await?.start(),
+    };
+    // Changes nothing else, and fails if the cursor's reader moves it meanwhile.
+    let mut commit = cursor.at(position).expecting(expected).holding(arguments.duration);
+    if let Some(CursorDescription { generation, metadata, of, .. }) = found {
+        commit = of.into_iter().fold(commit, CursorCommit::of).under(generation).with_metadata(metadata);
+    }
+    cursor.commit_as(commit).await?;
+    writeln!(std::io::stdout(), "{name} holds {log} from offset {position} on")?;
+    Ok(())
+}
+
+async fn release(arguments: &ReleaseArguments, client: &Client) -> Result<(), Failure> {
+    let (log, name) = names(&arguments.log, &arguments.cursor)?;
+    let what = if client.cursor(&log, &name).release().await? { "no longer holds" } else { "did not hold" };
+    writeln!(std::io::stdout(), "{name} {what} {log}")?;
     Ok(())
 }
 
@@ -151,7 +218,8 @@ async fn get(arguments: &GetArguments, client: &Client) -> Result<(), Failure> {
         0 => String::new(),
         generation => format!(", generation {generation}"),
     };
-    writeln!(std::io::stdout(), "{name} of {log} {place}{lag}{generation}")?;
+    let hold = hold::describe(&cursor).map(|hold| format!("; {hold}")).unwrap_or_default();
+    writeln!(std::io::stdout(), "{name} of {log} {place}{lag}{generation}{hold}")?;
     Ok(())
 }
 
@@ -164,7 +232,7 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
         }
         return Ok(());
     }
-    let mut table = Table::new(["cursor", " position", " lag", " generation", " of log"]);
+    let mut table = Table::new(["cursor", " position", " lag", " generation", " of log", "hold"]);
     for cursor in &cursors {
         let or_dash = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
         table.row([
@@ -173,6 +241,7 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
             &or_dash(cursor.lag()),
             &cursor.generation,
             &or_dash(cursor.of.map(LogId::get)),
+            &JsonCursorHold::of(cursor).map_or("-", |hold| hold.state),
         ]);
     }
     table.write(&mut output::for_people(), "")?;
@@ -204,6 +273,8 @@ struct JsonCursor<'a> {
     #[serde(skip_serializing_if = "String::is_empty")]
     metadata: String,
     committed_at_ms: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hold: Option<JsonCursorHold>,
     start: u64,
     end: u64,
 }
@@ -218,6 +289,7 @@ impl<'a> From<&'a CursorDescription> for JsonCursor<'a> {
             of: cursor.of.map(LogId::get),
             metadata: String::from_utf8_lossy(&cursor.metadata).into_owned(),
             committed_at_ms: cursor.committed_at.get(),
+            hold: JsonCursorHold::of(cursor),
             start: cursor.range.start().get(),
             end: cursor.range.end().get(),
         }

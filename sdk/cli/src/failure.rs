@@ -5,8 +5,8 @@ use std::fmt::Display;
 use std::io;
 
 use quipu_sdk::{
-    AlterLogError, AppendError, ConfigError, CreateLogError, CursorError, DeleteLogError, GroupError, LeaseError,
-    LogError, NameError, ReadError, RequestError, SendError, TrimError, WriterError,
+    AlterLogError, AppendError, ConfigError, CreateLogError, CursorError, DeleteLogError, GroupError, LogError,
+    NameError, ReadError, RequestError, SendError, TrimError, WriterError,
 };
 
 /// Exit codes of failures. Scripts rely on them.
@@ -166,12 +166,6 @@ impl From<DeleteLogError> for Failure {
 
 impl From<TrimError> for Failure {
     fn from(error: TrimError) -> Self {
-        Self::from_change(&error, error.is_retryable(), error.has_no_side_effects())
-    }
-}
-
-impl From<LeaseError> for Failure {
-    fn from(error: LeaseError) -> Self {
         Self::from_change(&error, error.is_retryable(), error.has_no_side_effects())
     }
 }

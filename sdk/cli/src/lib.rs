@@ -16,7 +16,7 @@ mod cursor;
 mod decode;
 pub mod failure;
 mod group;
-mod lease;
+mod hold;
 pub mod lines;
 mod log;
 mod log_argument;
@@ -60,8 +60,6 @@ enum Command {
     Writer(writer::WriterCommand),
     #[command(subcommand)]
     Group(group::GroupCommand),
-    #[command(subcommand)]
-    Lease(lease::LeaseCommand),
     Status(status::StatusArguments),
     Top(top::TopArguments),
     LogLevel(log_level::LogLevelArguments),
@@ -93,7 +91,6 @@ impl ClientCommand {
             Command::Cursor(command) => command.run(&client()?).await,
             Command::Writer(command) => command.run(&client()?).await,
             Command::Group(command) => command.run(&client()?, environment).await,
-            Command::Lease(command) => command.run(&client()?).await,
             Command::Status(arguments) => status::run(&arguments, &client()?).await,
             Command::LogLevel(arguments) => log_level::run(&arguments, &client()?).await,
             // Uses a client with a shorter time limit.

@@ -11,8 +11,8 @@ use serde::Serialize;
 
 use super::failure::Failure;
 
-/// Leases that protect at least this many bytes are reported before the disk is full.
-const LARGE_LEASE_BYTES: u64 = 100_000_000;
+/// Holds that keep at least this many bytes are reported before the disk is full.
+const LARGE_HOLD_BYTES: u64 = 100_000_000;
 
 /// Show the nodes and the number of logs.
 ///
@@ -23,7 +23,7 @@ const LARGE_LEASE_BYTES: u64 = 100_000_000;
 /// behind if it is negative.
 ///
 /// Lines below the table report nodes that cannot lead logs, trim logs or accept appends, and the
-/// logs and leases that fill a disk. They also report large logs that keep old records for longer
+/// logs and holds that fill a disk. They also report large logs that keep old records for longer
 /// because a clock jumped, and until when.
 #[derive(Debug, Args)]
 pub(crate) struct StatusArguments {
@@ -99,7 +99,7 @@ fn problems(status: &ClusterStatus) -> Vec<String> {
         }
     }
     // Each log once, even if several nodes report it.
-    let is_large = |usage: &&DiskUsage| usage.lease.is_some() && usage.bytes >= LARGE_LEASE_BYTES;
+    let is_large = |usage: &&DiskUsage| usage.hold.is_some() && usage.bytes >= LARGE_HOLD_BYTES;
     let large = status.nodes.iter().flat_map(|node| &node.largest_logs).filter(is_large);
     problems.extend(large.filter(|usage| named.insert(&usage.log)).map(ToString::to_string));
     let logs = status.nodes.iter().flat_map(|node| &node.largest_logs);
@@ -143,21 +143,21 @@ struct JsonLowSpace {
 struct JsonUsage<'a> {
     log: &'a str,
     bytes: u64,
-    lease_holder: Option<&'a str>,
-    lease_until_ms: Option<i64>,
+    hold_cursor: Option<&'a str>,
+    hold_until_ms: Option<i64>,
     /// Time when the oldest records are trimmed, if a jump of a clock delays that.
     retention_delayed_until_ms: Option<i64>,
 }
 
 impl<'a> From<&'a DiskUsage> for JsonUsage<'a> {
     fn from(usage: &'a DiskUsage) -> Self {
-        let DiskUsage { log, bytes, lease, delay } = usage;
-        let lease = lease.as_ref();
+        let DiskUsage { log, bytes, hold, delay } = usage;
+        let hold = hold.as_ref();
         Self {
             log,
             bytes: *bytes,
-            lease_holder: lease.map(|lease| lease.holder.as_str()),
-            lease_until_ms: lease.map(|lease| lease.until.get()),
+            hold_cursor: hold.map(|hold| hold.cursor.as_str()),
+            hold_until_ms: hold.map(|hold| hold.until.get()),
             retention_delayed_until_ms: delay.map(|delay| delay.until.get()),
         }
     }
@@ -200,12 +200,12 @@ const fn state_name(state: NodeState) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use quipu_sdk::{DiskLease, RetentionDelay, Timestamp};
+    use quipu_sdk::{DiskHold, RetentionDelay, Timestamp};
 
     use super::*;
 
     fn node(id: u64) -> NodeStatus {
-        let lease = DiskLease { holder: "nightly-report".to_owned(), until: Timestamp::new(1_800_178_200_000) };
+        let hold = DiskHold { cursor: "nightly-report".to_owned(), until: Timestamp::new(1_800_178_200_000) };
         NodeStatus {
             id: NodeId::new(id),
             address: format!("127.0.0.1:{}", 7000 + id),
@@ -221,8 +221,8 @@ mod tests {
             disk_stalled: None,
             low_space: None,
             largest_logs: vec![
-                DiskUsage { log: "events".to_owned(), bytes: 251_000_000, lease: Some(lease), delay: None },
-                DiskUsage { log: "orders".to_owned(), bytes: 200_000_000, lease: None, delay: None },
+                DiskUsage { log: "events".to_owned(), bytes: 251_000_000, hold: Some(hold), delay: None },
+                DiskUsage { log: "orders".to_owned(), bytes: 200_000_000, hold: None, delay: None },
             ],
         }
     }
@@ -233,15 +233,15 @@ mod tests {
     }
 
     #[test]
-    fn full_disk_is_explained_by_the_logs_and_leases_that_fill_it() {
-        let lease = "251 MB of events are kept for nightly-report until 17 January 2027, 09:30 UTC";
-        assert_eq!(problems_of([node(1), node(2)]), [lease], "before the disk is full, and once");
+    fn full_disk_is_explained_by_the_logs_and_holds_that_fill_it() {
+        let hold = "251 MB of events are kept for nightly-report until 17 January 2027, 09:30 UTC";
+        assert_eq!(problems_of([node(1), node(2)]), [hold], "before the disk is full, and once");
         let low_space = Some(LowSpace { free_bytes: 12_000_000, needed_bytes: 536_870_912 });
         assert_eq!(
             problems_of([node(1), NodeStatus { low_space, ..node(2) }]),
             [
                 "node 2 rejects appends: its disk has 12 MB free and needs 536 MB (storage.low_space_bytes)",
-                &format!("  {lease}"),
+                &format!("  {hold}"),
                 "  orders has 200 MB",
             ]
         );
@@ -273,7 +273,7 @@ mod tests {
     fn log_that_keeps_old_records_after_a_clock_jump_is_named() {
         let delay =
             RetentionDelay { uncounted: Duration::from_secs(29 * 86_400), until: Timestamp::new(1_800_178_200_000) };
-        let usage = DiskUsage { log: "orders".to_owned(), bytes: 7, lease: None, delay: Some(delay) };
+        let usage = DiskUsage { log: "orders".to_owned(), bytes: 7, hold: None, delay: Some(delay) };
         assert_eq!(
             problems_of([NodeStatus { largest_logs: vec![usage], ..node(1) }]),
             [format!("orders: {delay}")],

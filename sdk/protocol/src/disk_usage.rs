@@ -12,17 +12,17 @@ pub struct DiskUsage {
     pub log: String,
     /// Bytes of its batches.
     pub bytes: u64,
-    /// Lease that protects them from trims, if one protects more than half of the log.
-    pub lease: Option<DiskLease>,
+    /// Hold that keeps them, if one keeps more than half of the log.
+    pub hold: Option<DiskHold>,
     /// Reason why records are kept past their retention time. Set if the node leads the log.
     pub delay: Option<RetentionDelay>,
 }
 
-/// A lease that protects much of a log.
+/// A hold that keeps much of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DiskLease {
-    /// Holder of the lease.
-    pub holder: String,
+pub struct DiskHold {
+    /// Name of its cursor.
+    pub cursor: String,
     /// Time at which it ends.
     pub until: Timestamp,
 }
@@ -64,35 +64,35 @@ impl fmt::Display for RetentionDelay {
 
 impl From<v1::DiskUsage> for DiskUsage {
     fn from(usage: v1::DiskUsage) -> Self {
-        let v1::DiskUsage { log, bytes, lease_holder, lease_until, uncounted_ms, trimmed_at } = usage;
-        let lease = DiskLease { holder: lease_holder, until: Timestamp::new(lease_until) };
-        let lease = Some(lease).filter(|lease| !lease.holder.is_empty());
-        Self { log, bytes, lease, delay: RetentionDelay::of_fields(uncounted_ms, trimmed_at) }
+        let v1::DiskUsage { log, bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at } = usage;
+        let hold = DiskHold { cursor: hold_cursor, until: Timestamp::new(hold_until) };
+        let hold = Some(hold).filter(|hold| !hold.cursor.is_empty());
+        Self { log, bytes, hold, delay: RetentionDelay::of_fields(uncounted_ms, trimmed_at) }
     }
 }
 
 impl From<DiskUsage> for v1::DiskUsage {
     fn from(usage: DiskUsage) -> Self {
-        let DiskUsage { log, bytes, lease, delay } = usage;
-        let (lease_holder, lease_until) = lease.map(|it| (it.holder, it.until.get())).unwrap_or_default();
+        let DiskUsage { log, bytes, hold, delay } = usage;
+        let (hold_cursor, hold_until) = hold.map(|it| (it.cursor, it.until.get())).unwrap_or_default();
         let (uncounted_ms, trimmed_at) = RetentionDelay::fields(delay);
-        Self { log, bytes, lease_holder, lease_until, uncounted_ms, trimmed_at }
+        Self { log, bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at }
     }
 }
 
 impl From<DiskUsage> for peer::DiskUsage {
     fn from(usage: DiskUsage) -> Self {
-        let v1::DiskUsage { log, bytes, lease_holder, lease_until, uncounted_ms, trimmed_at } = usage.into();
-        Self { log, bytes, lease_holder, lease_until, uncounted_ms, trimmed_at }
+        let v1::DiskUsage { log, bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at } = usage.into();
+        Self { log, bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at }
     }
 }
 
 impl fmt::Display for DiskUsage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { log, bytes, lease, .. } = self;
-        match lease {
-            Some(DiskLease { holder, until }) => {
-                write!(f, "{} of {log} are kept for {holder}{}", ByteCount(*bytes), Until(*until))
+        let Self { log, bytes, hold, .. } = self;
+        match hold {
+            Some(DiskHold { cursor, until }) => {
+                write!(f, "{} of {log} are kept for {cursor}{}", ByteCount(*bytes), Until(*until))
             }
             None => write!(f, "{log} has {}", ByteCount(*bytes)),
         }
@@ -132,7 +132,7 @@ impl fmt::Display for TimeSpan {
     }
 }
 
-/// End of a lease in UTC, to the minute. Empty if the year has more than four digits.
+/// End of a hold in UTC, to the minute. Empty if the year has more than four digits.
 struct Until(Timestamp);
 
 impl fmt::Display for Until {
@@ -175,14 +175,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn disk_usage_names_the_log_and_the_lease_that_pins_it() {
-        let lease = |until| Some(DiskLease { holder: "nightly-report".to_owned(), until: Timestamp::new(until) });
-        let said = |bytes, lease| DiskUsage { log: "events".to_owned(), bytes, lease, delay: None }.to_string();
+    fn disk_usage_names_the_log_and_the_hold_that_keeps_it() {
+        let hold = |until| Some(DiskHold { cursor: "nightly-report".to_owned(), until: Timestamp::new(until) });
+        let said = |bytes, hold| DiskUsage { log: "events".to_owned(), bytes, hold, delay: None }.to_string();
         assert_eq!(
-            said(251_900_000, lease(1_800_178_259_999)),
+            said(251_900_000, hold(1_800_178_259_999)),
             "251 MB of events are kept for nightly-report until 17 January 2027, 09:30 UTC"
         );
-        assert_eq!(said(1_999, lease(i64::MAX)), "1999 bytes of events are kept for nightly-report");
+        assert_eq!(said(1_999, hold(i64::MAX)), "1999 bytes of events are kept for nightly-report");
         assert_eq!(said(2_000, None), "events has 2 kB");
         assert_eq!(said(u64::MAX, None), "events has 18446744 TB");
     }

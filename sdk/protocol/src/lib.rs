@@ -20,7 +20,7 @@ mod read_response;
 pub mod refusals;
 pub mod transport;
 
-pub use disk_usage::{ByteCount, DiskLease, DiskUsage, RetentionDelay, TimeSpan};
+pub use disk_usage::{ByteCount, DiskHold, DiskUsage, RetentionDelay, TimeSpan};
 pub use environment::trace_context as trace;
 pub use identifiers::{
     BootCount, ClusterId, Generation, Incarnation, Index, LogId, MemberId, NodeId, ProducerEpoch, ProducerId,

@@ -296,19 +296,10 @@ refusals! {
         status: FailedPrecondition, retry: OtherReplica, changed: Nothing,
         message: format!("node {node} has applied up to {end} and not yet up to {at_least}");
 
-    /// A trim would delete records that `leases` protect.
-    strands_leases(leases: Vec<v1::Lease>) => StrandsLeases { ..within_a_header(leases) },
+    /// A trim would delete records that cursors hold.
+    records_held(holds: Vec<v1::Hold>) => RecordsHeld { ..within_a_header(holds) },
         status: FailedPrecondition, retry: Never, changed: Nothing,
-        message: protected(&leases);
-
-    /// The lease is not held, so that it cannot be renewed or released. `grant` is the number of
-    /// the holder's present one.
-    lease_not_held(holder: &str, grant: Option<u64>) => LeaseNotHeld { holder: holder.to_owned(), grant },
-        status: FailedPrecondition, retry: Never, changed: Nothing,
-        message: match grant {
-            None => format!("{holder:?} holds no lease of the log: it has expired, or a forced trim has ended it"),
-            Some(grant) => format!("{holder:?} has been granted another lease since: number {grant}"),
-        };
+        message: held(&holds);
 
     /// A call for the cluster `expected` has reached `node`, which belongs to `cluster`.
     other_cluster(node: NodeId, cluster: ClusterId, expected: ClusterId) => OtherCluster {
@@ -344,6 +335,10 @@ fn cursor_reason(reason: &Reason) -> String {
         }
         Reason::BeyondEnd(beyond) => format!("the position lies beyond the log's end, which is {}", beyond.end),
         Reason::TooMany(many) => format!("the log has no room for another one: max_cursors is {}", many.limit),
+        Reason::HoldBeforeStart(log) => format!("it cannot hold trimmed records: the log starts at {}", log.start),
+        Reason::HoldOfOtherLog(_) => "it can hold only the log that stores it".to_owned(),
+        Reason::TooManyHolds(many) => format!("the log has no room for another hold: max_holds is {}", many.limit),
+        Reason::Holds(_) => "it holds records: release its hold first".to_owned(),
     }
 }
 
@@ -351,8 +346,8 @@ fn cursor_reason(reason: &Reason) -> String {
 /// 16 KiB.
 const MAX_MESSAGE_BYTES: usize = 1024;
 
-/// Maximum size of the leases in an error, for the same reason.
-const MAX_LEASES_BYTES: usize = 4096;
+/// Maximum size of the holds in an error, for the same reason.
+const MAX_HOLDS_BYTES: usize = 4096;
 
 fn shortened(mut message: String) -> String {
     if message.len() > MAX_MESSAGE_BYTES {
@@ -363,27 +358,27 @@ fn shortened(mut message: String) -> String {
     message
 }
 
-/// Number of leases that fit into a header.
-fn fitting(leases: &[v1::Lease]) -> usize {
+/// Number of holds that fit into a header.
+fn fitting(holds: &[v1::Hold]) -> usize {
     let mut bytes = 0;
-    let fits = |lease: &&v1::Lease| {
-        bytes += prost::encoding::message::encoded_len(1, *lease);
-        bytes <= MAX_LEASES_BYTES
+    let fits = |hold: &&v1::Hold| {
+        bytes += prost::encoding::message::encoded_len(1, *hold);
+        bytes <= MAX_HOLDS_BYTES
     };
-    leases.iter().take_while(fits).count()
+    holds.iter().take_while(fits).count()
 }
 
-/// The leases that fit into a header, and the number of the others.
-fn within_a_header(mut leases: Vec<v1::Lease>) -> v1::StrandsLeases {
-    let (all, fitting) = (leases.len(), fitting(&leases));
-    leases.truncate(fitting);
-    v1::StrandsLeases { leases, more: (all - fitting) as u64 }
+/// The holds that fit into a header, and the number of the others.
+fn within_a_header(mut holds: Vec<v1::Hold>) -> v1::RecordsHeld {
+    let (all, fitting) = (holds.len(), fitting(&holds));
+    holds.truncate(fitting);
+    v1::RecordsHeld { holds, more: (all - fitting) as u64 }
 }
 
-fn protected(leases: &[v1::Lease]) -> String {
-    let name = |lease: &v1::Lease| format!("{:?} (from offset {})", lease.holder, lease.offset);
-    let named: Vec<String> = leases[..fitting(leases)].iter().map(name).collect();
-    format!("trim would delete records protected by {} leases: {}", leases.len(), named.join(", "))
+fn held(holds: &[v1::Hold]) -> String {
+    let name = |hold: &v1::Hold| format!("{:?} (from offset {})", hold.cursor, hold.offset);
+    let named: Vec<String> = holds[..fitting(holds)].iter().map(name).collect();
+    format!("trim would delete records held by cursors: {}", named.join(", "))
 }
 
 /// An error of each kind, in the order of the table.
@@ -422,8 +417,7 @@ pub(crate) fn one_of_each_kind() -> Vec<v1::Error> {
         v1::Error::no_such_replica(node, vec![peer(1)]),
         v1::Error::too_stale(v1::TooStale { node: 4, age_ms: Some(9), ..v1::TooStale::default() }),
         v1::Error::not_yet_applied(node, Offset::new(9), Offset::new(5)),
-        v1::Error::strands_leases(vec![v1::Lease::default()]),
-        v1::Error::lease_not_held("replica-7", None),
+        v1::Error::records_held(vec![v1::Hold::default()]),
         v1::Error::other_cluster(node, ClusterId::new(7), ClusterId::new(8)),
     ];
     let named: Vec<&str> = errors.iter().filter_map(|error| Some(error.kind.as_ref()?.refusal().name)).collect();
@@ -453,18 +447,15 @@ mod tests {
     }
 
     #[test]
-    fn leases_beyond_the_size_of_a_header_are_only_counted() {
-        let lease =
-            |n: u64| v1::Lease { holder: format!("{n:0256}"), offset: n, until: i64::MAX, ..v1::Lease::default() };
-        let error = v1::Error::strands_leases((0..100).map(lease).collect());
-        let Some(Kind::StrandsLeases(strands)) = &error.kind else { panic!("{error:?}") };
-        assert!((10..20).contains(&strands.leases.len()), "{}", strands.leases.len());
-        assert_eq!(strands.leases.len() as u64 + strands.more, 100);
-        assert!(tonic::Status::from(error).details().len() < MAX_LEASES_BYTES + 2 * MAX_MESSAGE_BYTES);
-        let few = v1::Error::strands_leases((0..5).map(lease).collect());
-        assert!(
-            matches!(few.kind, Some(Kind::StrandsLeases(strands)) if strands.leases.len() == 5 && strands.more == 0)
-        );
+    fn holds_beyond_the_size_of_a_header_are_only_counted() {
+        let hold = |n: u64| v1::Hold { cursor: format!("{n:0256}"), offset: n, until: i64::MAX };
+        let error = v1::Error::records_held((0..100).map(hold).collect());
+        let Some(Kind::RecordsHeld(refused)) = &error.kind else { panic!("{error:?}") };
+        assert!((10..20).contains(&refused.holds.len()), "{}", refused.holds.len());
+        assert_eq!(refused.holds.len() as u64 + refused.more, 100);
+        assert!(tonic::Status::from(error).details().len() < MAX_HOLDS_BYTES + 2 * MAX_MESSAGE_BYTES);
+        let few = v1::Error::records_held((0..5).map(hold).collect());
+        assert!(matches!(few.kind, Some(Kind::RecordsHeld(refused)) if refused.holds.len() == 5 && refused.more == 0));
     }
 
     #[test]

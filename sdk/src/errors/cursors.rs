@@ -55,6 +55,24 @@ pub enum CursorRefusal {
         /// Maximum number of cursors.
         limit: u64,
     },
+    /// The cursor would hold records that are trimmed already.
+    #[error("it cannot hold trimmed records: the log starts at {start}")]
+    HoldBeforeStart {
+        /// The log's start.
+        start: Offset,
+    },
+    /// The cursor would hold a position in another log. Hold it with a cursor of that log.
+    #[error("it can hold only the log that stores it")]
+    HoldOfOtherLog,
+    /// The log has as many active holds as it may have.
+    #[error("the log cannot have another hold: max_holds is {limit}")]
+    TooManyHolds {
+        /// Maximum number of active holds.
+        limit: u64,
+    },
+    /// A cursor with an active hold cannot be deleted.
+    #[error("it holds records: release its hold first")]
+    Holds,
 }
 
 impl CursorRefusal {
@@ -69,6 +87,10 @@ impl CursorRefusal {
             },
             Reason::BeyondEnd(v1::CursorBeyondEnd { end }) => Self::BeyondEnd { end: Offset::new(end) },
             Reason::TooMany(v1::TooManyCursors { limit }) => Self::TooMany { limit },
+            Reason::HoldBeforeStart(log) => Self::HoldBeforeStart { start: Offset::new(log.start) },
+            Reason::HoldOfOtherLog(_) => Self::HoldOfOtherLog,
+            Reason::TooManyHolds(v1::TooManyHolds { limit }) => Self::TooManyHolds { limit },
+            Reason::Holds(_) => Self::Holds,
         })
     }
 }

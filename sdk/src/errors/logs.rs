@@ -6,7 +6,7 @@ use quipu_protocol::{LogName, v1};
 use super::operation::operation_error;
 use super::{CallError, Refusal, RequestError};
 use crate::wire::FromMessage;
-use crate::{Lease, LogConfig};
+use crate::{Hold, LogConfig};
 
 operation_error! {
     /// Error of creating a log.
@@ -102,12 +102,12 @@ impl DeleteLogError {
 operation_error! {
     /// Error of trimming a log.
     TrimError on a log {
-        /// The trim would delete records that leases protect.
-        #[error("trim would delete records protected by leases: {}", named(.leases, *.more))]
-        StrandsLeases {
-            /// These leases, sorted by holder. The node may leave some out.
-            leases: Vec<Lease>,
-            /// Number of leases that are left out.
+        /// The trim would delete records that cursors hold.
+        #[error("trim would delete records held by cursors: {}", named(.holds, *.more))]
+        RecordsHeld {
+            /// These holds, sorted by cursor. The node may leave some out.
+            holds: Vec<Hold>,
+            /// Number of holds that are left out.
             more: u64,
         },
     }
@@ -116,17 +116,17 @@ operation_error! {
 impl TrimError {
     fn refused(_: &LogName, kind: &Kind) -> Option<Self> {
         match kind {
-            Kind::StrandsLeases(v1::StrandsLeases { leases, more }) => {
-                Some(Self::StrandsLeases { leases: leases.iter().cloned().map(FromMessage::of).collect(), more: *more })
+            Kind::RecordsHeld(v1::RecordsHeld { holds, more }) => {
+                Some(Self::RecordsHeld { holds: holds.iter().cloned().map(FromMessage::of).collect(), more: *more })
             }
             _ => None,
         }
     }
 }
 
-fn named(leases: &[Lease], more: u64) -> String {
+fn named(holds: &[Hold], more: u64) -> String {
     let named: Vec<String> =
-        leases.iter().map(|lease| format!("{} (from offset {})", lease.holder, lease.offset)).collect();
+        holds.iter().map(|hold| format!("{} (from offset {})", hold.cursor, hold.offset)).collect();
     let others = if more > 0 { format!(" and {more} more") } else { String::new() };
     named.join(", ") + &others
 }

@@ -9,7 +9,6 @@
 mod append;
 mod cursors;
 mod groups;
-mod leases;
 mod logs;
 mod operation;
 mod read;
@@ -19,7 +18,6 @@ mod request;
 pub use append::{AppendError, SendError};
 pub use cursors::{CursorError, CursorRefusal};
 pub use groups::{GroupError, PositionError};
-pub use leases::LeaseError;
 pub use logs::{AlterLogError, CreateLogError, DeleteLogError, LogError, TrimError, WriterError};
 pub use read::ReadError;
 pub(crate) use refusal::{CallError, Refusal};

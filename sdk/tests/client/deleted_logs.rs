@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::fake::{FakeCluster, log};
 use quipu_protocol::v1;
 use quipu_sdk::{
-    AlterLogError, AppendId, ConfigError, Consistency, Cursor, CursorError, DeleteLogError, LeaseError, LogAlteration,
-    LogError, LogRef, Offset, ProducerConfig, ProducerEpoch, ProducerId, ReadError, ReaderConfig, Sequence, TrimError,
+    AlterLogError, AppendId, ConfigError, Consistency, Cursor, CursorError, DeleteLogError, LogAlteration, LogError,
+    LogRef, Offset, ProducerConfig, ProducerEpoch, ProducerId, ReadError, ReaderConfig, Sequence, TrimError,
     WriterEpoch, WriterError,
 };
 
@@ -42,30 +42,14 @@ async fn retried_cursor_call_never_reaches_a_new_log_of_the_same_name() {
     gone(meets_another_log(&cluster, mine.commit(Offset::new(0))).await.expect_err("its log is gone"));
     gone(meets_another_log(&cluster, cursor(&cluster).claim(1)).await.expect_err("its log is gone"));
     gone(meets_another_log(&cluster, cursor(&cluster).delete()).await.expect_err("its log is gone"));
+    cursor(&cluster).hold(Offset::new(0), MINUTE).await.expect("held");
+    gone(meets_another_log(&cluster, cursor(&cluster).release()).await.expect_err("its log is gone"));
 
     let late = mine.commit(Offset::new(0)).await.expect_err("it keeps to its log");
     assert!(matches!(&late, CursorError::UnknownLog { maybe_done: false, .. }), "{late}");
     assert!(mine.get().await.is_err() && late.has_no_side_effects());
     cursor(&cluster).commit(Offset::new(0)).await.expect("another one is the new log's");
     assert_eq!(cluster.marks(), 1);
-}
-
-#[tokio::test]
-async fn retried_lease_call_never_reaches_a_new_log_of_the_same_name() {
-    let cluster = FakeCluster::start(3).await;
-    let client = cluster.client();
-    let gone = |error: LeaseError| {
-        assert!(matches!(&error, LeaseError::UnknownLog { maybe_done: true, log: gone } if *gone == log()), "{error}");
-        assert!(!error.has_no_side_effects() && !error.is_retryable());
-    };
-    let log = log();
-    let hold = || client.hold_lease(&log, "replica-7", None, MINUTE);
-    gone(meets_another_log(&cluster, hold()).await.expect_err("its log is gone"));
-    let held = hold().await.expect("the new log grants one");
-    gone(meets_another_log(&cluster, client.renew_lease(&log, &held, None, MINUTE)).await.expect_err("it is gone"));
-    gone(meets_another_log(&cluster, client.release_lease(&log, &held)).await.expect_err("it is gone"));
-    let late = client.renew_lease(&log, &held, None, MINUTE).await.expect_err("it keeps to its log");
-    assert!(matches!(&late, LeaseError::UnknownLog { maybe_done: false, .. }), "{late}");
 }
 
 #[tokio::test]
@@ -80,7 +64,7 @@ async fn retried_trim_never_reaches_a_new_log_of_the_same_name() {
     let id = client.describe_log(&log).await.expect("there").log.id;
     cluster.replace_log();
     cluster.fill(&["c", "d"]);
-    let error = client.trim_past_leases(LogRef::new(&log, id), Offset::new(1)).await.expect_err("another log's");
+    let error = client.trim_past_holds(LogRef::new(&log, id), Offset::new(1)).await.expect_err("another log's");
     assert!(matches!(&error, TrimError::UnknownLog { maybe_done: false, .. }) && error.has_no_side_effects());
     assert_eq!(cluster.marks(), 0, "the new log is as it was");
     client.trim(&log, Offset::new(1)).await.expect("it is the one that has the name");

@@ -6,7 +6,7 @@ mod deleted_logs;
 mod examples;
 mod fake;
 mod frozen;
-mod leases;
+mod holds;
 mod producing;
 mod reading;
 mod requests;

@@ -7,8 +7,8 @@ use futures_util::StreamExt as _;
 use quipu_protocol::v1;
 use quipu_sdk::{
     AlterLogError, Client, ClientConfig, Codecs, Compression, ConfigError, Consistency, CreateLogError, DeleteLogError,
-    Lease, LeaseError, LogAlteration, LogConfig, LogError, LogName, NodeId, Offset, OffsetRange, ProducerConfig,
-    RequestError, Timestamp, TrimError, system,
+    LogAlteration, LogConfig, LogError, LogName, NodeId, Offset, OffsetRange, ProducerConfig, RequestError, TrimError,
+    system,
 };
 
 #[tokio::test]
@@ -186,13 +186,6 @@ async fn refusal_after_a_possibly_executed_attempt_is_no_definite_failure() {
     };
     let unknown = v1::Error::unknown_log("orders");
     let config = LogConfig::default();
-    let lease = Lease {
-        log: client.describe_log(&log()).await.expect("there").log.id,
-        holder: "a".to_owned(),
-        grant: 1,
-        offset: Offset::ZERO,
-        until: Timestamp::default(),
-    };
     for unclear in [false, true] {
         script(unclear, &v1::Error::too_few_nodes(3, 1));
         let error = client.create_log(&log(), config).await.expect_err("refused");
@@ -214,15 +207,10 @@ async fn refusal_after_a_possibly_executed_attempt_is_no_definite_failure() {
         assert_eq!(error.has_no_side_effects(), !unclear, "{error}");
         assert!(matches!(error, TrimError::UnknownLog { maybe_done, .. } if maybe_done == unclear), "{error}");
 
-        script(unclear, &v1::Error::strands_leases(Vec::new()));
+        script(unclear, &v1::Error::records_held(Vec::new()));
         let error = client.trim(&log(), Offset::new(1)).await.expect_err("refused");
         assert_eq!(error.has_no_side_effects(), !unclear, "{error}");
-        assert_eq!(matches!(error, TrimError::StrandsLeases { .. }), !unclear, "{error}");
-
-        script(unclear, &v1::Error::lease_not_held("a", None));
-        let error = client.renew_lease(&log(), &lease, None, Duration::from_secs(1)).await.expect_err("refused");
-        assert_eq!(error.has_no_side_effects(), !unclear, "{error}");
-        assert_eq!(matches!(error, LeaseError::NotHeld { .. }), !unclear, "{error}");
+        assert_eq!(matches!(error, TrimError::RecordsHeld { .. }), !unclear, "{error}");
 
         script(unclear, &unknown);
         let error = client.delete_log(&log()).await.expect_err("refused");

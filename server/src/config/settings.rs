@@ -140,7 +140,7 @@ settings! {
         append_queue_bytes = "log.append_queue_bytes", Bytes, LogOptions::APPEND_QUEUE_BYTES, MIB => 4 * GIB,
             "Maximum size of the appends that wait on one log. Further ones are rejected as overloaded. A single batch is always accepted.";
         cursor_commit_interval_ms = "log.cursor_commit_interval_ms", Milliseconds, ms(LogOptions::CURSOR_COMMIT_INTERVAL), 0 => 60_000,
-            "Minimum interval between entries that contain only cursor commits and lease renewals. Those that arrive in between are written together, or with the next append.";
+            "Minimum interval between entries that contain only cursor commits. Those that arrive in between are written together, or with the next append.";
         max_clock_skew_ms = "retention.max_clock_skew_ms", Milliseconds, ms(NodeConfig::MAX_CLOCK_SKEW), 1_000 => 86_400_000,
             "Maximum difference between this node's clock and the median of its peers' clocks. While it may be larger, or no peer was reachable for a minute, the node trims no log by age. Logs that it leads then use the median for their timestamps.";
         segment_bytes = "journal.segment_bytes", Bytes, JOURNAL.segment_bytes, MIB => 4 * GIB,

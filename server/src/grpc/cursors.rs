@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use quipu_protocol::v1::cursors_server::Cursors;
 use quipu_protocol::{CursorName, LogId, Offset, stored, v1};
-use quipu_raft::{Cursor, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSORS};
+use quipu_raft::{Cursor, CursorHold, HoldState, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSORS};
 use tonic::{Request, Response, Status};
 
 use super::{log_ref, status};
@@ -72,6 +72,13 @@ impl CursorsService {
         let (log, deleted) = cursors::delete(&self.shared, log_ref(&log, log_id)?, &cursor).await?;
         Ok(v1::DeleteCursorResponse { deleted, log_id: log.get() })
     }
+
+    async fn release(&self, request: v1::ReleaseHoldRequest) -> Result<v1::ReleaseHoldResponse, v1::Error> {
+        let v1::ReleaseHoldRequest { log, cursor, number, log_id } = request;
+        let cursor = cursor_name(&cursor)?;
+        let (log, released) = cursors::release(&self.shared, log_ref(&log, log_id)?, &cursor, number).await?;
+        Ok(v1::ReleaseHoldResponse { released, log_id: log.get() })
+    }
 }
 
 #[tonic::async_trait]
@@ -112,6 +119,14 @@ impl Cursors for CursorsService {
     ) -> Result<Response<v1::DeleteCursorResponse>, Status> {
         let _busy = self.shared.active_requests.token();
         self.delete(request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn release_hold(
+        &self,
+        request: Request<v1::ReleaseHoldRequest>,
+    ) -> Result<Response<v1::ReleaseHoldResponse>, Status> {
+        let _busy = self.shared.active_requests.token();
+        self.release(request.into_inner()).await.map(Response::new).map_err(status)
     }
 }
 
@@ -159,6 +174,7 @@ fn command(commit: v1::CursorCommit) -> stored::CommitCursor {
             Asked::NoPosition(_) => Expected::NoPosition(stored::Blank {}),
         }),
         request_id: 0,
+        hold_ms: commit.hold_ms,
     }
 }
 
@@ -170,5 +186,18 @@ fn message(name: String, cursor: Cursor) -> v1::Cursor {
         generation: cursor.generation,
         metadata: cursor.metadata,
         committed_at: cursor.committed_at.get(),
+        hold: cursor.hold.map(hold_message),
     }
+}
+
+fn hold_message(hold: CursorHold) -> v1::CursorHold {
+    use v1::cursor_hold::State;
+    let state = match hold.state {
+        HoldState::Active => State::Active,
+        HoldState::Released => State::Released,
+        HoldState::Expired => State::Expired,
+        HoldState::TooManyBytes => State::TooManyBytes,
+        HoldState::Trimmed => State::Trimmed,
+    };
+    v1::CursorHold { number: hold.number, ms: hold.ms, state: state.into() }
 }

@@ -7,7 +7,6 @@
 mod append;
 mod cluster;
 mod cursors;
-mod leases;
 mod operator;
 mod other_cluster;
 mod reader_groups;

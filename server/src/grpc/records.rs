@@ -1,4 +1,4 @@
-//! The service `quipu.v1.Records`: appends, reads, offsets, trims, leases, writers.
+//! The service `quipu.v1.Records`: appends, reads, offsets, trims, writers.
 
 use std::sync::Arc;
 
@@ -8,14 +8,15 @@ use quipu_protocol::v1::records_server::Records;
 use quipu_protocol::v1::{self, read_request};
 use quipu_protocol::{LogId, Offset, Timestamp};
 use quipu_raft::ReadChunk;
+use quipu_raft::{HoldPolicy, Trimmed};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::append::{self, Pipeline};
-use super::{leases, log_ref, status, writers};
-use crate::services::SharedNode;
+use super::{log_ref, status, writers};
 use crate::services::log::Log;
 use crate::services::read::{self, Offsets, ReadRequest, Reader, Start};
 use crate::services::staleness::{Consistency, ReadConditions, Staleness};
+use crate::services::{SharedNode, trims};
 
 /// Serves appends and reads of the logs that this node has replicas of.
 pub(crate) struct RecordsService {
@@ -91,30 +92,17 @@ impl Records for RecordsService {
 
     async fn trim(&self, request: Request<v1::TrimRequest>) -> Result<Response<v1::TrimResponse>, Status> {
         let _busy = self.shared.active_requests.token();
-        Ok(Response::new(leases::trim(&self.shared, request.into_inner()).await.map_err(status)?))
-    }
-
-    async fn hold_lease(
-        &self,
-        request: Request<v1::HoldLeaseRequest>,
-    ) -> Result<Response<v1::HoldLeaseResponse>, Status> {
-        let _busy = self.shared.active_requests.token();
-        Ok(Response::new(leases::hold(&self.shared, request.into_inner()).await.map_err(status)?))
-    }
-
-    async fn release_lease(
-        &self,
-        request: Request<v1::ReleaseLeaseRequest>,
-    ) -> Result<Response<v1::ReleaseLeaseResponse>, Status> {
-        let _busy = self.shared.active_requests.token();
-        Ok(Response::new(leases::release(&self.shared, request.into_inner()).await.map_err(status)?))
-    }
-
-    async fn list_leases(
-        &self,
-        request: Request<v1::ListLeasesRequest>,
-    ) -> Result<Response<v1::ListLeasesResponse>, Status> {
-        Ok(Response::new(leases::list(&self.shared, request.into_inner()).await.map_err(status)?))
+        let v1::TrimRequest { log, to, force, log_id } = request.into_inner();
+        let (log, holds) =
+            (log_ref(&log, log_id).map_err(status)?, if force { HoldPolicy::End } else { HoldPolicy::Refuse });
+        let (log, Trimmed { range, ended }) =
+            trims::trim(&self.shared, log, Offset::new(to), holds).await.map_err(status)?;
+        Ok(Response::new(v1::TrimResponse {
+            start: range.start().get(),
+            end: range.end().get(),
+            ended_holds: ended.into_iter().map(trims::message).collect(),
+            log_id: log.get(),
+        }))
     }
 
     async fn acquire_writer(

@@ -24,8 +24,7 @@ pub(super) fn description(log: LogDescription) -> v1::DescribeLogResponse {
         cursors: foremost.cursors,
         cursor_bytes: foremost.cursor_bytes,
         cursor_entry_bytes: foremost.cursor_entry_bytes,
-        leases: foremost.leases,
-        lease_entry_bytes: foremost.lease_entry_bytes,
+        holds: foremost.holds.into_iter().map(hold_usage).collect(),
         uncounted_ms: foremost.uncounted_ms,
         trimmed_at: foremost.trimmed_at,
         age_retention_held,
@@ -141,7 +140,12 @@ fn low_space(low: peer::LowSpace) -> v1::LowSpace {
     v1::LowSpace { free_bytes: low.free_bytes, needed_bytes: low.needed_bytes }
 }
 
+fn hold_usage(usage: peer::HoldUsage) -> v1::HoldUsage {
+    let peer::HoldUsage { cursor, offset, until, bytes } = usage;
+    v1::HoldUsage { hold: Some(v1::Hold { cursor, offset, until }), bytes }
+}
+
 fn disk_usage(usage: peer::DiskUsage) -> v1::DiskUsage {
-    let peer::DiskUsage { log, bytes, lease_holder, lease_until, uncounted_ms, trimmed_at } = usage;
-    v1::DiskUsage { log, bytes, lease_holder, lease_until, uncounted_ms, trimmed_at }
+    let peer::DiskUsage { log, bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at } = usage;
+    v1::DiskUsage { log, bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at }
 }

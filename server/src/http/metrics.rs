@@ -18,7 +18,7 @@ use prometheus_client::registry::Registry;
 use quipu_protocol::LogId;
 use quipu_raft::group::{GroupStatus, Role};
 use quipu_raft::node::{CursorLag, FailedReplica, Gauge, ObservedLog};
-use quipu_raft::{Pinned, Skew};
+use quipu_raft::{HoldUsage, Skew};
 use quipu_storage::journal::{Counters, EntryId};
 
 use super::HttpState;
@@ -63,8 +63,8 @@ struct Snapshot {
     shown: usize,
     cursors: Vec<CursorLag>,
     cursors_left_out: usize,
-    /// Leases of the logs that are shown and led here.
-    lease_pins: Vec<(String, Pinned)>,
+    /// Holds of the logs that are shown and led here.
+    holds: Vec<(String, Vec<HoldUsage>)>,
 }
 
 impl Snapshot {
@@ -77,7 +77,7 @@ impl Snapshot {
         let logs = node.observe_logs(shown).await;
         let most = usize::try_from(shared.settings.metrics_cursors).unwrap_or(usize::MAX);
         let (cursors, cursors_left_out) = node.cursor_lags(most).await;
-        let lease_pins = node.lease_pins(&logs[..logs.len().min(shown)]);
+        let holds = node.held_records(&logs[..logs.len().min(shown)]);
         Self {
             ready: state.health.is_serving(),
             failed: node.failed().now_or_never().is_some(),
@@ -113,7 +113,7 @@ impl Snapshot {
             wake_queue_delay_seconds: node.wake_queue_delay().as_secs_f64(),
             cursors,
             cursors_left_out,
-            lease_pins,
+            holds,
             failed_replicas: node.failed_replicas(),
             shown,
         }
@@ -261,27 +261,27 @@ impl Snapshot {
         let lag = "Entries that the slowest replica has not fsynced, according to the leader";
         let led = shown().filter(|log| leads(log)).map(|log| ([("log", log.name.as_str())], furthest_behind(log)));
         page.gauges("quipu_log_replication_lag_entries", lag, led)?;
-        self.each_leased_log(page)
+        self.holds_of_each_log(page)
     }
 
-    fn each_leased_log(&self, page: &mut Page<'_>) -> fmt::Result {
-        let of = |value: fn(&Pinned) -> u64| {
-            self.lease_pins.iter().map(move |(log, pinned)| ([("log", log.as_str())], value(pinned)))
+    fn holds_of_each_log(&self, page: &mut Page<'_>) -> fmt::Result {
+        let of = |value: fn(&[HoldUsage]) -> Option<u64>| {
+            self.holds.iter().map(move |(log, holds)| ([("log", log.as_str())], value(holds).unwrap_or(0)))
         };
-        page.gauges("quipu_log_leases", "Leases in force of a log led here", of(|pinned| pinned.leases))?;
-        let records = "Records from the oldest lease of a log led here to its end, which are not trimmed";
-        page.gauges("quipu_log_lease_pinned_records", records, of(|pinned| pinned.records))?;
+        page.gauges("quipu_log_holds", "Active holds of a log led here", of(|holds| Some(holds.len() as u64)))?;
+        let records = "Records from the first held offset of a log led here to its end, which are not trimmed";
+        page.gauges("quipu_log_held_records", records, of(|holds| holds.iter().map(|it| it.records).max()))?;
         let bytes = "Bytes of the batches with these records";
-        page.gauges("quipu_log_lease_pinned_bytes", bytes, of(|pinned| pinned.bytes))
+        page.gauges("quipu_log_held_bytes", bytes, of(|holds| holds.iter().map(|it| it.bytes).max()))
     }
 
     fn each_cursor(&self, page: &mut Page<'_>) -> fmt::Result {
         let lag = "Readable records from a cursor of a log led here to the end";
-        let labelled = self
-            .cursors
-            .iter()
-            .map(|cursor| ([("log", cursor.log.as_str()), ("cursor", cursor.cursor.as_str())], cursor.records));
-        page.gauges("quipu_cursor_lag_records", lag, labelled)?;
+        let labelled =
+            || self.cursors.iter().map(|it| ([("log", it.log.as_str()), ("cursor", it.cursor.as_str())], it));
+        page.gauges("quipu_cursor_lag_records", lag, labelled().map(|(labels, cursor)| (labels, cursor.records)))?;
+        let held = labelled().filter_map(|(labels, cursor)| Some((labels, cursor.held_bytes?)));
+        page.gauges("quipu_cursor_held_bytes", "Bytes of the batches that a cursor with an active hold keeps", held)?;
         let left_out = "Cursors of the logs led here without a series of their own, beyond server.metrics_cursors";
         page.gauge("quipu_cursors_not_shown", left_out, self.cursors_left_out)
     }

@@ -26,7 +26,7 @@ pub(crate) async fn commit(
 ) -> Result<LogId, v1::Error> {
     check_metadata(&commit.metadata)?;
     let log = Log::find(shared, log).await?;
-    log.run_cursor(cursor, CursorAction::Commit(of_other_log(commit, log.id()))).await?;
+    log.run_cursor(cursor, CursorAction::Commit(for_log(commit, &log)?)).await?;
     Ok(log.id())
 }
 
@@ -84,6 +84,18 @@ pub(crate) async fn delete(shared: &SharedNode, log: LogRef, cursor: &CursorName
     Ok((log.id(), answer == CursorAnswer::Deleted { existed: true }))
 }
 
+/// Ends the hold with this number, or any if that is 0. Returns false if it was not active.
+pub(crate) async fn release(
+    shared: &SharedNode,
+    log: LogRef,
+    cursor: &CursorName,
+    number: u64,
+) -> Result<(LogId, bool), v1::Error> {
+    let log = Log::find(shared, log).await?;
+    let released = log.replica()?.release_hold(cursor.to_string(), number).await;
+    Ok((log.id(), released.map_err(|error| log.refused(error))?))
+}
+
 /// Checks the size of a cursor's metadata.
 pub(crate) fn check_metadata(metadata: &Bytes) -> Result<(), v1::Error> {
     let (limit, actual) = (MAX_CURSOR_METADATA_BYTES as u64, metadata.len() as u64);
@@ -93,10 +105,13 @@ pub(crate) fn check_metadata(metadata: &Bytes) -> Result<(), v1::Error> {
     Ok(())
 }
 
-/// Replaces the id of the cursor's own log by 0: only such positions are compared with the log's
-/// end.
-pub(super) fn of_other_log(commit: stored::CommitCursor, own: LogId) -> stored::CommitCursor {
-    if commit.of == own.get() { stored::CommitCursor { of: 0, ..commit } } else { commit }
+/// Checks a commit against the settings of `log`. Replaces the id of that log by 0: only such
+/// positions are compared with its range.
+pub(super) fn for_log(commit: stored::CommitCursor, log: &Log) -> Result<stored::CommitCursor, v1::Error> {
+    if let Some(limit) = log.replica()?.settings().max_hold_ms.filter(|limit| commit.hold_ms > *limit) {
+        return Err(v1::Error::too_large("max_hold_ms", limit, commit.hold_ms));
+    }
+    Ok(if commit.of == log.id().get() { stored::CommitCursor { of: 0, ..commit } } else { commit })
 }
 
 /// Returns the cursor with its time by the clock of the log's leader.

@@ -82,6 +82,10 @@ fn of_cursor_refusal(cursor: &str, refusal: CursorRefusal) -> v1::Error {
         }
         CursorRefusal::BeyondEnd { end } => Reason::BeyondEnd(v1::CursorBeyondEnd { end: end.get() }),
         CursorRefusal::TooMany { limit } => Reason::TooMany(v1::TooManyCursors { limit }),
+        CursorRefusal::HoldBeforeStart { start } => Reason::HoldBeforeStart(v1::HoldBeforeStart { start: start.get() }),
+        CursorRefusal::HoldOfOtherLog => Reason::HoldOfOtherLog(v1::HoldOfOtherLog {}),
+        CursorRefusal::TooManyHolds { limit } => Reason::TooManyHolds(v1::TooManyHolds { limit }),
+        CursorRefusal::Holds => Reason::Holds(v1::CursorHolds {}),
     };
     v1::Error::cursor_refused(cursor, reason)
 }

@@ -84,10 +84,10 @@ impl Log {
             return Err(shutting_down());
         }
         let producer = self.check(&batch)?.producer;
-        let (traced, bytes) = (TracedAppend::start(&self.shared, client_span), batch.len());
         for carried in &mut conditions.cursors {
-            carried.commit = carried.commit.take().map(|commit| cursors::of_other_log(commit, self.id()));
+            carried.commit = carried.commit.take().map(|commit| cursors::for_log(commit, &self)).transpose()?;
         }
+        let (traced, bytes) = (TracedAppend::start(&self.shared, client_span), batch.len());
         let outcome = self.replica.append_for(batch, conditions, traced.as_ref().map(TracedAppend::context));
         let Self { name, shared, .. } = self;
         Ok(async move {

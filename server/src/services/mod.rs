@@ -16,7 +16,6 @@
 
 pub(crate) mod cursors;
 mod error_mapping;
-pub(crate) mod leases;
 pub(crate) mod log;
 pub(crate) mod logs;
 mod metrics;
@@ -24,6 +23,7 @@ pub(crate) mod read;
 pub(crate) mod reader_groups;
 pub(crate) mod staleness;
 mod traced_append;
+pub(crate) mod trims;
 pub(crate) mod windows;
 pub(crate) mod writers;
 

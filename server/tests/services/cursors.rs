@@ -37,7 +37,7 @@ async fn prompt() -> Node {
 }
 
 impl Node {
-    fn cursors(&self) -> CursorsClient<Channel> {
+    pub(crate) fn cursors(&self) -> CursorsClient<Channel> {
         CursorsClient::new(self.channel())
     }
 

@@ -54,8 +54,8 @@ fn assert_well_formed(operations: &[Operation]) {
             Outcome::End { .. } => matches!(call, Call::End),
             Outcome::LocalEnd { .. } => matches!(call, Call::LocalEnd { .. }),
             Outcome::Cursor(_) => matches!(call, Call::Cursor { .. }),
-            Outcome::Lease(_) => matches!(call, Call::Lease { .. }),
-            Outcome::Trimmed { .. } | Outcome::Strands { .. } => matches!(call, Call::Trim { .. }),
+            Outcome::Hold(_) => matches!(call, Call::Hold { .. }),
+            Outcome::Trimmed { .. } | Outcome::Held { .. } => matches!(call, Call::Trim { .. }),
         };
         assert!(fits, "operation {id}: {call:?} was answered with {outcome:?}");
         let answered = *outcome != Outcome::Pending;

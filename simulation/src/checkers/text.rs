@@ -59,7 +59,7 @@ impl fmt::Display for CallText<'_> {
             }
             Call::LocalEnd { node } => write!(f, "end on node {node}")?,
             Call::Cursor { cursor, call } => write!(f, "cursor {cursor}: {call}")?,
-            Call::Lease { holder, call } => write!(f, "lease of {holder}: {call}")?,
+            Call::Hold { cursor, call } => write!(f, "hold of {cursor}: {call}")?,
             Call::Trim { to } => write!(f, "trim to {to}")?,
         }
         match outcome {
@@ -84,9 +84,9 @@ impl fmt::Display for CallText<'_> {
                 write!(f, " is {end} of {leader_end}, {age_ms:?} ms old")
             }
             Outcome::Cursor(answer) => write!(f, ", {answer}"),
-            Outcome::Lease(answer) => write!(f, ", {answer}"),
+            Outcome::Hold(answer) => write!(f, ", {answer}"),
             Outcome::Trimmed { start } => write!(f, ", starts at {start}"),
-            Outcome::Strands { leases } => write!(f, ", refused for {} leases", leases.len()),
+            Outcome::Held { holds } => write!(f, ", refused for {} holds", holds.len()),
             Outcome::Failed { why } => write!(f, ", failed: {why}"),
             Outcome::Unknown { why } => write!(f, ", unknown: {why}"),
         }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub use registers::{CursorAnswer, CursorCall, LeaseAnswer, LeaseCall};
+pub use registers::{CursorAnswer, CursorCall, HoldAnswer, HoldCall};
 
 /// One call of one client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,14 +100,14 @@ pub enum Call {
         /// The call.
         call: CursorCall,
     },
-    /// Makes a call to a lease of the log.
-    Lease {
-        /// Holder of the lease.
-        holder: String,
+    /// Makes a call that concerns the hold of a cursor.
+    Hold {
+        /// Name of the cursor.
+        cursor: String,
         /// The call.
-        call: LeaseCall,
+        call: HoldCall,
     },
-    /// Trims the log, unless a lease protects the records.
+    /// Trims the log, unless a cursor holds the records.
     Trim {
         /// First offset to keep.
         to: u64,
@@ -183,17 +183,17 @@ pub enum Outcome {
     },
     /// Answer of a cursor.
     Cursor(CursorAnswer),
-    /// Answer of a lease.
-    Lease(LeaseAnswer),
+    /// Answer of a hold.
+    Hold(HoldAnswer),
     /// The log was trimmed.
     Trimmed {
         /// The new start offset.
         start: u64,
     },
-    /// The log was not trimmed, because leases protect the records.
-    Strands {
-        /// Some of them: holders and offsets.
-        leases: Vec<(String, u64)>,
+    /// The log was not trimmed, because cursors hold the records.
+    Held {
+        /// Some of them: cursors and offsets.
+        holds: Vec<(String, u64)>,
     },
     /// The call had no effect, and never will.
     Failed {

@@ -1,4 +1,4 @@
-//! Calls to cursors and leases, with their answers.
+//! Calls to cursors and holds, with their answers.
 
 use std::fmt;
 
@@ -60,60 +60,62 @@ pub enum CursorAnswer {
     },
 }
 
-/// Requests to a lease.
+/// Requests that concern the hold of a cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LeaseCall {
-    /// Takes the lease with a new grant, in place of any other, or moves it.
-    Hold {
-        /// First offset to protect.
+pub enum HoldCall {
+    /// Begins a hold with a new number, in place of any other.
+    Begin {
+        /// First offset to keep.
         offset: u64,
-        /// Number of the grant to move; 0 for a new grant.
-        grant: u64,
-        /// True if the lease may end by itself during the run.
+        /// True if the hold may expire during the run.
         ends: bool,
     },
-    /// Releases it.
+    /// Commits the cursor, which moves its hold if that is active.
+    Move {
+        /// New position.
+        offset: u64,
+    },
+    /// Releases the hold if it has this number.
     Release {
-        /// The number of the grant.
-        grant: u64,
+        /// Number of the hold.
+        number: u64,
     },
     /// Reads it.
     Get,
-    /// Trims the log, past this lease or not, unless a lease protects the records.
+    /// Trims the log, unless a cursor holds the records.
     Trim {
         /// First offset to keep.
         to: u64,
     },
 }
 
-/// Answers of a lease.
+/// Answers that concern the hold of a cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LeaseAnswer {
-    /// It is held.
-    Held {
-        /// The number of its grant.
-        grant: u64,
-        /// First offset that it protects.
+pub enum HoldAnswer {
+    /// The cursor was committed.
+    Committed,
+    /// The hold is active.
+    Active {
+        /// Its number.
+        number: u64,
+        /// First offset that it keeps.
         offset: u64,
     },
-    /// It is not held, or not by that grant.
-    NotHeld {
-        /// Number of the current grant, if there is one.
-        now: Option<u64>,
-    },
-    /// It was released.
+    /// The cursor has no active hold.
+    Inactive,
+    /// The release was applied.
     Released {
-        /// True if it was held.
+        /// True if it has ended a hold.
         existed: bool,
     },
-    /// The log was trimmed, since no lease protects the records.
+    /// The log was trimmed, since no cursor holds the records.
     Trimmed {
         /// The new start offset.
         start: u64,
     },
-    /// The log was not trimmed: this lease, among others, protects the records.
-    Strands {
-        /// First offset that it protects.
+    /// The log was not trimmed: this cursor, among others, holds the records.
+    Held {
+        /// First offset that it keeps.
         offset: u64,
     },
 }
@@ -153,33 +155,29 @@ impl fmt::Display for CursorAnswer {
     }
 }
 
-impl fmt::Display for LeaseCall {
+impl fmt::Display for HoldCall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Hold { offset, grant, ends } => {
-                match grant {
-                    0 => write!(f, "hold from {offset}")?,
-                    grant => write!(f, "renew grant {grant} from {offset}")?,
-                }
-                f.write_str(if *ends { ", for a short time" } else { "" })
-            }
-            Self::Release { grant } => write!(f, "release grant {grant}"),
-            Self::Get => write!(f, "is it held?"),
+            Self::Begin { offset, ends: false } => write!(f, "hold from {offset}"),
+            Self::Begin { offset, ends: true } => write!(f, "hold from {offset}, for a short time"),
+            Self::Move { offset } => write!(f, "move to {offset}"),
+            Self::Release { number } => write!(f, "release hold {number}"),
+            Self::Get => write!(f, "is it active?"),
             Self::Trim { to } => write!(f, "trim to {to}"),
         }
     }
 }
 
-impl fmt::Display for LeaseAnswer {
+impl fmt::Display for HoldAnswer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Held { grant, offset } => write!(f, "held by grant {grant} from {offset}"),
-            Self::NotHeld { now: None } => write!(f, "not held"),
-            Self::NotHeld { now: Some(now) } => write!(f, "held by grant {now}"),
+            Self::Committed => write!(f, "committed"),
+            Self::Active { number, offset } => write!(f, "hold {number} is active from {offset}"),
+            Self::Inactive => write!(f, "not active"),
             Self::Released { existed: true } => write!(f, "released"),
-            Self::Released { existed: false } => write!(f, "was not held"),
+            Self::Released { existed: false } => write!(f, "nothing was released"),
             Self::Trimmed { start } => write!(f, "trimmed to {start}"),
-            Self::Strands { offset } => write!(f, "refused: held from {offset}"),
+            Self::Held { offset } => write!(f, "refused: held from {offset}"),
         }
     }
 }

@@ -153,8 +153,8 @@ pub enum Job {
         /// Longest pause between two questions, in milliseconds.
         pause_ms: u64,
     },
-    /// Holds a lease and reads the records that it protects.
-    Lease {
+    /// Holds records with a cursor, and reads them.
+    Hold {
         /// Index of the log in the scenario.
         log: usize,
         /// Longest pause between two steps, in milliseconds.
@@ -314,7 +314,7 @@ impl Scenario {
             .with_reader_groups()
             .with_branches()
             .with_barriers()
-            .with_leases()
+            .with_holds()
             .with_addresses_that_pass()
             .with_suspensions()
             .with_failing_metadata()

@@ -30,8 +30,8 @@ const ONE_IN_GROUPED: u32 = 4;
 /// One run in this many cuts off leaders that have entries which others lack.
 const ONE_IN_BRANCHING: u32 = 8;
 
-/// One run in this many of those with trims or retention has leases.
-const ONE_IN_LEASED: u32 = 2;
+/// One run in this many of those with trims or retention has holds.
+const ONE_IN_HELD: u32 = 2;
 /// One run in this many has clients that request barriers.
 const ONE_IN_WITH_BARRIERS: u32 = 3;
 /// One in this many of these also cuts off leaders, one after the other.
@@ -81,8 +81,8 @@ const OF_READER_GROUPS: u64 = 1 << 57;
 /// Same for cursors.
 const OF_CURSORS: u64 = 1 << 58;
 
-/// Same for leases.
-const OF_LEASES: u64 = 0x1ea5;
+/// Same for holds.
+const OF_HOLDS: u64 = 0x1ea5;
 /// Same for addresses that pass to another cluster.
 const OF_PASSED: u64 = 0xadd7;
 /// Same for barriers.
@@ -367,20 +367,20 @@ impl Scenario {
         if cut_off { self.with_leaders_cut_off(&mut chance, 1_500) } else { self }
     }
 
-    /// Adds leases to some scenarios in which logs are trimmed, but not where trims have to free
+    /// Adds holds to some scenarios in which logs are trimmed, but not where trims have to free
     /// disk space.
-    pub(super) fn with_leases(mut self) -> Self {
-        let mut chance = StdRng::seed_from_u64(self.seed ^ OF_LEASES);
+    pub(super) fn with_holds(mut self) -> Self {
+        let mut chance = StdRng::seed_from_u64(self.seed ^ OF_HOLDS);
         let trims = self.clients.iter().flat_map(|client| &client.jobs).any(|job| matches!(job, Job::Trim { .. }));
         let has_retention = self.logs.iter().any(LogPlan::has_retention);
         let fills = self.faults.iter().any(|fault| fault.kind == Kind::DiskFull);
-        if !(trims || has_retention) || fills || chance.random_range(0..ONE_IN_LEASED) > 0 {
+        if !(trims || has_retention) || fills || chance.random_range(0..ONE_IN_HELD) > 0 {
             return self;
         }
         let logs = self.logs.len();
         for client in &mut self.clients {
             let pause_ms = *[20, 100, 300].choose(&mut chance).expect("not empty");
-            client.jobs.push(Job::Lease { log: chance.random_range(0..logs), pause_ms });
+            client.jobs.push(Job::Hold { log: chance.random_range(0..logs), pause_ms });
         }
         self
     }
@@ -392,7 +392,7 @@ impl Scenario {
         let mut chance = StdRng::seed_from_u64(self.seed ^ OF_PASSED);
         let mut jobs = self.clients.iter().flat_map(|client| &client.jobs);
         let names_none = jobs
-            .any(|job| matches!(job, Job::Repeat { .. } | Job::Late { .. } | Job::Cursors { .. } | Job::Lease { .. }));
+            .any(|job| matches!(job, Job::Repeat { .. } | Job::Late { .. } | Job::Cursors { .. } | Job::Hold { .. }));
         let crashes = self.faults.iter().any(|fault| fault.kind == Kind::ClientCrash);
         let kind = Kind::AddressPasses;
         let possible = self.nodes >= kind.least_nodes() && !names_none && !crashes;

@@ -181,9 +181,9 @@ fn asked(operation: &Operation) -> Value {
         }
         Outcome::LocalEnd { end, leader_end, age_ms: None } => ("done", format!("ends at {end} of {leader_end}")),
         Outcome::Cursor(answer) => ("done", answer.to_string()),
-        Outcome::Lease(answer) => ("done", answer.to_string()),
+        Outcome::Hold(answer) => ("done", answer.to_string()),
         Outcome::Trimmed { start } => ("done", format!("starts at {start}")),
-        Outcome::Strands { leases } => ("failed", format!("refused: leases protect records: {leases:?}")),
+        Outcome::Held { holds } => ("failed", format!("refused: cursors hold records: {holds:?}")),
         Outcome::Failed { why } => ("failed", why.clone()),
         Outcome::Unknown { why } => ("unknown", why.clone()),
     };
@@ -209,7 +209,7 @@ fn asked(operation: &Operation) -> Value {
         Call::ReadAfter { from, max, barrier } => ("read", format!("read {max} from {from}, all before {barrier}")),
         Call::LocalEnd { node } => ("end", format!("read the end offset on node {node}")),
         Call::Cursor { cursor, call } => ("cursor", format!("cursor {cursor}: {call}")),
-        Call::Lease { holder, call } => ("lease", format!("lease of {holder}: {call}")),
+        Call::Hold { cursor, call } => ("hold", format!("hold of {cursor}: {call}")),
         Call::Trim { to } => ("trim", format!("trim to {to}")),
     };
     json!({

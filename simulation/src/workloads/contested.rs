@@ -1,4 +1,4 @@
-//! Cursors and leases that all clients use at once. No answer can be judged by itself; the search
+//! Cursors and holds that all clients use at once. No answer can be judged by itself; the search
 //! for one order of all calls judges them.
 //!
 //! Each request is sent once, to one node. A repeated request may take effect twice, with others in
@@ -10,32 +10,32 @@ use std::time::Duration;
 use quipu_protocol::transport::{ChannelOptions, channel};
 use quipu_protocol::v1;
 use quipu_protocol::v1::cursor_commit::{Expected, NoPosition};
+use quipu_protocol::v1::cursor_hold::State;
 use quipu_protocol::v1::cursor_refused::Reason;
 use quipu_protocol::v1::cursors_client::CursorsClient;
 use quipu_protocol::v1::error::Kind;
-use quipu_protocol::v1::records_client::RecordsClient;
 use quipu_sdk::{Consistency, LogName};
 use tonic::transport::Channel;
 use tonic::{ConnectError, Response, Status};
 
 use super::{Context, repeat};
 use crate::environment::clock::now;
-use crate::history::{Call, CursorAnswer, CursorCall, LeaseAnswer, LeaseCall, Outcome};
+use crate::history::{Call, CursorAnswer, CursorCall, HoldAnswer, HoldCall, Outcome};
 
 /// Timeout of a request. A commit waits up to a second for others.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Time after which another name is used.
 const NAME_LIFETIME: Duration = Duration::from_millis(2_000);
-/// Duration of a lease that outlasts a run, however wrong clocks are.
+/// Duration of a hold that outlasts a run, however wrong clocks are.
 const LONG_MS: u64 = 10 * 365 * 86_400_000;
-/// Duration of a lease that may end during the run.
+/// Duration of a hold that may expire during the run.
 const SHORT_MS: u64 = 300;
 /// Log id for positions. No log has it: positions are only numbers that distinguish commits.
 const ELSEWHERE: u64 = 1 << 40;
 
-/// Name that all clients use now.
-fn name() -> String {
-    format!("contested-{}", now().as_millis() / NAME_LIFETIME.as_millis())
+/// Name of a kind of cursor that all clients use now.
+fn name(kind: &str) -> String {
+    format!("{kind}-{}", now().as_millis() / NAME_LIFETIME.as_millis())
 }
 
 /// An answer, or the knowledge about a call without one.
@@ -99,7 +99,7 @@ impl<'a> NodeClient<'a> {
 fn failure(status: &Status) -> Failure {
     let why = status.message().to_owned();
     match v1::Error::from_status(status).map(|error| error.kind) {
-        Some(Some(kind @ (Kind::CursorRefused(_) | Kind::LeaseNotHeld(_)))) => Failure::Refused(kind),
+        Some(Some(kind @ Kind::CursorRefused(_))) => Failure::Refused(kind),
         Some(Some(Kind::OutcomeUnknown(_))) => Failure::Unknown(why),
         Some(_) => Failure::NotDone(why),
         None if never_left(status) => Failure::NotDone(why),
@@ -137,7 +137,7 @@ pub(super) async fn cursor(context: &Context, log: LogName, pause_ms: u64) {
             6 => CursorCall::Delete,
             _ => CursorCall::Get,
         };
-        let cursor = name();
+        let cursor = name("contested");
         let named = Call::Cursor { cursor: cursor.clone(), call };
         let operation = context.invoke(asking.log.as_str(), named);
         let mut elsewhere = asking.elsewhere();
@@ -218,93 +218,76 @@ async fn ask_cursor(asking: &mut NodeClient<'_>, cursor: &str, call: CursorCall)
     })
 }
 
-/// Holds a lease that all clients hold under one name.
-pub(super) async fn lease(context: &Context, log: LogName, pause_ms: u64) {
+/// Begins, moves and releases the hold of a cursor that all clients use.
+pub(super) async fn hold(context: &Context, log: LogName, pause_ms: u64) {
     let mut asking = NodeClient::new(context, log);
-    // Last known grant of the name; 0 for none.
-    let (mut holder, mut grant) = (name(), 0);
+    // Last known number of the cursor's hold.
+    let (mut cursor, mut known) = (name("held"), None);
     while context.is_working() {
         context.pause(pause_ms * 2).await;
-        if holder != name() {
-            // No client needs the old lease any more.
-            release(context, &mut asking, &holder).await;
-            (holder, grant) = (name(), 0);
+        if cursor != name("held") {
+            // No client needs the old hold any more.
+            release(context, &mut asking, &cursor).await;
+            (cursor, known) = (name("held"), None);
         }
-        let call = match context.below(6) {
-            drawn @ 0..=3 => {
+        let call = match (context.below(7), known) {
+            (drawn @ 0..=2, _) => {
                 let Ok(range) = context.client.offsets(&asking.log, Consistency::Linearizable).await else { continue };
                 let offset = range.start().advance(context.below(range.count() + 1)).get();
-                let grant = if drawn > 1 { grant } else { 0 };
-                LeaseCall::Hold { offset, grant, ends: context.below(5) == 0 }
+                let ends = context.below(5) == 0;
+                if drawn < 2 { HoldCall::Begin { offset, ends } } else { HoldCall::Move { offset } }
             }
-            4 => LeaseCall::Release { grant },
-            _ => LeaseCall::Get,
+            (3 | 4, Some(number)) => HoldCall::Release { number },
+            _ => HoldCall::Get,
         };
         let mut elsewhere = asking.elsewhere();
-        let is_look = call == LeaseCall::Get && context.below(2) == 0;
+        let is_look = call == HoldCall::Get && context.below(2) == 0;
         let asked = if is_look { &mut elsewhere } else { &mut asking };
-        grant = match ask(context, asked, &holder, call).await {
-            Some(LeaseAnswer::Held { grant, .. } | LeaseAnswer::NotHeld { now: Some(grant) }) => grant,
-            _ => grant,
-        };
+        if let Some(HoldAnswer::Active { number, .. }) = ask(context, asked, &cursor, call).await {
+            known = Some(number);
+        }
     }
-    release(context, &mut asking, &holder).await;
+    release(context, &mut asking, &cursor).await;
 }
 
-/// Releases a lease, whatever its grant.
-async fn release(context: &Context, asking: &mut NodeClient<'_>, holder: &str) {
-    if let Some(LeaseAnswer::Held { grant, .. }) = ask(context, asking, holder, LeaseCall::Get).await {
-        ask(context, asking, holder, LeaseCall::Release { grant }).await;
+/// Releases a hold, whatever its number.
+async fn release(context: &Context, asking: &mut NodeClient<'_>, cursor: &str) {
+    if let Some(HoldAnswer::Active { number, .. }) = ask(context, asking, cursor, HoldCall::Get).await {
+        ask(context, asking, cursor, HoldCall::Release { number }).await;
     }
 }
 
-async fn ask(context: &Context, asking: &mut NodeClient<'_>, holder: &str, call: LeaseCall) -> Option<LeaseAnswer> {
-    let named = Call::Lease { holder: holder.to_owned(), call };
-    let operation = context.invoke(asking.log.as_str(), named);
-    let answered = ask_lease(asking, holder, call).await;
+async fn ask(context: &Context, asking: &mut NodeClient<'_>, cursor: &str, call: HoldCall) -> Option<HoldAnswer> {
+    let operation = context.invoke(asking.log.as_str(), Call::Hold { cursor: cursor.to_owned(), call });
+    let answered = ask_hold(asking, cursor, call).await;
     let answer = answered.as_ref().ok().copied();
-    context.complete(operation, answered.map_or_else(Failure::outcome, Outcome::Lease));
+    context.complete(operation, answered.map_or_else(Failure::outcome, Outcome::Hold));
     answer
 }
 
-async fn ask_lease(asking: &mut NodeClient<'_>, holder: &str, call: LeaseCall) -> Answered<LeaseAnswer> {
-    let (log, holder) = (asking.log.to_string(), holder.to_owned());
-    let answer_of = |lease: v1::Lease| LeaseAnswer::Held { grant: lease.grant, offset: lease.offset };
-    let answer = match call {
-        LeaseCall::Hold { offset, grant, ends } => {
-            let request = v1::HoldLeaseRequest {
-                log,
-                holder,
-                offset: Some(offset),
-                ms: if ends { SHORT_MS } else { LONG_MS },
-                grant,
-                log_id: 0,
-                request_id: asking.context.shared.counters.values(1)[0] + 1,
-                // Ignores grants that were made meanwhile.
-                after: u64::MAX,
-            };
-            let held = asking.once(|to| async { RecordsClient::new(to).hold_lease(request).await }).await;
-            held.and_then(|answer| {
-                answer.lease.map(answer_of).ok_or_else(|| Failure::Unknown("no lease in the answer".to_owned()))
-            })
+async fn ask_hold(asking: &mut NodeClient<'_>, cursor: &str, call: HoldCall) -> Answered<HoldAnswer> {
+    let (log, cursor) = (asking.log.to_string(), cursor.to_owned());
+    let (position, hold_ms) = match call {
+        HoldCall::Begin { offset, ends } => (offset, if ends { SHORT_MS } else { LONG_MS }),
+        HoldCall::Move { offset } => (offset, 0),
+        HoldCall::Release { number } => {
+            let request = v1::ReleaseHoldRequest { log, cursor, number, log_id: 0 };
+            let answer = asking.once(|to| async { CursorsClient::new(to).release_hold(request).await }).await?;
+            return Ok(HoldAnswer::Released { existed: answer.released });
         }
-        LeaseCall::Release { grant } => {
-            let request = v1::ReleaseLeaseRequest { log, holder, log_id: 0, grant };
-            let released = asking.once(|to| async { RecordsClient::new(to).release_lease(request).await }).await;
-            released.map(|answer| LeaseAnswer::Released { existed: answer.released })
+        HoldCall::Get => {
+            let request = v1::GetCursorRequest { log, cursor, ..v1::GetCursorRequest::default() };
+            let answer = asking.once(|to| async { CursorsClient::new(to).get_cursor(request).await }).await?;
+            let active = answer.cursor.and_then(|cursor| {
+                let hold = cursor.hold.filter(|hold| hold.state() == State::Active)?;
+                Some(HoldAnswer::Active { number: hold.number, offset: cursor.position() })
+            });
+            return Ok(active.unwrap_or(HoldAnswer::Inactive));
         }
-        LeaseCall::Get => {
-            let request = v1::ListLeasesRequest { log, log_id: 0 };
-            let listed = asking.once(|to| async { RecordsClient::new(to).list_leases(request).await }).await;
-            listed.map(|answer| {
-                let lease = answer.leases.into_iter().find(|lease| lease.holder == holder);
-                lease.map_or(LeaseAnswer::NotHeld { now: None }, answer_of)
-            })
-        }
-        LeaseCall::Trim { .. } => unreachable!("another client's job"),
+        HoldCall::Trim { .. } => unreachable!("another client's job"),
     };
-    answer.or_else(|failure| match failure {
-        Failure::Refused(Kind::LeaseNotHeld(refused)) => Ok(LeaseAnswer::NotHeld { now: refused.grant }),
-        failure => Err(failure),
-    })
+    let commit = Some(v1::CursorCommit { cursor, position, hold_ms, ..v1::CursorCommit::default() });
+    let request = v1::CommitCursorRequest { log, commit, ..v1::CommitCursorRequest::default() };
+    asking.once(|to| async { CursorsClient::new(to).commit_cursor(request).await }).await?;
+    Ok(HoldAnswer::Committed)
 }

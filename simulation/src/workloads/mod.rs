@@ -10,8 +10,8 @@ pub(crate) mod create;
 mod cursors;
 pub(crate) mod fight;
 pub(crate) mod groups;
+mod hold;
 mod late;
-mod lease;
 pub(crate) mod pipeline;
 pub(crate) mod read;
 pub(crate) mod recreate;
@@ -149,7 +149,7 @@ impl Context {
     /// Records its answer.
     pub(crate) fn complete(&self, operation: u64, outcome: Outcome) {
         let answer = match &outcome {
-            Outcome::Failed { .. } | Outcome::Fenced { .. } | Outcome::Mismatch { .. } | Outcome::Strands { .. } => {
+            Outcome::Failed { .. } | Outcome::Fenced { .. } | Outcome::Mismatch { .. } | Outcome::Held { .. } => {
                 CallResult::Failed
             }
             Outcome::Unknown { .. } | Outcome::Pending => CallResult::Unknown,
@@ -247,7 +247,7 @@ async fn do_job(context: Context, job: Job) {
         Job::Read { log, max_records, local, pause_ms } => read::some(context, log, max_records, local, pause_ms).await,
         Job::Tail { log, local } => read::tail(context, log, local).await,
         Job::End { log, pause_ms } => read::end(context, log, pause_ms).await,
-        Job::Lease { log, pause_ms } => lease::run(context, log, pause_ms).await,
+        Job::Hold { log, pause_ms } => hold::run(context, log, pause_ms).await,
         Job::Barrier { log, pause_ms } => barrier::run(context, log, pause_ms).await,
         Job::Late { log, pause_ms } => late::run(context, log, pause_ms).await,
         Job::Trim { log, keep, pause_ms } => trim::run(context, log, keep, pause_ms).await,
@@ -303,7 +303,7 @@ fn describe_call(call: &Call) -> String {
         Call::ReadAfter { from, max, barrier } => format!("read {max} from {from} after a barrier at {barrier}"),
         Call::LocalEnd { node } => format!("end on node {node}"),
         Call::Cursor { cursor, call } => format!("cursor {cursor}: {call}"),
-        Call::Lease { holder, call } => format!("lease of {holder}: {call}"),
+        Call::Hold { cursor, call } => format!("hold of {cursor}: {call}"),
         Call::Trim { to } => format!("trim to {to}"),
     }
 }
@@ -329,9 +329,9 @@ fn describe_outcome(outcome: &Outcome) -> String {
         Outcome::End { end } => format!("end {end}"),
         Outcome::LocalEnd { end, leader_end, age_ms } => format!("end {end} of {leader_end}, {age_ms:?} ms old"),
         Outcome::Cursor(answer) => answer.to_string(),
-        Outcome::Lease(answer) => answer.to_string(),
+        Outcome::Hold(answer) => answer.to_string(),
         Outcome::Trimmed { start } => format!("starts at {start}"),
-        Outcome::Strands { leases } => format!("would strand {leases:?}"),
+        Outcome::Held { holds } => format!("refused, held by {holds:?}"),
         Outcome::Failed { why } | Outcome::Unknown { why } => why.clone(),
     }
 }

@@ -233,7 +233,7 @@ async fn late_change(context: &Context, name: &LogName, id: LogId, pause_ms: u64
     context.pause(pause_ms * 8).await;
     let (client, meant) = (&context.client, LogRef::new(name, id));
     let refused = match context.below(4) {
-        0 => client.trim_past_leases(meant, Offset::new(u64::MAX)).await.is_err(),
+        0 => client.trim_past_holds(meant, Offset::new(u64::MAX)).await.is_err(),
         1 => client.acquire_writer(meant, "somebody who is late").await.is_err(),
         2 => {
             let change = LogAlteration { retention_bytes: Some(Some(1)), ..LogAlteration::default() };

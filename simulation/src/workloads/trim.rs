@@ -77,9 +77,9 @@ pub(super) async fn run(context: Context, log: usize, keep: u64, pause_ms: u64) 
         let answer = context.client.trim(&log, Offset::new(to)).await;
         let outcome = match &answer {
             Ok(range) => Outcome::Trimmed { start: range.start().get() },
-            Err(TrimError::StrandsLeases { leases, .. }) => Outcome::Strands {
-                leases: leases.iter().map(|lease| (lease.holder.clone(), lease.offset.get())).collect(),
-            },
+            Err(TrimError::RecordsHeld { holds, .. }) => {
+                Outcome::Held { holds: holds.iter().map(|hold| (hold.cursor.clone(), hold.offset.get())).collect() }
+            }
             Err(error) => Outcome::Unknown { why: error.to_string() },
         };
         context.complete(operation, outcome);

@@ -61,6 +61,33 @@ async fn cursor_can_be_committed_shown_listed_and_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn hold_from_the_command_line_stops_trims_after_a_kill_and_until_its_release() {
+    let cluster = Cluster::start(3).await;
+    let log = cluster.create("orders").await;
+    let producer = cluster.client().producer(&log, ProducerConfig::default()).expect("a producer");
+    producer.append(["a", "b", "c"].map(|value| producer.record(value)).into()).await.expect("is appended");
+    let hold = cluster.quipu(["cursor", "hold", "orders", "replica-7", "--for", "1h"]);
+    hold.succeeds().await.prints("replica-7 holds orders from offset 0 on\n");
+    cluster.quipu(["cursor", "commit", "orders", "replica-7", "1"]).succeeds().await;
+    let _killed = cluster.leader_of("orders").await.kill();
+
+    let trim = || cluster.quipu(["log", "trim", "orders", "--to", "2"]);
+    trim().is_refused().await.complains_of("held by cursors: replica-7 (from offset 1)");
+    cluster
+        .quipu(["cursor", "delete", "orders", "replica-7"])
+        .is_refused()
+        .await
+        .complains_of("release its hold first");
+    let described = cluster.quipu(["log", "describe", "orders"]).succeeds().await;
+    assert!(described.text().contains("hold     replica-7 keeps "), "{described}");
+    let release = cluster.quipu(["cursor", "release", "orders", "replica-7"]);
+    release.succeeds().await.prints("replica-7 no longer holds orders\n");
+    trim().succeeds().await;
+    let cursor = cluster.quipu(["cursor", "get", "orders", "replica-7"]).succeeds().await;
+    cursor.prints("replica-7 of orders is at 1, 1 record behind; its hold was released\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn pipeline_that_is_stopped_at_any_moment_copies_each_record_once() {
     let cluster = Cluster::start(3).await;
     let (input, output) = (cluster.create("words").await, cluster.create("capitals").await);
@@ -85,6 +112,8 @@ async fn pipeline_that_is_stopped_at_any_moment_copies_each_record_once() {
     exactly_once_pipeline::run(cluster.client(), &input, &output).await.expect("there is nothing left to do");
     let expected: Vec<String> = (0..RECORDS).map(|n| format!("WORD {n}")).collect();
     assert_eq!(values(cluster.client(), &output).await, expected);
+    let holds = cluster.client().describe_log(&input).await.expect("is described").holds;
+    assert!(matches!(&holds[..], [usage] if usage.bytes == 0), "it holds only unprocessed records: {holds:?}");
 }
 
 /// Values of all records of a log.

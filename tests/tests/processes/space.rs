@@ -47,7 +47,7 @@ async fn nearly_full_disk_refuses_appends_but_serves_reads_and_trims() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lease_that_fills_the_disk_is_named_in_errors_and_in_the_status() {
+async fn hold_that_fills_the_disk_is_named_in_errors_and_in_the_status() {
     if !LossyDisk::can_be_mounted() {
         not_tested("no file system can be mounted here (that takes root and /dev/fuse)");
         return;
@@ -57,7 +57,7 @@ async fn lease_that_fills_the_disk_is_named_in_errors_and_in_the_status() {
         let [log, retention] = create;
         cluster.quipu(["log", "create", log, "--replicas", "1", retention]).succeeds().await;
     }
-    cluster.quipu(["lease", "create", "events", "--holder", "nightly-report", "--for", "30days"]).succeeds().await;
+    cluster.quipu(["cursor", "hold", "events", "nightly-report", "--for", "30days"]).succeeds().await;
     let (mut portions, mut others) = (0, 0);
     // The appends of another log are rejected too, once the journal has freed what it can.
     let append = loop {

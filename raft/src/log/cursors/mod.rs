@@ -3,7 +3,7 @@
 //! ```text
 //!   commit   sets the position, in this log or in another one, and the generation
 //!   claim    raises the generation, and returns the position in the same step
-//!   delete   removes the cursor, if it exists
+//!   delete   removes the cursor, if it exists and holds nothing
 //! ```
 //!
 //! A commit is checked in this order:
@@ -12,28 +12,33 @@
 //! 2. `generation >= the cursor's generation`
 //! 3. The cursor is at the expected position.
 //! 4. `position <= the log's end`, for a position in this log
-//! 5. There is room for another cursor, if this one is new.
+//! 5. The position can be [held](holds), if the cursor is to hold it.
+//! 6. There is room for another cursor, and for another hold, if they are new.
 //!
 //! Commits that an append carries pass the same checks from the second on. They take effect if the
 //! append does.
 //!
-//! A position may lie before the log's start: trims do not move cursors. A read at such a position
-//! fails and reports the start.
+//! Without a hold, a position may lie before the log's start: trims do not move cursors. A read at
+//! such a position fails and reports the start.
 //!
 //! # Invariant
 //! The cursors are a function of the log's commands. They expire by log time and by the expiry
 //! that the leader put into the command, and the bounds are constants. With other bounds, a
 //! replica would create cursors that its peers refuse: changing a bound changes the format.
 
+mod holds;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use prost::Message as _;
 use quipu_protocol::stored::commit_cursor::Expected;
 use quipu_protocol::stored::cursor_command::Action;
-use quipu_protocol::{CursorName, LogId, Offset, Timestamp, stored};
+use quipu_protocol::{CursorName, LogId, Offset, OffsetRange, Timestamp, stored};
 
 use crate::machine::MachineError;
-use crate::types::{Cursor, CursorAnswer, CursorRefusal};
+use crate::types::{Cursor, CursorAnswer, CursorHold, CursorRefusal, HoldState};
+
+pub use holds::MAX_HOLDS;
 
 /// Maximum number of cursors of a log.
 pub const MAX_CURSORS: usize = 1_000;
@@ -63,6 +68,10 @@ pub(crate) struct Cursors {
     known: BTreeMap<String, Known>,
     /// The same cursors by the log time of their last commit.
     by_time: BTreeSet<(Timestamp, String)>,
+    /// Those with an active hold, by the log time at which it expires.
+    holding: BTreeSet<(Timestamp, String)>,
+    /// Number of the last hold.
+    last_hold: u64,
     /// Size of the cursors in the state, in bytes.
     bytes: u64,
     /// Size of all commands ever applied, in bytes.
@@ -103,11 +112,11 @@ impl Cursors {
         self.due(now, expiry_ms).next().is_some()
     }
 
-    /// Expired cursors, oldest first.
+    /// Expired cursors, oldest first. A cursor does not expire while it holds records.
     fn due(&self, now: Timestamp, expiry_ms: u64) -> impl Iterator<Item = &str> {
         let age = move |at: Timestamp| u64::try_from(now.get().saturating_sub(at.get())).unwrap_or_default();
         let is_over = move |(at, _): &&(Timestamp, String)| expiry_ms > 0 && age(*at) > expiry_ms;
-        self.by_time.iter().take_while(is_over).map(|(_, name)| name.as_str())
+        self.by_time.iter().take_while(is_over).map(|(_, name)| name.as_str()).filter(|name| !self.is_holding(name))
     }
 
     /// Adds the size of a command in an entry.
@@ -115,13 +124,13 @@ impl Cursors {
         self.written += bytes as u64;
     }
 
-    /// Executes a command at log time `now`, while the log ends at `end`. A refused command
+    /// Executes a command at log time `now`, while the log has `range`. A refused command
     /// changes nothing.
     pub(crate) fn run(
         &mut self,
         name: String,
         action: Action,
-        end: Offset,
+        range: OffsetRange,
         now: Timestamp,
     ) -> Result<CursorAnswer, CursorRefusal> {
         match action {
@@ -129,7 +138,8 @@ impl Cursors {
                 if self.repeats(&name, &commit) {
                     return Ok(CursorAnswer::Committed);
                 }
-                self.refuses(&name, &commit, end)?;
+                self.refuses(&name, &commit, range)?;
+                self.has_room_for_holds(self.adds_hold(&name, &commit).into())?;
                 self.has_room_for(usize::from(!self.known.contains_key(&name)))?;
                 self.set(name, commit, now);
                 Ok(CursorAnswer::Committed)
@@ -143,21 +153,24 @@ impl Cursors {
                 let claimed = self.change(name, now, |known| known.cursor.generation = generation);
                 Ok(CursorAnswer::Claimed(claimed))
             }
-            Action::Delete(_) => Ok(CursorAnswer::Deleted { existed: self.remove(&name) }),
+            Action::Delete(_) if self.is_holding(&name) => Err(CursorRefusal::Holds),
+            Action::Delete(_) => Ok(CursorAnswer::Deleted { existed: self.remove(&name).is_some() }),
         }
     }
 
     /// Checks the commits that an append carries. Returns the first cursor that refuses, with the
-    /// reason. The log would end at `end` after the append.
+    /// reason. The log would have `range` after the append.
     pub(crate) fn refuses_carried(
         &self,
         carried: &[stored::CarriedCommit],
-        end: Offset,
+        range: OffsetRange,
     ) -> Option<(String, CursorRefusal)> {
-        let mut fresh = 0;
+        let (mut fresh, mut fresh_holds) = (0, 0);
         for stored::CarriedCommit { cursor, commit } in carried {
             fresh += usize::from(!self.known.contains_key(cursor));
-            let refused = commit.as_ref().map_or(Ok(()), |commit| self.refuses(cursor, commit, end));
+            fresh_holds += usize::from(commit.as_ref().is_some_and(|commit| self.adds_hold(cursor, commit)));
+            let refused = commit.as_ref().map_or(Ok(()), |commit| self.refuses(cursor, commit, range));
+            let refused = refused.and_then(|()| self.has_room_for_holds(fresh_holds));
             if let Err(refusal) = refused.and_then(|()| self.has_room_for(fresh)) {
                 return Some((cursor.clone(), refusal));
             }
@@ -185,7 +198,7 @@ impl Cursors {
         repeats
     }
 
-    fn refuses(&self, name: &str, commit: &stored::CommitCursor, end: Offset) -> Result<(), CursorRefusal> {
+    fn refuses(&self, name: &str, commit: &stored::CommitCursor, range: OffsetRange) -> Result<(), CursorRefusal> {
         let current = self.known.get(name).map(|known| &known.cursor);
         let generation = current.map_or(0, |cursor| cursor.generation);
         if commit.generation < generation {
@@ -201,10 +214,10 @@ impl Cursors {
         if !is_there {
             return Err(CursorRefusal::Mismatch { position, of });
         }
-        if commit.of == 0 && commit.position > end.get() {
-            return Err(CursorRefusal::BeyondEnd { end });
+        if commit.of == 0 && commit.position > range.end().get() {
+            return Err(CursorRefusal::BeyondEnd { end: range.end() });
         }
-        Ok(())
+        self.refuses_hold(name, commit, range.start())
     }
 
     fn has_room_for(&self, fresh: usize) -> Result<(), CursorRefusal> {
@@ -214,8 +227,10 @@ impl Cursors {
 
     fn set(&mut self, name: String, commit: stored::CommitCursor, now: Timestamp) {
         quipu_protocol::point!("cursor-committed");
+        let hold = (commit.hold_ms > 0).then(|| self.new_hold(commit.hold_ms));
         self.change(name, now, |known| {
             let cursor = &mut known.cursor;
+            cursor.hold = hold.or(cursor.hold);
             (cursor.position, cursor.of) = (Some(Offset::new(commit.position)), log(commit.of));
             (cursor.generation, cursor.metadata) = (commit.generation, commit.metadata);
             if commit.request_id != 0 {
@@ -229,10 +244,7 @@ impl Cursors {
 
     /// Changes a cursor or creates it, and returns its new state.
     fn change(&mut self, name: String, now: Timestamp, change: impl FnOnce(&mut Known)) -> Cursor {
-        let mut known = self.known.remove(&name).unwrap_or_default();
-        if self.by_time.remove(&(known.cursor.committed_at, name.clone())) {
-            self.bytes -= bytes_of(&name, &known.cursor);
-        }
+        let mut known = self.remove(&name).unwrap_or_default();
         change(&mut known);
         known.cursor.committed_at = now;
         let cursor = known.cursor.clone();
@@ -243,15 +255,19 @@ impl Cursors {
     fn insert(&mut self, name: String, known: Known) {
         self.bytes += bytes_of(&name, &known.cursor);
         self.by_time.insert((known.cursor.committed_at, name.clone()));
+        self.holding.extend(holds::expiry(&known.cursor).map(|until| (until, name.clone())));
         self.known.insert(name, known);
         assert_eq!(self.known.len(), self.by_time.len(), "every cursor is in the order of times once");
     }
 
-    fn remove(&mut self, name: &str) -> bool {
-        let Some(known) = self.known.remove(name) else { return false };
-        self.bytes -= bytes_of(name, &known.cursor);
-        self.by_time.remove(&(known.cursor.committed_at, name.to_owned()));
-        true
+    fn remove(&mut self, name: &str) -> Option<Known> {
+        let (name, known) = self.known.remove_entry(name)?;
+        self.bytes -= bytes_of(&name, &known.cursor);
+        if let Some(until) = holds::expiry(&known.cursor) {
+            self.holding.remove(&(until, name.clone()));
+        }
+        self.by_time.remove(&(known.cursor.committed_at, name));
+        Some(known)
     }
 
     /// The cursor of that name.
@@ -277,8 +293,8 @@ impl Cursors {
         CursorTotals { count: self.known.len() as u64, bytes: self.bytes, entry_bytes: self.written }
     }
 
-    /// Encodes the cursors for a snapshot, by name.
-    pub(crate) fn snapshot(&self) -> Vec<stored::Cursor> {
+    /// Writes the cursors into a snapshot, by name.
+    pub(crate) fn snapshot(&self, snapshot: &mut stored::LogState) {
         let cursor = |(name, Known { cursor, recent }): (&String, &Known)| stored::Cursor {
             name: name.clone(),
             position: cursor.position.map(Offset::get),
@@ -287,20 +303,24 @@ impl Cursors {
             metadata: cursor.metadata.clone(),
             committed_at: cursor.committed_at.get(),
             recent: recent.iter().copied().collect(),
+            hold: cursor.hold.map(|it| stored::CursorHold { number: it.number, ms: it.ms, state: it.state.into() }),
         };
-        self.known.iter().map(cursor).collect()
+        snapshot.cursors = self.known.iter().map(cursor).collect();
+        (snapshot.cursor_bytes, snapshot.last_hold) = (self.written, self.last_hold);
     }
 
-    /// Decodes the cursors of a snapshot. `written` is the size of their commands in bytes.
-    pub(crate) fn from_snapshot(snapshot: Vec<stored::Cursor>, written: u64) -> Result<Self, MachineError> {
+    /// Takes the cursors out of a snapshot that contains the log's start and end.
+    pub(crate) fn from_snapshot(state: &mut stored::LogState) -> Result<Self, MachineError> {
         let refuse = |reason: String| MachineError::new("the cursors of a log's snapshot", reason);
-        if snapshot.len() > MAX_CURSORS {
+        let (snapshot, written) = (std::mem::take(&mut state.cursors), state.cursor_bytes);
+        // Leases became cursors whether there was room or not.
+        if snapshot.len() > MAX_CURSORS + MAX_HOLDS {
             return Err(refuse(format!("{} cursors", snapshot.len())));
         }
         if written > MAX_WRITTEN_BYTES {
             return Err(refuse(format!("{written} bytes of commands are more than there can be")));
         }
-        let mut cursors = Self { written, ..Self::default() };
+        let mut cursors = Self { written, last_hold: state.last_hold, ..Self::default() };
         for cursor in snapshot {
             if cursors.known.last_key_value().is_some_and(|(last, _)| *last >= cursor.name) {
                 return Err(refuse(format!("{:?} is not in its place", cursor.name)));
@@ -308,8 +328,13 @@ impl Cursors {
             if cursor.recent.len() > REMEMBERED_COMMITS {
                 return Err(refuse(format!("{:?} has {} commits", cursor.name, cursor.recent.len())));
             }
+            let decode = |it: stored::CursorHold| match HoldState::try_from(it.state) {
+                Ok(state) => Ok(CursorHold { number: it.number, ms: it.ms, state }),
+                Err(error) => Err(refuse(format!("the hold of {:?}: {error}", cursor.name))),
+            };
             let known = Known {
                 cursor: Cursor {
+                    hold: cursor.hold.map(decode).transpose()?,
                     position: cursor.position.map(Offset::new),
                     of: log(cursor.of),
                     generation: cursor.generation,
@@ -320,6 +345,7 @@ impl Cursors {
             };
             cursors.insert(cursor.name, known);
         }
+        cursors.check_holds(state.start..=state.end).map_err(refuse)?;
         Ok(cursors)
     }
 }

@@ -4,6 +4,7 @@ use super::*;
 
 const NOW: Timestamp = Timestamp::new(1_700_000_000_000);
 const END: Offset = Offset::new(100);
+const RANGE: OffsetRange = OffsetRange::new(Offset::ZERO, END);
 
 fn to(position: u64) -> stored::CommitCursor {
     stored::CommitCursor { position, ..stored::CommitCursor::default() }
@@ -19,7 +20,7 @@ fn from(expected: Option<u64>, position: u64) -> stored::CommitCursor {
 }
 
 fn run(cursors: &mut Cursors, name: &str, action: Action, now: Timestamp) -> Result<CursorAnswer, CursorRefusal> {
-    cursors.run(name.to_owned(), action, END, now)
+    cursors.run(name.to_owned(), action, RANGE, now)
 }
 
 fn commit(cursors: &mut Cursors, name: &str, commit: stored::CommitCursor) -> Result<CursorAnswer, CursorRefusal> {
@@ -127,10 +128,10 @@ fn commits_of_an_append_are_refused_together_and_change_nothing_before_it() {
     let mut cursors = Cursors::default();
     commit(&mut cursors, "a", under(2, 5)).unwrap();
     let before = cursors.totals();
-    let refused = cursors.refuses_carried(&carried(&[("b", to(1)), ("a", under(1, 6))]), END);
+    let refused = cursors.refuses_carried(&carried(&[("b", to(1)), ("a", under(1, 6))]), RANGE);
     assert_eq!(refused, Some(("a".to_owned(), CursorRefusal::Fenced { generation: 2 })));
     let both = carried(&[("b", to(1)), ("a", under(2, 6))]);
-    assert_eq!(cursors.refuses_carried(&both, END), None);
+    assert_eq!(cursors.refuses_carried(&both, RANGE), None);
     assert_eq!((position(&cursors, "a"), position(&cursors, "b"), cursors.totals()), (Some(5), None, before));
     cursors.commit_carried(both, NOW);
     assert_eq!((position(&cursors, "a"), position(&cursors, "b")), (Some(6), Some(1)));
@@ -144,7 +145,7 @@ fn full_log_refuses_new_cursors_and_moves_existing_ones() {
     }
     let limit = MAX_CURSORS as u64;
     let two = carried(&[("x", to(1)), ("y", to(1))]);
-    let refused = cursors.refuses_carried(&two, END);
+    let refused = cursors.refuses_carried(&two, RANGE);
     assert_eq!(refused, Some(("y".to_owned(), CursorRefusal::TooMany { limit })), "both have to have room");
     commit(&mut cursors, "x", to(1)).unwrap();
     assert_eq!(commit(&mut cursors, "y", to(1)), Err(CursorRefusal::TooMany { limit }));
@@ -199,17 +200,25 @@ fn snapshot_round_trips_and_an_invalid_one_is_refused() {
     let full = stored::CommitCursor { of: 9, metadata, request_id: 5, ..under(3, 7) };
     commit(&mut cursors, "a", full.clone()).unwrap();
     claim(&mut cursors, "b", 4).unwrap();
-    let snapshot = cursors.snapshot();
-    let mut copy = Cursors::from_snapshot(snapshot.clone(), cursors.written).unwrap();
+    let mut state = stored::LogState::default();
+    cursors.snapshot(&mut state);
+    let mut copy = Cursors::from_snapshot(&mut state.clone()).unwrap();
     assert_eq!(copy, cursors);
     assert_eq!(commit(&mut copy, "a", full), Ok(CursorAnswer::Committed), "the copy knows the request");
 
-    Cursors::from_snapshot(snapshot.iter().rev().cloned().collect(), 0).unwrap_err();
-    Cursors::from_snapshot(vec![snapshot[0].clone(), snapshot[0].clone()], 0).unwrap_err();
-    Cursors::from_snapshot(snapshot.clone(), u64::MAX).unwrap_err();
-    let mut many = snapshot;
-    many[0].recent = vec![1; REMEMBERED_COMMITS + 1];
-    Cursors::from_snapshot(many, 0).unwrap_err();
-    let named = |n: usize| stored::Cursor { name: format!("{n:06}"), ..stored::Cursor::default() };
-    Cursors::from_snapshot((0..=MAX_CURSORS).map(named).collect(), 0).unwrap_err();
+    let spoilers: [fn(&mut stored::LogState); 5] = [
+        |state| state.cursors.reverse(),
+        |state| state.cursors[1] = state.cursors[0].clone(),
+        |state| state.cursor_bytes = u64::MAX,
+        |state| state.cursors[0].recent = vec![1; REMEMBERED_COMMITS + 1],
+        |state| {
+            let named = |n: usize| stored::Cursor { name: format!("{n:06}"), ..stored::Cursor::default() };
+            state.cursors = (0..=MAX_CURSORS + MAX_HOLDS).map(named).collect();
+        },
+    ];
+    for spoil in spoilers {
+        let mut state = state.clone();
+        spoil(&mut state);
+        Cursors::from_snapshot(&mut state).unwrap_err();
+    }
 }

@@ -12,17 +12,17 @@ fn commit(position: u64) -> stored::CommitCursor {
     stored::CommitCursor { position, ..stored::CommitCursor::default() }
 }
 
-fn command(cursor: &str, commit: stored::CommitCursor) -> stored::WaitingCommand {
+pub(super) fn command(cursor: &str, commit: stored::CommitCursor) -> stored::WaitingCommand {
     of(cursor, Action::Commit(commit))
 }
 
-fn of(cursor: &str, action: Action) -> stored::WaitingCommand {
+pub(super) fn of(cursor: &str, action: Action) -> stored::WaitingCommand {
     let command = stored::CursorCommand { cursor: cursor.to_owned(), action: Some(action) };
     stored::WaitingCommand { command: Some(Waiting::Cursor(command)) }
 }
 
 /// Conditions of the first batch, which carries these commits.
-fn carrying(commits: &[(&str, stored::CommitCursor)]) -> stored::AppendConditions {
+pub(super) fn carrying(commits: &[(&str, stored::CommitCursor)]) -> stored::AppendConditions {
     let one = |(cursor, commit): &(&str, stored::CommitCursor)| stored::CarriedCommit {
         cursor: (*cursor).to_owned(),
         commit: Some(commit.clone()),
@@ -30,7 +30,12 @@ fn carrying(commits: &[(&str, stored::CommitCursor)]) -> stored::AppendCondition
     stored::AppendConditions { cursors: commits.iter().map(one).collect(), ..stored::AppendConditions::default() }
 }
 
-fn append(machine: &mut LogMachine, index: u64, batch: Bytes, conditions: stored::AppendConditions) -> BatchOutcome {
+pub(super) fn append(
+    machine: &mut LogMachine,
+    index: u64,
+    batch: Bytes,
+    conditions: stored::AppendConditions,
+) -> BatchOutcome {
     let append = stored::AppendBatches { batches: vec![batch], conditions: vec![conditions], ..Default::default() };
     match run(machine, index, stored::log_command::Command::Append(append)) {
         Reply::Append(mut outcomes) => outcomes.remove(0),
@@ -88,8 +93,8 @@ fn commands_of_an_entry_run_before_its_batches() {
     let cursors = vec![command("a", commit(1)), command("b", commit(0))];
     let entry = stored::AppendBatches { batches: vec![batch(5, None)], commands: cursors, ..Default::default() };
     let reply = run(&mut machine, 1, stored::log_command::Command::Append(entry));
-    let refused = CommandOutcome::Cursor(Err(CursorRefusal::BeyondEnd { end: Offset::ZERO }));
-    let committed = CommandOutcome::Cursor(Ok(CursorAnswer::Committed));
+    let refused = Err(CursorRefusal::BeyondEnd { end: Offset::ZERO });
+    let committed = Ok(CursorAnswer::Committed);
     assert_eq!(reply, Reply::AppendAndCommands(vec![appended(0, 5)], vec![refused, committed.clone()]));
     // An entry without batches does not change the log's records.
     let alone = stored::AppendBatches { commands: vec![command("a", commit(5))], ..Default::default() };
@@ -134,8 +139,8 @@ fn late_command_renews_an_expired_cursor_and_respects_its_generation() {
     let conditions = vec![carrying(&[("carried", commit(2))])];
     let entry = stored::AppendBatches { batches: vec![batch(1, None)], conditions, commands: late, ..expiring() };
     let Reply::AppendAndCommands(_, answers) = at(&mut machine, 3, 5_000, entry) else { panic!("it has commands") };
-    assert_eq!(answers[0], CommandOutcome::Cursor(Err(CursorRefusal::Fenced { generation: 7 })));
-    let CommandOutcome::Cursor(Ok(CursorAnswer::Claimed(claimed))) = &answers[1] else { panic!("{answers:?}") };
+    assert_eq!(answers[0], Err(CursorRefusal::Fenced { generation: 7 }));
+    let Ok(CursorAnswer::Claimed(claimed)) = &answers[1] else { panic!("{answers:?}") };
     assert_eq!(claimed.position, Some(Offset::new(3)), "it goes on where it was");
     assert_eq!((position(&machine, "carried"), position(&machine, "left")), (Some(2), None));
     at(&mut machine, 4, 5_500, expiring());

@@ -27,16 +27,18 @@ use quipu_protocol::{Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence, T
 use quipu_storage::Kv;
 use quipu_storage::journal::{EntryId, ReplicaKey};
 
-use super::commands::{RULES, RULES_IGNORING_CLOCK_JUMPS, RULES_REFUSING_UNISSUED_IDS, RULES_WITH_ISSUED_IDS};
+use super::commands::{
+    RULES, RULES_IGNORING_CLOCK_JUMPS, RULES_REFUSING_UNISSUED_IDS, RULES_WITH_HOLDS, RULES_WITH_ISSUED_IDS,
+};
 use super::cursors::Cursors;
-use super::leases::{LeaseTotals, Leases};
+use super::former_leases::Leases;
 use super::offsets::{MAX_APPENDED_BYTES, MAX_OFFSET, OffsetRow, RecentRows, saved_from};
 use super::producers::{Producers, RULES_KEEPING_ACTIVE_PRODUCERS};
 use super::times::TimeIndex;
 use super::writer::{Writer, WriterStatus};
 use crate::clocks::Stamp;
 use crate::machine::{CompactionPoint, GroupTime, Machine, MachineError, Purgeable, Row, check_rules};
-use crate::types::{self, BatchOutcome, CommandOutcome, Lease, Reply, Trimmed};
+use crate::types::{self, BatchOutcome, CommandOutcome, Hold, HoldState, Reply, Trimmed};
 
 /// The state of one log.
 #[derive(Debug, Default)]
@@ -114,22 +116,26 @@ impl LogMachine {
         self.times.find(from, at, self.end)
     }
 
-    /// Moves the log's start forward. If leases protect records before `trim.to`, the command
-    /// decides: nothing is trimmed, or only unprotected records are, or these leases end.
+    /// Moves the log's start forward. If cursors hold records before `trim.to`, the command
+    /// decides: nothing is trimmed, or only the records before the first hold are, or these holds end.
     fn trim(&mut self, trim: &stored::Trim) -> Reply {
-        let mut to = Offset::new(trim.to).min(self.end);
-        // Leases before this offset protect more than the log allows, and do not stop retention.
-        let past_before = if trim.leases() == stored::StrandedLeases::Hold { trim.past_before } else { 0 };
-        let protecting = self.leases.stranded_by(to, Offset::new(past_before));
-        match trim.leases() {
-            stored::StrandedLeases::Refuse if !protecting.is_empty() => return Reply::Strands(protecting),
-            stored::StrandedLeases::Hold => to = protecting.iter().map(|lease| lease.offset).fold(to, Offset::min),
-            stored::StrandedLeases::Refuse | stored::StrandedLeases::Drop => {}
+        let (mut to, past_before) = (Offset::new(trim.to).min(self.end), Offset::new(trim.past_before));
+        let mut holds = self.holds();
+        let in_the_way: Vec<Hold> = holds.iter().filter(|it| (past_before..to).contains(&it.offset)).cloned().collect();
+        match trim.on_holds() {
+            stored::OnHolds::Refuse if !in_the_way.is_empty() => return Reply::Held(in_the_way),
+            stored::OnHolds::Stop => to = in_the_way.iter().map(|hold| hold.offset).fold(to, Offset::min),
+            stored::OnHolds::Refuse | stored::OnHolds::End => {}
         }
         self.start = self.start.max(to);
         self.times.trim(self.start, self.end);
-        let stranded = self.leases.strand(self.start);
-        Reply::Trim(Trimmed { range: self.full_range(), stranded })
+        self.leases.trim(self.start);
+        holds.retain(|hold| hold.offset < self.start);
+        for Hold { cursor, offset, .. } in &holds {
+            let state = if *offset < past_before { HoldState::TooManyBytes } else { HoldState::Trimmed };
+            self.cursors.end_hold(cursor, state);
+        }
+        Reply::Trim(Trimmed { range: self.full_range(), ended: holds })
     }
 
     /// Range from the log's start to its end, even if this replica does not have all of it.
@@ -137,24 +143,11 @@ impl LogMachine {
         OffsetRange::new(self.start, self.end)
     }
 
-    /// Leases that are held at the current log time.
-    pub fn leases(&self) -> Vec<Lease> {
-        self.leases.all().collect()
-    }
-
-    /// Number of leases, and size of their commands.
-    pub(super) fn lease_totals(&self) -> LeaseTotals {
-        self.leases.totals()
-    }
-
-    /// Lease of `holder`.
-    pub(super) fn lease_of(&self, holder: &str) -> Option<Lease> {
-        self.leases.of(holder)
-    }
-
-    /// The number of the last grant of a lease; 0 before any.
-    pub(super) fn lease_grants(&self) -> u64 {
-        self.leases.granted()
+    /// Holds that are active at the current log time, by cursor.
+    pub fn holds(&self) -> Vec<Hold> {
+        let mut holds: Vec<Hold> = self.cursors.holds().chain(self.leases.holds()).collect();
+        holds.sort_by(|one, other| one.cursor.cmp(&other.cursor));
+        holds
     }
 
     /// Log time: never goes back.
@@ -190,7 +183,7 @@ impl LogMachine {
         row.ok_or_else(|| missing(format!("there is none for offset {offset}")))
     }
 
-    /// Advances log time, selects the rules of the entry, and removes expired producers and leases.
+    /// Advances log time, selects the rules of the entry, and ends expired producers and holds.
     fn begin_entry(&mut self, command: &stored::LogCommand) {
         let ignores_clock_jumps = command.rules >= RULES_IGNORING_CLOCK_JUMPS;
         let stamp = Stamp { at: Timestamp::new(command.stamp), steady_ms: command.steady_ms };
@@ -206,7 +199,11 @@ impl LogMachine {
         self.producers.accept_old_ids(ignores_clock_jumps);
         self.producers.expire(self.time.now());
         self.producers.keep_active(command.rules >= RULES_KEEPING_ACTIVE_PRODUCERS);
+        self.cursors.expire_holds(self.time.now());
         self.leases.expire(self.time.now());
+        if command.rules >= RULES_WITH_HOLDS {
+            std::mem::take(&mut self.leases).holds().for_each(|lease| self.cursors.adopt(lease, self.time.now()));
+        }
     }
 
     /// Removes expired cursors, except those that the entry names: a late command renews its
@@ -223,21 +220,20 @@ impl LogMachine {
 
     /// Executes the commands that an entry contains besides its batches.
     fn run_commands(&mut self, commands: Vec<stored::WaitingCommand>) -> Result<Vec<CommandOutcome>, MachineError> {
-        let run = |stored::WaitingCommand { command }| match command {
-            Some(Waiting::Cursor(command)) => {
-                self.cursors.count(command.encoded_len());
-                let stored::CursorCommand { cursor, action } = command;
-                let action = action.ok_or_else(|| unknown("a command to a cursor"))?;
-                Ok(CommandOutcome::Cursor(self.cursors.run(cursor, action, self.end, self.time.now())))
+        let (range, now, mut outcomes) = (self.full_range(), self.time.now(), Vec::new());
+        for stored::WaitingCommand { command } in commands {
+            match command.ok_or_else(|| unknown("a command that went along with others"))? {
+                Waiting::Cursor(command) => {
+                    self.cursors.count(command.encoded_len());
+                    let stored::CursorCommand { cursor, action } = command;
+                    let action = action.ok_or_else(|| unknown("a command to a cursor"))?;
+                    outcomes.push(self.cursors.run(cursor, action, range, now));
+                }
+                // Its proposer was a former version, so that no caller waits for an outcome.
+                Waiting::Lease(lease) => self.leases.hold(lease, now, range),
             }
-            Some(Waiting::Lease(lease)) => {
-                self.leases.count(lease.encoded_len());
-                let held = self.leases.hold(lease, self.time.now(), self.full_range());
-                Ok(CommandOutcome::Lease(held))
-            }
-            None => Err(unknown("a command that went along with others")),
-        };
-        commands.into_iter().map(run).collect()
+        }
+        Ok(outcomes)
     }
 
     fn append(
@@ -330,7 +326,8 @@ impl LogMachine {
             .refuses(claimed, self.exclusive)
             .or(is_elsewhere.then_some(BatchOutcome::OffsetMismatch { end: self.end }))
             .or_else(|| {
-                let refused = self.cursors.refuses_carried(&conditions.cursors, self.end.advance(header.count.into()));
+                let after = OffsetRange::new(self.start, self.end.advance(header.count.into()));
+                let refused = self.cursors.refuses_carried(&conditions.cursors, after);
                 refused.map(|(cursor, refusal)| BatchOutcome::CursorRefused { cursor, refusal })
             })
     }
@@ -383,10 +380,13 @@ impl Machine for LogMachine {
                 })
             }
             Some(Command::Trim(trim)) => Ok(self.trim(&trim)),
-            Some(Command::ReleaseLease(release)) => {
-                self.leases.count(release.encoded_len());
-                let stored::ReleaseLease { holder, grant } = release;
-                Ok(Reply::Released(self.leases.release(&holder, grant)))
+            Some(Command::ReleaseHold(release)) => {
+                self.cursors.count(release.encoded_len());
+                Ok(Reply::Released(self.cursors.release(&release.cursor, release.number)))
+            }
+            Some(Command::ReleaseLease(stored::ReleaseLease { holder, grant })) => {
+                self.leases.release(&holder, grant);
+                Ok(Reply::None)
             }
             Some(Command::AcquireWriter(stored::AcquireWriter { holder, request_id })) => {
                 let now = self.time.by_clock(self.time.now());
@@ -417,11 +417,10 @@ impl Machine for LogMachine {
             forgotten_producer: self.producers.forgotten().get(),
             bytes: self.bytes,
             times: Some(self.times.snapshot()),
-            cursors: self.cursors.snapshot(),
-            cursor_bytes: self.cursors.totals().entry_bytes,
             ..stored::LogState::default()
         };
         snapshot.next_producer = self.producers.next().get();
+        self.cursors.snapshot(&mut snapshot);
         self.leases.snapshot(&mut snapshot);
         snapshot.encode_to_vec().into()
     }
@@ -438,6 +437,7 @@ impl Machine for LogMachine {
         if state.bytes > MAX_APPENDED_BYTES {
             return Err(refuse(format!("{} bytes are more than there can be", state.bytes)));
         }
+        let cursors = Cursors::from_snapshot(&mut state)?;
         let leases = Leases::from_snapshot(&mut state)?;
         *self = Self {
             start: Offset::new(state.start),
@@ -445,7 +445,7 @@ impl Machine for LogMachine {
             time: GroupTime::from_snapshot(state.time, state.last_stamp),
             producers: Producers::from_snapshot(&state.producers, ProducerId::new(state.forgotten_producer))?,
             writer: Writer::from_snapshot(state.writer, Offset::new(state.end))?,
-            cursors: Cursors::from_snapshot(state.cursors, state.cursor_bytes)?,
+            cursors,
             leases,
             exclusive: self.exclusive,
             bytes: state.bytes,
@@ -477,7 +477,7 @@ impl Machine for LogMachine {
 
     fn purgeable(&self, kv: &dyn Kv, key: ReplicaKey) -> Result<Option<Purgeable>, MachineError> {
         if self.start == self.end {
-            // No entry contains a retained record, and a snapshot includes cursors, leases and
+            // No entry contains a retained record, and a snapshot includes cursors and
             // the writer. After a restart, `since_compaction` lacks the earlier entries.
             let bytes = self.since_compaction.max(self.bytes.saturating_sub(self.local_start.bytes));
             return Ok((bytes > 0).then_some(Purgeable { first_needed: None, bytes }));
@@ -506,5 +506,7 @@ impl Machine for LogMachine {
 
 #[cfg(test)]
 mod cursor_tests;
+#[cfg(test)]
+pub(super) mod hold_tests;
 #[cfg(test)]
 mod tests;

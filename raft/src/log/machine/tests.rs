@@ -1,7 +1,6 @@
 use quipu_protocol::batch::{BatchBuilder, Compression, Record};
 use quipu_protocol::{Index, Term};
 
-use super::super::LeaseRefusal;
 use super::*;
 use crate::types::Resolution;
 
@@ -138,86 +137,6 @@ fn trim(machine: &mut LogMachine, index: u64, to: u64) -> OffsetRange {
     }
 }
 
-#[test]
-fn trim_refuses_stops_at_or_drops_leases_as_requested() {
-    use stored::StrandedLeases::{Drop, Hold, Refuse};
-    use stored::log_command::Command;
-    let mut machine = LogMachine::new();
-    apply(&mut machine, 1, NOW, (0..10).map(|_| batch(1, None)).collect());
-    let mut index = 1;
-    let mut next = || {
-        index += 1;
-        index
-    };
-    let hold = |machine: &mut LogMachine, index, holder: &str, offset| {
-        let lease =
-            stored::HoldLease { holder: holder.to_owned(), offset: Some(offset), ms: 1_000, ..Default::default() };
-        run_lease(machine, index, lease).expect("it is granted");
-    };
-    let trim = |machine: &mut LogMachine, index, to, leases: stored::StrandedLeases, past_before| {
-        run(machine, index, Command::Trim(stored::Trim { to, leases: leases.into(), past_before }))
-    };
-    let names = |leases: &[Lease]| leases.iter().map(|lease| lease.holder.clone()).collect::<Vec<_>>();
-    hold(&mut machine, next(), "a", 3);
-    hold(&mut machine, next(), "b", 6);
-
-    let Reply::Strands(leases) = trim(&mut machine, next(), 4, Refuse, 0) else { panic!("it is refused") };
-    assert_eq!((names(&leases), machine.range().start()), (vec!["a".to_owned()], Offset::ZERO));
-    let Reply::Trim(trimmed) = trim(&mut machine, next(), 2, Refuse, 0) else { panic!("it strands nobody") };
-    assert_eq!((trimmed.range.start(), trimmed.stranded), (Offset::new(2), vec![]));
-    // Retention trims as far as the leases permit.
-    let Reply::Trim(trimmed) = trim(&mut machine, next(), 9, Hold, 0) else { panic!("it is done") };
-    assert_eq!((trimmed.range.start(), trimmed.stranded), (Offset::new(3), vec![]));
-    let Reply::Trim(trimmed) = trim(&mut machine, next(), 9, Hold, 4) else { panic!("it is done") };
-    assert_eq!((trimmed.range.start(), names(&trimmed.stranded)), (Offset::new(6), vec!["a".to_owned()]));
-    let Reply::Trim(trimmed) = trim(&mut machine, next(), 100, Drop, 0) else { panic!("it is done") };
-    assert_eq!((trimmed.range.start(), names(&trimmed.stranded)), (Offset::new(10), vec!["b".to_owned()]));
-    assert_eq!(machine.leases(), []);
-}
-
-#[test]
-fn lease_renewed_within_its_limit_survives_a_trim_for_retention() {
-    use stored::log_command::Command;
-    let mut machine = LogMachine::new();
-    apply(&mut machine, 1, NOW, (0..10).map(|_| batch(1, None)).collect());
-    let hold = |machine: &mut LogMachine, index, holder: &str, offset, grant| {
-        let lease = stored::HoldLease {
-            holder: holder.to_owned(),
-            offset: Some(offset),
-            ms: 1_000,
-            grant,
-            ..Default::default()
-        };
-        run_lease(machine, index, lease).expect("it is granted");
-    };
-    hold(&mut machine, 2, "a", 2, 0);
-    hold(&mut machine, 3, "b", 3, 0);
-    // Both leases exceed the limit: retention ignores leases of offsets before 4. Then one of them
-    // moves on.
-    hold(&mut machine, 4, "a", 6, 1);
-    let leases = stored::StrandedLeases::Hold.into();
-    let trim = Command::Trim(stored::Trim { to: 9, leases, past_before: 4 });
-    let Reply::Trim(trimmed) = run(&mut machine, 5, trim) else { panic!("it is done") };
-    let stranded: Vec<_> = trimmed.stranded.iter().map(|lease| lease.holder.as_str()).collect();
-    assert_eq!((trimmed.range.start(), stranded), (Offset::new(6), vec!["b"]));
-    assert_eq!(machine.leases().len(), 1);
-}
-
-#[test]
-fn lease_expires_in_log_time_and_is_in_the_snapshot() {
-    let mut machine = LogMachine::new();
-    apply(&mut machine, 1, NOW, vec![batch(5, None)]);
-    let lease = stored::HoldLease { holder: "a".to_owned(), offset: Some(2), ms: 1_000, ..Default::default() };
-    run_lease(&mut machine, 2, lease).expect("it is granted");
-    let mut copy = LogMachine::new();
-    copy.install(&machine.snapshot()).unwrap();
-    assert_eq!((copy.leases(), copy.snapshot()), (machine.leases(), machine.snapshot()));
-    apply(&mut copy, 3, NOW + 999, vec![batch(1, None)]);
-    assert_eq!(copy.leases().len(), 1);
-    apply(&mut copy, 4, NOW + 1_000, vec![batch(1, None)]);
-    assert_eq!(copy.leases(), []);
-}
-
 fn conditions(ordinal: u32, writer_epoch: Option<u64>, expected_end: Option<u64>) -> stored::AppendConditions {
     stored::AppendConditions { ordinal, writer_epoch, expected_end, cursors: Vec::new() }
 }
@@ -235,19 +154,6 @@ fn apply_under(
     });
     match run(machine, index, append) {
         Reply::Append(outcomes) => outcomes,
-        reply => panic!("{reply:?}"),
-    }
-}
-
-/// Grants or renews a lease, by an entry of its own.
-fn run_lease(machine: &mut LogMachine, index: u64, lease: stored::HoldLease) -> Result<Lease, LeaseRefusal> {
-    let commands = vec![stored::WaitingCommand { command: Some(Waiting::Lease(lease)) }];
-    let entry = stored::AppendBatches { commands, ..stored::AppendBatches::default() };
-    match run(machine, index, stored::log_command::Command::Append(entry)) {
-        Reply::AppendAndCommands(_, outcomes) => match &outcomes[..] {
-            [CommandOutcome::Lease(outcome)] => outcome.clone(),
-            outcomes => panic!("{outcomes:?}"),
-        },
         reply => panic!("{reply:?}"),
     }
 }
@@ -608,16 +514,15 @@ fn clock_jump_of_a_year_expires_nothing_under_current_rules() {
         let mut machine = LogMachine::new();
         let commit = stored::cursor_command::Action::Commit(stored::CommitCursor::default());
         let cursor = Waiting::Cursor(stored::CursorCommand { cursor: "c".to_owned(), action: Some(commit) });
-        let lease = Waiting::Lease(stored::HoldLease { holder: "h".to_owned(), ms: 60_000, ..Default::default() });
-        let commands = [cursor, lease].map(|command| stored::WaitingCommand { command: Some(command) });
+        let commands = [stored::WaitingCommand { command: Some(cursor) }, hold_tests::hold("h", 0, 60_000)];
         let (batches, commands) = (vec![batch(1, producer(0))], commands.into());
         apply_by(&mut machine, rules, 1, NOW, stored::AppendBatches { batches, commands, ..Default::default() });
         let expires = stored::AppendBatches { cursor_expiry_ms: 60_000, ..Default::default() };
         apply_by(&mut machine, rules, 2, NOW + YEAR, expires);
-        (machine.producers(), machine.cursors().totals().count, machine.leases().len())
+        (machine.producers(), machine.cursors().totals().count, machine.holds().len())
     };
     assert_eq!(left(1), (0, 0, 0));
-    assert_eq!(left(RULES), (1, 1, 1));
+    assert_eq!(left(RULES), (1, 2, 1));
 }
 
 #[test]

@@ -197,7 +197,7 @@ fn all_producers_fit_into_a_snapshot() {
     let largest = stored::Producer { id: i64::MAX, epoch, last_append: i64::MAX, appends, ended: Some(ended) };
     let state = stored::LogState { producers: vec![largest; 1_000], ..stored::LogState::default() };
     let bytes = state.encoded_len() * MAX_PRODUCERS / 1_000;
-    // Cursors, leases and the index of times are part of it as well.
+    // Cursors and the index of times are part of it as well.
     let bound = crate::peers::bounds::MAX_MESSAGE_BYTES * 3 / 4;
     assert!(bytes < bound, "{bytes} bytes, and a message has room for {bound}");
 }

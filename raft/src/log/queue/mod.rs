@@ -8,7 +8,7 @@
 //! A busy log needs one round of consensus for many callers, and an idle one adds no delay.
 //! Entries are proposed in the order of the calls, several before the first is committed.
 //!
-//! Cursor and lease commands wait beside the appends (`waiting`). The next entry with appends
+//! Cursor commands wait beside the appends (`waiting`). The next entry with appends
 //! includes them. Without appends, all of them are proposed as one entry, about once per
 //! `cursor_commit_interval`.
 //!
@@ -61,9 +61,9 @@ pub struct LogOptions {
     /// not bound that: a majority of other nodes can commit entries that this disk has not
     /// written.
     pub staged_bytes: u64,
-    /// Interval between entries that contain only cursor and lease commands.
+    /// Interval between entries that contain only cursor commands.
     pub cursor_commit_interval: Duration,
-    /// Maximum number of waiting cursor and lease commands.
+    /// Maximum number of waiting cursor commands.
     pub waiting_commands: usize,
     /// Maximum time that an append waits to be proposed while earlier ones get no answer.
     pub patience: Duration,

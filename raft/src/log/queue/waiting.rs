@@ -1,4 +1,4 @@
-//! Cursor and lease commands that wait to be proposed, and their answers.
+//! Cursor commands that wait to be proposed, and their answers.
 //!
 //! Part of the [queue](super). A log gets at most one entry for these commands per
 //! `cursor_commit_interval`, unless an entry with appends includes them or one of them has an
@@ -166,7 +166,6 @@ mod tests {
     use quipu_protocol::stored::cursor_command::Action;
 
     use super::*;
-    use crate::log::LeaseRefusal;
     use crate::log::queue::LogOptions;
     use crate::types::{BatchOutcome, CursorAnswer, CursorRefusal, range};
 
@@ -183,10 +182,6 @@ mod tests {
         Command::Cursor(stored::CursorCommand { cursor: cursor.to_owned(), action: Some(action) })
     }
 
-    fn lease(holder: &str) -> Command {
-        Command::Lease(stored::HoldLease { holder: holder.to_owned(), ..stored::HoldLease::default() })
-    }
-
     fn queue() -> AppendQueue {
         AppendQueue::new(LogOptions { waiting_commands: 3, ..LogOptions::default() })
     }
@@ -194,8 +189,7 @@ mod tests {
     fn taken(queue: &AppendQueue) -> Vec<String> {
         let name = |waiting: QueuedCommand| match waiting.command.command {
             Some(Command::Cursor(command)) => command.cursor,
-            Some(Command::Lease(lease)) => lease.holder,
-            None => panic!("a command says what it is"),
+            other => panic!("{other:?}"),
         };
         queue.take_commands().into_iter().map(name).collect()
     }
@@ -204,10 +198,10 @@ mod tests {
     fn full_command_queue_refuses_until_an_abandoned_command_is_removed() {
         let queue = queue();
         let push = |command| queue.try_push_command(command, NOW, None);
-        let _kept = [push(commit("a")), push(lease("b"))];
+        let _kept = [push(commit("a")), push(commit("b"))];
         drop(push(commit("c")));
         let _last = push(commit("d")).expect("c made room");
-        let full = push(lease("e")).unwrap_err();
+        let full = push(commit("e")).unwrap_err();
         assert_eq!(full, CommandError::Overloaded { bound: "waiting_commands", limit: 3 });
         assert_eq!(taken(&queue), ["a", "b", "d"]);
         assert_eq!(taken(&queue), [""; 0]);
@@ -234,7 +228,7 @@ mod tests {
         assert_eq!(at(), Some(turn));
         let _late = push(with_metadata("b", ENTRY_BYTES), Some(turn + SECOND));
         assert_eq!(at(), Some(turn));
-        let _soon = push(lease("c"), Some(NOW + 2 * SECOND));
+        let _soon = push(commit("c"), Some(NOW + 2 * SECOND));
         assert_eq!(at(), Some(NOW + 2 * SECOND));
         // A command that does not fit into the entry keeps its deadline.
         assert_eq!((taken(&queue), at()), (vec!["a".to_owned()], Some(NOW + 2 * SECOND)));
@@ -258,11 +252,8 @@ mod tests {
     fn each_command_and_batch_of_an_entry_gets_its_own_answer() {
         let (answers, mut received): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel()).unzip();
         let batches = vec![BatchOutcome::Appended(range(Offset::ZERO, 1))];
-        let outcomes = [
-            CommandOutcome::Cursor(Ok(CursorAnswer::Committed)),
-            CommandOutcome::Lease(Err(LeaseRefusal::TooMany)),
-            CommandOutcome::Cursor(Err(CursorRefusal::Fenced { generation: 3 })),
-        ];
+        let outcomes =
+            [Ok(CursorAnswer::Committed), Err(CursorRefusal::Holds), Err(CursorRefusal::Fenced { generation: 3 })];
         let left = answer(answers, Ok(Reply::AppendAndCommands(batches.clone(), outcomes.to_vec())));
         assert_eq!(left, Ok(Reply::Append(batches)));
         for (received, outcome) in received.iter_mut().zip(outcomes) {

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quipu_protocol::{DiskLease, point};
+use quipu_protocol::point;
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Cause;
 use crate::catalog::CatalogLog;
-use crate::log::{Lease, LogView};
+use crate::log::LogView;
 use crate::node::{Inner, SleepId};
 
 /// Time by which each sleeping replica lengthens the pause before a postponed check. This bounds
@@ -70,8 +70,8 @@ impl Inner {
         if votes {
             logs.joining.remove(&key.group);
         }
-        if let Some((bytes, lease)) = usage {
-            logs.set_size(key.group, bytes, lease.map(|Lease { holder, until, .. }| DiskLease { holder, until }));
+        if let Some((bytes, hold)) = usage {
+            logs.set_size(key.group, bytes, hold);
         }
         logs.with_cursors.extend(reports_cursors.then_some(key.group));
         let sleeping = u32::try_from(logs.sleeping().len()).unwrap_or(u32::MAX);

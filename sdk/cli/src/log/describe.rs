@@ -5,18 +5,19 @@ use std::io::Write as _;
 use clap::Args;
 use owo_colors::OwoColorize as _;
 use quipu_output::{self as output, Table, counted};
-use quipu_sdk::{Client, LogDescription, NodeId, ReplicaRole, ReplicaState, Timestamp};
+use quipu_sdk::{Client, Hold, HoldUsage, LogDescription, NodeId, ReplicaRole, ReplicaState, Timestamp};
 use serde::Serialize;
 
 use super::json::JsonConfig;
 use crate::failure::Failure;
+use crate::hold::{JsonHoldUsage, until_text};
 use crate::log_argument::{self, LogArgument};
 
 /// Show a log's configuration, offsets, size and replicas.
 ///
-/// `holds` is the size of the readable records: bytes of batches as stored, and the number of their
+/// `size` is that of the readable records: bytes of batches as stored, and the number of their
 /// Raft entries. The leader reports it, or without a leader the most advanced replica that
-/// responds.
+/// responds. Each `hold` is a cursor that keeps records from trims and retention.
 ///
 /// For each replica, `durable` is the last entry that it has fsynced, `applied` the last one that
 /// it has applied, and `lag` the number of the leader's entries that it does not have yet.
@@ -50,16 +51,15 @@ pub(super) async fn run(arguments: DescribeArguments, client: &Client) -> Result
     }
     writeln!(output, "  records  {range} ({})", counted(range.count(), "record", "records"))?;
     let (bytes, entries) = (counted(*bytes, "byte", "bytes"), counted(*entries, "entry", "entries"));
-    writeln!(output, "  holds    {bytes} of batches in {entries}")?;
+    writeln!(output, "  size     {bytes} of batches in {entries}")?;
     if described.cursor_entry_bytes > 0 {
         let cursors = counted(described.cursors, "cursor", "cursors");
         let (state, entries) = (described.cursor_bytes, counted(described.cursor_entry_bytes, "byte", "bytes"));
         writeln!(output, "  cursors  {cursors}, {state} B of state; {entries} written by commits so far")?;
     }
-    if described.lease_entry_bytes > 0 {
-        let leases = counted(described.leases, "lease", "leases");
-        let entries = counted(described.lease_entry_bytes, "byte", "bytes");
-        writeln!(output, "  leases   {leases}; {entries} written by grants, renewals and releases so far")?;
+    for HoldUsage { hold: Hold { cursor, offset, until }, bytes } in &described.holds {
+        let (bytes, until) = (counted(*bytes, "byte", "bytes"), until_text(*until));
+        writeln!(output, "  hold     {cursor} keeps {bytes} from offset {offset} on, {until}")?;
     }
     match leader {
         Some(node) => writeln!(output, "  leader   node {node}, term {term}")?,
@@ -113,8 +113,7 @@ struct JsonDescription<'a> {
     cursors: u64,
     cursor_bytes: u64,
     cursor_entry_bytes: u64,
-    leases: u64,
-    lease_entry_bytes: u64,
+    holds: Vec<JsonHoldUsage<'a>>,
     leader: Option<u64>,
     term: u64,
     replicas: Vec<JsonReplica<'a>>,
@@ -165,8 +164,7 @@ impl<'a> From<&'a LogDescription> for JsonDescription<'a> {
             cursors: described.cursors,
             cursor_bytes: described.cursor_bytes,
             cursor_entry_bytes: described.cursor_entry_bytes,
-            leases: described.leases,
-            lease_entry_bytes: described.lease_entry_bytes,
+            holds: described.holds.iter().map(Into::into).collect(),
             leader: described.leader.map(NodeId::get),
             term: described.term.get(),
             replicas: replicas.collect(),

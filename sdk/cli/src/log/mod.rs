@@ -10,7 +10,7 @@ use std::io::{BufWriter, Write as _};
 
 use clap::{Args, Subcommand};
 use quipu_output::{self as output, counted};
-use quipu_sdk::{Client, Lease, Offset};
+use quipu_sdk::{Client, Hold, Offset};
 use serde::Serialize;
 
 use self::delete::DeleteArguments;
@@ -52,20 +52,20 @@ pub(crate) struct ListArguments {
 /// Delete the records of a log before an offset.
 ///
 /// The offset becomes the log's start. A start never moves backward or beyond the log's end; a
-/// repeated trim succeeds. A trim of records that leases protect is rejected, and the error names
-/// the holders. Disk space is freed later, in whole journal segments.
+/// repeated trim succeeds. A trim of records that cursors hold is rejected, and the error names
+/// these cursors. Disk space is freed later, in whole journal segments.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   quipu log trim orders --to 1000000
-  quipu log trim orders --to 1000000 --force      ends leases on these records")]
+  quipu log trim orders --to 1000000 --force      ends holds on these records")]
 pub(crate) struct TrimArguments {
     #[arg(help = log_argument::HELP)]
     name: String,
     /// First offset that stays readable.
     #[arg(long, value_name = "OFFSET")]
     to: u64,
-    /// Trim even records that leases protect. These leases end, and their holders are reported.
+    /// Trim even records that cursors hold. These holds end, and their cursors are reported.
     #[arg(long)]
     force: bool,
     /// Print one line of JSON.
@@ -89,21 +89,19 @@ impl LogCommand {
 
 async fn trim(arguments: TrimArguments, client: &Client) -> Result<(), Failure> {
     let (log, to) = (arguments.name.parse::<LogArgument>()?, Offset::new(arguments.to));
-    let (range, stranded) = if arguments.force {
-        let trimmed = client.trim_past_leases(&log, to).await?;
-        (trimmed.range, trimmed.stranded)
+    let (range, ended_holds) = if arguments.force {
+        let trimmed = client.trim_past_holds(&log, to).await?;
+        (trimmed.range, trimmed.ended_holds)
     } else {
         (client.trim(&log, to).await?, Vec::new())
     };
-    for Lease { holder, offset, .. } in &stranded {
-        super::report(&format!(
-            "the lease of {holder} has ended: records that it protected, from offset {offset} on, were trimmed"
-        ));
+    for Hold { cursor, offset, .. } in &ended_holds {
+        super::report(&format!("the hold of {cursor} has ended: records from offset {offset} on were trimmed"));
     }
     if arguments.json {
         let (start, end) = (range.start().get(), range.end().get());
-        let stranded = stranded.iter().map(|lease| lease.holder.as_str()).collect();
-        output::print_json(&JsonTrimmed { name: log.name.as_str(), start, end, stranded })?;
+        let ended_holds = ended_holds.iter().map(|hold| hold.cursor.as_str()).collect();
+        output::print_json(&JsonTrimmed { name: log.name.as_str(), start, end, ended_holds })?;
         return Ok(());
     }
     let records = counted(range.count(), "record", "records");
@@ -133,5 +131,5 @@ struct JsonTrimmed<'a> {
     start: u64,
     end: u64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    stranded: Vec<&'a str>,
+    ended_holds: Vec<&'a str>,
 }

@@ -413,9 +413,9 @@ pub struct DiskUsage {
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
     #[prost(string, tag = "3")]
-    pub lease_holder: ::prost::alloc::string::String,
+    pub hold_cursor: ::prost::alloc::string::String,
     #[prost(sint64, tag = "4")]
-    pub lease_until: i64,
+    pub hold_until: i64,
     #[prost(uint64, tag = "100")]
     pub uncounted_ms: u64,
     #[prost(sint64, tag = "101")]
@@ -557,7 +557,7 @@ pub struct CompareReply {
     #[prost(message, optional, tag = "3")]
     pub refusal: ::core::option::Option<Refusal>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplicaReport {
     #[prost(uint64, tag = "1")]
     pub group: u64,
@@ -602,10 +602,8 @@ pub struct ReplicaReport {
     pub cursor_bytes: u64,
     #[prost(uint64, tag = "42")]
     pub cursor_entry_bytes: u64,
-    #[prost(uint64, tag = "43")]
-    pub leases: u64,
-    #[prost(uint64, tag = "44")]
-    pub lease_entry_bytes: u64,
+    #[prost(message, repeated, tag = "45")]
+    pub holds: ::prost::alloc::vec::Vec<HoldUsage>,
     #[prost(uint64, tag = "100")]
     pub uncounted_ms: u64,
     #[prost(sint64, tag = "101")]
@@ -709,6 +707,18 @@ pub mod replica_report {
             }
         }
     }
+}
+/// See quipu.v1.HoldUsage.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HoldUsage {
+    #[prost(string, tag = "1")]
+    pub cursor: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    #[prost(int64, tag = "3")]
+    pub until: i64,
+    #[prost(uint64, tag = "4")]
+    pub bytes: u64,
 }
 /// One message on a control or data stream.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -68,7 +68,7 @@ pub struct LogCommand {
     /// leader's copy of the catalog; 0 if unknown.
     #[prost(int64, tag = "101")]
     pub next_producer: i64,
-    #[prost(oneof = "log_command::Command", tags = "2, 3, 4, 5, 51")]
+    #[prost(oneof = "log_command::Command", tags = "2, 3, 4, 5, 51, 52")]
     pub command: ::core::option::Option<log_command::Command>,
 }
 /// Nested message and enum types in `LogCommand`.
@@ -83,8 +83,11 @@ pub mod log_command {
         AcquireWriter(super::AcquireWriter),
         #[prost(message, tag = "5")]
         Resolve(super::Resolve),
+        /// Before rules 5 only.
         #[prost(message, tag = "51")]
         ReleaseLease(super::ReleaseLease),
+        #[prost(message, tag = "52")]
+        ReleaseHold(super::ReleaseHold),
     }
 }
 /// Part of a LogCommand, to decode only its trace.
@@ -98,12 +101,33 @@ pub struct TracedCommand {
 pub struct Trim {
     #[prost(uint64, tag = "1")]
     pub to: u64,
-    /// Treatment of leases whose records would be deleted.
-    #[prost(enumeration = "StrandedLeases", tag = "50")]
-    pub leases: i32,
-    /// With STRANDED_LEASES_HOLD: leases of offsets before this one are ignored.
+    /// Treatment of holds whose records would be deleted.
+    #[prost(enumeration = "OnHolds", tag = "50")]
+    pub on_holds: i32,
+    /// Holds of offsets before this one keep too many bytes, and do not stop the trim.
     #[prost(uint64, tag = "51")]
     pub past_before: u64,
+}
+/// Ends the hold of a cursor. Changes nothing if it has none.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseHold {
+    #[prost(string, tag = "1")]
+    pub cursor: ::prost::alloc::string::String,
+    /// Changes nothing either if the hold has another number; 0 for any.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+}
+/// Hold of a cursor, in a log's state.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CursorHold {
+    /// Number of the hold, from 1. Never reused in the log.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// It ends so long after the cursor's last commit or claim, in log time, ms.
+    #[prost(uint64, tag = "2")]
+    pub ms: u64,
+    #[prost(enumeration = "HoldState", tag = "3")]
+    pub state: i32,
 }
 /// Grants a lease, which protects records from an offset on, or renews the holder's lease.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -172,7 +196,7 @@ pub struct AppendBatches {
     /// Conditions of those batches that have any, in the order of the batches.
     #[prost(message, repeated, tag = "2")]
     pub conditions: ::prost::alloc::vec::Vec<AppendConditions>,
-    /// Commands to cursors and leases, in order. They are applied before the batches. An
+    /// Commands to cursors, in order. They are applied before the batches. An
     /// entry may consist of such commands only.
     #[prost(message, repeated, tag = "40")]
     pub commands: ::prost::alloc::vec::Vec<WaitingCommand>,
@@ -192,6 +216,7 @@ pub mod waiting_command {
     pub enum Command {
         #[prost(message, tag = "1")]
         Cursor(super::CursorCommand),
+        /// Before rules 5 only.
         #[prost(message, tag = "2")]
         Lease(super::HoldLease),
     }
@@ -232,6 +257,9 @@ pub struct CommitCursor {
     /// Identifies a repeat of one of the cursor's last commits; 0 for none.
     #[prost(uint64, tag = "7")]
     pub request_id: u64,
+    /// Begins a new hold of this duration, ms. 0 leaves the cursor's hold as it is.
+    #[prost(uint64, tag = "8")]
+    pub hold_ms: u64,
     /// Condition for the commit; unset for none.
     #[prost(oneof = "commit_cursor::Expected", tags = "5, 6")]
     pub expected: ::core::option::Option<commit_cursor::Expected>,
@@ -518,9 +546,9 @@ pub struct LogState {
     /// The last grants, oldest first.
     #[prost(message, repeated, tag = "52")]
     pub recent_grants: ::prost::alloc::vec::Vec<LeaseGrant>,
-    /// Bytes of all lease commands applied so far.
-    #[prost(uint64, tag = "53")]
-    pub lease_bytes: u64,
+    /// Number of the last hold.
+    #[prost(uint64, tag = "54")]
+    pub last_hold: u64,
     /// Stamp with which the next entry's stamp is compared, ms. Unset in snapshots from
     /// before rules 3, where it equals the log time.
     #[prost(int64, optional, tag = "100")]
@@ -550,6 +578,9 @@ pub struct Cursor {
     /// Request ids of its last commits, oldest first.
     #[prost(uint64, repeated, tag = "7")]
     pub recent: ::prost::alloc::vec::Vec<u64>,
+    /// Its present or last hold; unset if it never had one.
+    #[prost(message, optional, tag = "8")]
+    pub hold: ::core::option::Option<CursorHold>,
 }
 /// Newest timestamp of each block of entries with records.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -921,32 +952,67 @@ pub struct LogAssignment {
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
-pub enum StrandedLeases {
-    /// Nothing is trimmed. The answer contains the leases.
+pub enum OnHolds {
+    /// Nothing is trimmed. The answer contains the holds.
     Refuse = 0,
-    /// Only records that no lease protects are trimmed.
-    Hold = 1,
-    /// The leases are ended. The answer contains them.
-    Drop = 2,
+    /// Only records before the first hold are trimmed.
+    Stop = 1,
+    /// The holds end. The answer contains them.
+    End = 2,
 }
-impl StrandedLeases {
+impl OnHolds {
     /// String value of the enum field names used in the ProtoBuf definition.
     ///
     /// The values are not transformed in any way and thus are considered stable
     /// (if the ProtoBuf definition does not change) and safe for programmatic use.
     pub fn as_str_name(&self) -> &'static str {
         match self {
-            Self::Refuse => "STRANDED_LEASES_REFUSE",
-            Self::Hold => "STRANDED_LEASES_HOLD",
-            Self::Drop => "STRANDED_LEASES_DROP",
+            Self::Refuse => "ON_HOLDS_REFUSE",
+            Self::Stop => "ON_HOLDS_STOP",
+            Self::End => "ON_HOLDS_END",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
     pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
         match value {
-            "STRANDED_LEASES_REFUSE" => Some(Self::Refuse),
-            "STRANDED_LEASES_HOLD" => Some(Self::Hold),
-            "STRANDED_LEASES_DROP" => Some(Self::Drop),
+            "ON_HOLDS_REFUSE" => Some(Self::Refuse),
+            "ON_HOLDS_STOP" => Some(Self::Stop),
+            "ON_HOLDS_END" => Some(Self::End),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum HoldState {
+    Active = 0,
+    Released = 1,
+    Expired = 2,
+    TooManyBytes = 3,
+    Trimmed = 4,
+}
+impl HoldState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Active => "HOLD_STATE_ACTIVE",
+            Self::Released => "HOLD_STATE_RELEASED",
+            Self::Expired => "HOLD_STATE_EXPIRED",
+            Self::TooManyBytes => "HOLD_STATE_TOO_MANY_BYTES",
+            Self::Trimmed => "HOLD_STATE_TRIMMED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "HOLD_STATE_ACTIVE" => Some(Self::Active),
+            "HOLD_STATE_RELEASED" => Some(Self::Released),
+            "HOLD_STATE_EXPIRED" => Some(Self::Expired),
+            "HOLD_STATE_TOO_MANY_BYTES" => Some(Self::TooManyBytes),
+            "HOLD_STATE_TRIMMED" => Some(Self::Trimmed),
             _ => None,
         }
     }

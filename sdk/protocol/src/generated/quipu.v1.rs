@@ -12,7 +12,7 @@ pub struct Error {
     /// Kind, for programs. Unset if the client does not know the kind yet.
     #[prost(
         oneof = "error::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 24, 70, 71, 72, 73, 40, 50, 51, 52, 53, 60"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 24, 70, 71, 72, 73, 40, 50, 51, 52, 60"
     )]
     pub kind: ::core::option::Option<error::Kind>,
 }
@@ -80,9 +80,7 @@ pub mod error {
         #[prost(message, tag = "51")]
         NotYetApplied(super::NotYetApplied),
         #[prost(message, tag = "52")]
-        StrandsLeases(super::StrandsLeases),
-        #[prost(message, tag = "53")]
-        LeaseNotHeld(super::LeaseNotHeld),
+        RecordsHeld(super::RecordsHeld),
         #[prost(message, tag = "60")]
         OtherCluster(super::OtherCluster),
     }
@@ -356,7 +354,7 @@ pub struct NoMatchingLogs {
 pub struct CursorRefused {
     #[prost(string, tag = "1")]
     pub cursor: ::prost::alloc::string::String,
-    #[prost(oneof = "cursor_refused::Reason", tags = "2, 3, 4, 5")]
+    #[prost(oneof = "cursor_refused::Reason", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
     pub reason: ::core::option::Option<cursor_refused::Reason>,
 }
 /// Nested message and enum types in `CursorRefused`.
@@ -371,8 +369,35 @@ pub mod cursor_refused {
         BeyondEnd(super::CursorBeyondEnd),
         #[prost(message, tag = "5")]
         TooMany(super::TooManyCursors),
+        #[prost(message, tag = "6")]
+        HoldBeforeStart(super::HoldBeforeStart),
+        #[prost(message, tag = "7")]
+        HoldOfOtherLog(super::HoldOfOtherLog),
+        #[prost(message, tag = "8")]
+        TooManyHolds(super::TooManyHolds),
+        #[prost(message, tag = "9")]
+        Holds(super::CursorHolds),
     }
 }
+/// The cursor would hold records that are trimmed already.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HoldBeforeStart {
+    /// The log's start.
+    #[prost(uint64, tag = "1")]
+    pub start: u64,
+}
+/// The cursor would hold a position in another log. It can hold only the log that stores it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HoldOfOtherLog {}
+/// The log has the maximum number of active holds (max_holds).
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TooManyHolds {
+    #[prost(uint64, tag = "1")]
+    pub limit: u64,
+}
+/// A cursor with an active hold cannot be deleted. Release the hold first.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CursorHolds {}
 /// The cursor was claimed under a higher generation, and belongs to another client now.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CursorFenced {
@@ -420,25 +445,15 @@ pub struct TooStale {
     #[prost(uint64, tag = "5")]
     pub leader_end: u64,
 }
-/// The trim would delete records that leases protect. Nothing was changed.
+/// The trim would delete records that cursors hold. Nothing was changed.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct StrandsLeases {
-    /// Sorted by holder, as many as fit into a header.
+pub struct RecordsHeld {
+    /// Sorted by cursor, as many as fit into a header.
     #[prost(message, repeated, tag = "1")]
-    pub leases: ::prost::alloc::vec::Vec<Lease>,
-    /// Number of further leases.
+    pub holds: ::prost::alloc::vec::Vec<Hold>,
+    /// Number of further holds.
     #[prost(uint64, tag = "2")]
     pub more: u64,
-}
-/// The lease has ended, by itself or by a forced trim, or was replaced by another one.
-/// Nothing was changed.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct LeaseNotHeld {
-    #[prost(string, tag = "1")]
-    pub holder: ::prost::alloc::string::String,
-    /// Number of the holder's present grant; unset if there is none.
-    #[prost(uint64, optional, tag = "2")]
-    pub grant: ::core::option::Option<u64>,
 }
 /// The call is for another cluster than that of the node (metadata `quipu-cluster-id`):
 /// the address belongs to a node of another cluster now. Nothing was changed. The client
@@ -452,23 +467,17 @@ pub struct OtherCluster {
     #[prost(uint64, tag = "2")]
     pub expected: u64,
 }
-/// A lease, which protects a log's records from an offset on.
+/// An active hold: a cursor keeps the records of its log from an offset on.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Lease {
+pub struct Hold {
     #[prost(string, tag = "1")]
-    pub holder: ::prost::alloc::string::String,
-    /// First protected offset.
+    pub cursor: ::prost::alloc::string::String,
+    /// First offset that it keeps.
     #[prost(uint64, tag = "2")]
     pub offset: u64,
-    /// Time at which it ends, in log time, ms since 1970.
+    /// Time at which it ends unless the cursor is committed, ms since 1970.
     #[prost(int64, tag = "3")]
     pub until: i64,
-    /// Number of its grant, from 1. Never reused in the log.
-    #[prost(uint64, tag = "4")]
-    pub grant: u64,
-    /// The log's id.
-    #[prost(uint64, tag = "5")]
-    pub log_id: u64,
 }
 /// The replica has not applied the requested records in time.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -522,6 +531,11 @@ pub struct CursorCommit {
     /// Data of the user, up to 1024 bytes. Replaces the former data.
     #[prost(bytes = "bytes", tag = "5")]
     pub metadata: ::prost::bytes::Bytes,
+    /// Begins a new hold: the log keeps its records from the cursor's position on, until this
+    /// time passes without a commit or claim. In log time, ms, up to the log's max_hold_ms.
+    /// 0 leaves the hold as it is: an active one moves with the cursor.
+    #[prost(uint64, tag = "8")]
+    pub hold_ms: u64,
     /// Condition for the commit; unset for none.
     #[prost(oneof = "cursor_commit::Expected", tags = "6, 7")]
     pub expected: ::core::option::Option<cursor_commit::Expected>,
@@ -558,6 +572,98 @@ pub struct Cursor {
     /// Time of the last commit or claim, in log time, ms since 1970.
     #[prost(int64, tag = "6")]
     pub committed_at: i64,
+    /// Its present or last hold; unset if it never had one.
+    #[prost(message, optional, tag = "7")]
+    pub hold: ::core::option::Option<CursorHold>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CursorHold {
+    /// Number of the hold, from 1. Never reused in the log.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// An active hold ends so long after `committed_at`, ms.
+    #[prost(uint64, tag = "2")]
+    pub ms: u64,
+    #[prost(enumeration = "cursor_hold::State", tag = "3")]
+    pub state: i32,
+}
+/// Nested message and enum types in `CursorHold`.
+pub mod cursor_hold {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum State {
+        Unspecified = 0,
+        /// The log keeps its records from the cursor's position on.
+        Active = 1,
+        Released = 2,
+        /// The cursor was not committed in time.
+        Expired = 3,
+        /// It kept more than the log's max_hold_bytes.
+        TooManyBytes = 4,
+        /// A forced trim has deleted its records.
+        Trimmed = 5,
+    }
+    impl State {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "STATE_UNSPECIFIED",
+                Self::Active => "STATE_ACTIVE",
+                Self::Released => "STATE_RELEASED",
+                Self::Expired => "STATE_EXPIRED",
+                Self::TooManyBytes => "STATE_TOO_MANY_BYTES",
+                Self::Trimmed => "STATE_TRIMMED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "STATE_UNSPECIFIED" => Some(Self::Unspecified),
+                "STATE_ACTIVE" => Some(Self::Active),
+                "STATE_RELEASED" => Some(Self::Released),
+                "STATE_EXPIRED" => Some(Self::Expired),
+                "STATE_TOO_MANY_BYTES" => Some(Self::TooManyBytes),
+                "STATE_TRIMMED" => Some(Self::Trimmed),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseHoldRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub cursor: ::prost::alloc::string::String,
+    /// Number of the hold, so that a late copy of the request cannot end a newer one. 0 for
+    /// any hold.
+    #[prost(uint64, tag = "3")]
+    pub number: u64,
+    /// See AppendRequest.
+    #[prost(uint64, tag = "4")]
+    pub log_id: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseHoldResponse {
+    /// False if the cursor had no active hold with that number.
+    #[prost(bool, tag = "1")]
+    pub released: bool,
+    /// The log's id.
+    #[prost(uint64, tag = "2")]
+    pub log_id: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommitCursorRequest {
@@ -692,7 +798,8 @@ pub mod cursors_client {
     /// Named durable positions in a log. Calls are for the log's leader.
     ///
     /// Commits are coalesced. The first one is written at once. Those of the next second are
-    /// written together, or with the next append.
+    /// written together, or with the next append. A commit that begins a hold, or moves one
+    /// backward, is written at once.
     #[derive(Debug, Clone)]
     pub struct CursorsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -877,7 +984,7 @@ pub mod cursors_client {
                 .insert(GrpcMethod::new("quipu.v1.Cursors", "ListCursors"));
             self.inner.unary(req, path, codec).await
         }
-        /// Deletes a cursor. May be repeated.
+        /// Deletes a cursor, unless it has an active hold. May be repeated.
         pub async fn delete_cursor(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteCursorRequest>,
@@ -900,6 +1007,32 @@ pub mod cursors_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quipu.v1.Cursors", "DeleteCursor"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Ends the hold of a cursor, which keeps its position. Works on a full disk too. May be
+        /// repeated.
+        pub async fn release_hold(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReleaseHoldRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseHoldResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Cursors/ReleaseHold",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Cursors", "ReleaseHold"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -953,7 +1086,7 @@ pub mod cursors_server {
             tonic::Response<super::ListCursorsResponse>,
             tonic::Status,
         >;
-        /// Deletes a cursor. May be repeated.
+        /// Deletes a cursor, unless it has an active hold. May be repeated.
         async fn delete_cursor(
             &self,
             request: tonic::Request<super::DeleteCursorRequest>,
@@ -961,11 +1094,21 @@ pub mod cursors_server {
             tonic::Response<super::DeleteCursorResponse>,
             tonic::Status,
         >;
+        /// Ends the hold of a cursor, which keeps its position. Works on a full disk too. May be
+        /// repeated.
+        async fn release_hold(
+            &self,
+            request: tonic::Request<super::ReleaseHoldRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseHoldResponse>,
+            tonic::Status,
+        >;
     }
     /// Named durable positions in a log. Calls are for the log's leader.
     ///
     /// Commits are coalesced. The first one is written at once. Those of the next second are
-    /// written together, or with the next append.
+    /// written together, or with the next append. A commit that begins a hold, or moves one
+    /// backward, is written at once.
     #[derive(Debug)]
     pub struct CursorsServer<T> {
         inner: Arc<T>,
@@ -1265,6 +1408,51 @@ pub mod cursors_server {
                     };
                     Box::pin(fut)
                 }
+                "/quipu.v1.Cursors/ReleaseHold" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReleaseHoldSvc<T: Cursors>(pub Arc<T>);
+                    impl<
+                        T: Cursors,
+                    > tonic::server::UnaryService<super::ReleaseHoldRequest>
+                    for ReleaseHoldSvc<T> {
+                        type Response = super::ReleaseHoldResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReleaseHoldRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cursors>::release_hold(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReleaseHoldSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -1304,91 +1492,6 @@ pub mod cursors_server {
     impl<T> tonic::server::NamedService for CursorsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct HoldLeaseRequest {
-    #[prost(string, tag = "1")]
-    pub log: ::prost::alloc::string::String,
-    /// Name of the holder, 1 to 256 bytes. A holder has at most one lease.
-    #[prost(string, tag = "2")]
-    pub holder: ::prost::alloc::string::String,
-    /// First protected offset, from start to end. Unset: that of the holder's lease, or the
-    /// log's start.
-    #[prost(uint64, optional, tag = "3")]
-    pub offset: ::core::option::Option<u64>,
-    /// Duration from now on, in log time, ms. From 1 to the log's max_lease_ms.
-    #[prost(uint64, tag = "4")]
-    pub ms: u64,
-    /// Number of the grant to renew. Rejected as LeaseNotHeld if the holder has another
-    /// grant, or none. 0: a new grant, which replaces the holder's present one. It is
-    /// written at once, unless it protects no more than that one: then it may wait to share
-    /// an entry, like a renewal.
-    #[prost(uint64, tag = "5")]
-    pub grant: u64,
-    /// See AppendRequest.
-    #[prost(uint64, tag = "6")]
-    pub log_id: u64,
-    /// Random number of the call, not 0. It identifies repeated and late requests: grants
-    /// always, renewals among the lease's last 8.
-    #[prost(uint64, tag = "7")]
-    pub request_id: u64,
-    /// For a new grant: ListLeasesResponse.grants, requested before. Rejected as
-    /// LeaseNotHeld if the holder has got another grant since, because nobody waits for this
-    /// one any more. Rejected as InvalidArgument if more than 64 grants were made since,
-    /// because the log cannot check it then.
-    #[prost(uint64, tag = "8")]
-    pub after: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct HoldLeaseResponse {
-    /// Present state of the lease. After a repeated request it includes later changes.
-    #[prost(message, optional, tag = "1")]
-    pub lease: ::core::option::Option<Lease>,
-    #[prost(uint64, tag = "2")]
-    pub log_id: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReleaseLeaseRequest {
-    #[prost(string, tag = "1")]
-    pub log: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub holder: ::prost::alloc::string::String,
-    #[prost(uint64, tag = "3")]
-    pub log_id: u64,
-    /// Number of the grant. Rejected as LeaseNotHeld if the holder has another one.
-    #[prost(uint64, tag = "4")]
-    pub grant: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReleaseLeaseResponse {
-    /// False if there was none.
-    #[prost(bool, tag = "1")]
-    pub released: bool,
-    #[prost(uint64, tag = "2")]
-    pub log_id: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListLeasesRequest {
-    #[prost(string, tag = "1")]
-    pub log: ::prost::alloc::string::String,
-    #[prost(uint64, tag = "2")]
-    pub log_id: u64,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListLeasesResponse {
-    /// Sorted by holder.
-    #[prost(message, repeated, tag = "1")]
-    pub leases: ::prost::alloc::vec::Vec<Lease>,
-    /// Number of the last grant; 0 before the first one.
-    #[prost(uint64, tag = "5")]
-    pub grants: u64,
-    /// Readable range of the log.
-    #[prost(uint64, tag = "2")]
-    pub start: u64,
-    #[prost(uint64, tag = "3")]
-    pub end: u64,
-    #[prost(uint64, tag = "4")]
-    pub log_id: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcquireWriterRequest {
@@ -1636,8 +1739,8 @@ pub struct TrimRequest {
     /// First offset that stays readable. Offsets beyond the end trim to the end.
     #[prost(uint64, tag = "2")]
     pub to: u64,
-    /// Trims even if leases protect the records, and ends these leases. Otherwise such a
-    /// trim is rejected as StrandsLeases.
+    /// Trims even if cursors hold the records, and ends these holds. Otherwise such a trim
+    /// is rejected as RecordsHeld.
     #[prost(bool, tag = "50")]
     pub force: bool,
     /// See AppendRequest.
@@ -1651,9 +1754,9 @@ pub struct TrimResponse {
     pub start: u64,
     #[prost(uint64, tag = "2")]
     pub end: u64,
-    /// Leases that a forced trim has ended.
+    /// Holds that the trim has ended: by force, or because they exceeded max_hold_bytes.
     #[prost(message, repeated, tag = "50")]
-    pub stranded: ::prost::alloc::vec::Vec<Lease>,
+    pub ended_holds: ::prost::alloc::vec::Vec<Hold>,
     /// The log's id.
     #[prost(uint64, tag = "3")]
     pub log_id: u64,
@@ -2074,82 +2177,6 @@ pub mod records_client {
             req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Records", "Resolve"));
             self.inner.unary(req, path, codec).await
         }
-        /// Grants or renews a lease, which protects a log's records from an offset on. May be
-        /// repeated. Late copies of a request have no effect.
-        pub async fn hold_lease(
-            &mut self,
-            request: impl tonic::IntoRequest<super::HoldLeaseRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::HoldLeaseResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Records/HoldLease",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Records", "HoldLease"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Releases a lease, but no later lease of the same holder. May be repeated.
-        pub async fn release_lease(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ReleaseLeaseRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReleaseLeaseResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Records/ReleaseLease",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Records", "ReleaseLease"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists the leases of a log.
-        pub async fn list_leases(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListLeasesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListLeasesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Records/ListLeases",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Records", "ListLeases"));
-            self.inner.unary(req, path, codec).await
-        }
     }
 }
 /// Generated server implementations.
@@ -2240,31 +2267,6 @@ pub mod records_server {
             &self,
             request: tonic::Request<super::ResolveRequest>,
         ) -> std::result::Result<tonic::Response<super::ResolveResponse>, tonic::Status>;
-        /// Grants or renews a lease, which protects a log's records from an offset on. May be
-        /// repeated. Late copies of a request have no effect.
-        async fn hold_lease(
-            &self,
-            request: tonic::Request<super::HoldLeaseRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::HoldLeaseResponse>,
-            tonic::Status,
-        >;
-        /// Releases a lease, but no later lease of the same holder. May be repeated.
-        async fn release_lease(
-            &self,
-            request: tonic::Request<super::ReleaseLeaseRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReleaseLeaseResponse>,
-            tonic::Status,
-        >;
-        /// Lists the leases of a log.
-        async fn list_leases(
-            &self,
-            request: tonic::Request<super::ListLeasesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListLeasesResponse>,
-            tonic::Status,
-        >;
     }
     /// Appending to logs and reading them.
     #[derive(Debug)]
@@ -2742,139 +2744,6 @@ pub mod records_server {
                     };
                     Box::pin(fut)
                 }
-                "/quipu.v1.Records/HoldLease" => {
-                    #[allow(non_camel_case_types)]
-                    struct HoldLeaseSvc<T: Records>(pub Arc<T>);
-                    impl<T: Records> tonic::server::UnaryService<super::HoldLeaseRequest>
-                    for HoldLeaseSvc<T> {
-                        type Response = super::HoldLeaseResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::HoldLeaseRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::hold_lease(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = HoldLeaseSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Records/ReleaseLease" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReleaseLeaseSvc<T: Records>(pub Arc<T>);
-                    impl<
-                        T: Records,
-                    > tonic::server::UnaryService<super::ReleaseLeaseRequest>
-                    for ReleaseLeaseSvc<T> {
-                        type Response = super::ReleaseLeaseResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReleaseLeaseRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::release_lease(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReleaseLeaseSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Records/ListLeases" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListLeasesSvc<T: Records>(pub Arc<T>);
-                    impl<
-                        T: Records,
-                    > tonic::server::UnaryService<super::ListLeasesRequest>
-                    for ListLeasesSvc<T> {
-                        type Response = super::ListLeasesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListLeasesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::list_leases(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListLeasesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -3006,6 +2875,15 @@ pub struct DescribeLogRequest {
     #[prost(uint64, tag = "2")]
     pub id: u64,
 }
+/// A hold, and the size of the records that it keeps.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HoldUsage {
+    #[prost(message, optional, tag = "1")]
+    pub hold: ::core::option::Option<Hold>,
+    /// Bytes of the batches from its offset to the log's end.
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DescribeLogResponse {
     #[prost(message, optional, tag = "1")]
@@ -3043,12 +2921,9 @@ pub struct DescribeLogResponse {
     pub cursor_bytes: u64,
     #[prost(uint64, tag = "42")]
     pub cursor_entry_bytes: u64,
-    /// Number of leases in that replica's state, and the bytes of the lease commands in all
-    /// entries so far.
-    #[prost(uint64, tag = "43")]
-    pub leases: u64,
-    #[prost(uint64, tag = "44")]
-    pub lease_entry_bytes: u64,
+    /// Active holds in that replica's state, sorted by cursor.
+    #[prost(message, repeated, tag = "45")]
+    pub holds: ::prost::alloc::vec::Vec<HoldUsage>,
     /// Set while the log keeps records that are older than `retention_ms` by the clock: time
     /// without a leader, and jumps of clocks, do not count for their age. Time that does not
     /// count, and time at which the oldest of them are trimmed, in milliseconds since 1970.
@@ -3320,12 +3195,12 @@ pub struct DiskUsage {
     /// Bytes of its batches.
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
-    /// Holder of the lease that protects more than half of the log from trims, and the time
-    /// at which it ends, in milliseconds since 1970. Empty if there is none.
+    /// Cursor that holds more than half of the log, and the time at which its hold
+    /// ends, in milliseconds since 1970. Empty if there is none.
     #[prost(string, tag = "3")]
-    pub lease_holder: ::prost::alloc::string::String,
+    pub hold_cursor: ::prost::alloc::string::String,
     #[prost(sint64, tag = "4")]
-    pub lease_until: i64,
+    pub hold_until: i64,
     /// Set if this node leads the log. See DescribeLogResponse.
     #[prost(uint64, tag = "100")]
     pub uncounted_ms: u64,

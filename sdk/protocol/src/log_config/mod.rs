@@ -144,17 +144,17 @@ log_settings! {
         default: CURSOR_EXPIRY_MS, "604800000, which is 7 days";
         help: "Time to keep a cursor after its last commit, in milliseconds; 0 for ever.";
     }
-    max_lease_bytes: Option<u64> {
+    max_hold_bytes: Option<u64> {
         number: 50, in alterations 50;
         range: 1 => u64::MAX, Bytes;
         default: 0, "unlimited";
-        help: "Bytes of batches that a lease may protect from retention, beyond retention_bytes. A lease that protects more is ended.";
+        help: "Bytes of batches that a cursor may hold, beyond retention_bytes. A larger hold ends when retention or a trim reaches it.";
     }
-    max_lease_ms: Option<u64> {
+    max_hold_ms: Option<u64> {
         number: 51, in alterations 51;
         range: 1 => u64::MAX, Milliseconds;
         default: 0, "unlimited";
-        help: "Longest time for which a lease is granted or renewed, in milliseconds.";
+        help: "Longest time for which a hold lasts without a commit of its cursor, in milliseconds.";
     }
     cursor_commit_interval_ms: Option<u64> {
         number: 52, in alterations 52;

@@ -19,7 +19,7 @@ struct Generated {
     #[prost(uint64, optional, tag = "40")]
     cursor_expiry_ms: Option<u64>,
     #[prost(uint64, tag = "51")]
-    max_lease_ms: u64,
+    max_hold_ms: u64,
 }
 
 fn setting(name: &str) -> &'static LogSetting {
@@ -35,7 +35,7 @@ fn configuration_is_encoded_as_the_generated_message() {
         codecs: "none,lz4".parse().expect("codecs"),
         writers: Writers::Exclusive,
         cursor_expiry_ms: Some(0),
-        max_lease_ms: Some(7),
+        max_hold_ms: Some(7),
         ..LogConfig::default()
     };
     let generated = Generated {
@@ -45,7 +45,7 @@ fn configuration_is_encoded_as_the_generated_message() {
         codecs: 0b1001,
         writers: 1,
         cursor_expiry_ms: Some(0),
-        max_lease_ms: 7,
+        max_hold_ms: 7,
     };
     for (config, generated) in [(config, generated), (LogConfig::default(), Generated::default())] {
         let encoded = config.encode_to_vec();

@@ -111,9 +111,6 @@ pub(crate) struct FakeLog {
     config: v1::LogConfig,
     writer: FakeWriter,
     cursors: BTreeMap<String, v1::Cursor>,
-    leases: BTreeMap<String, v1::Lease>,
-    /// Number of leases that were granted.
-    grants: u64,
     /// Number of appends that were resolved.
     resolutions: usize,
 }
@@ -200,12 +197,12 @@ impl FakeCluster {
         self.world.state().changes
     }
 
-    /// Returns the number of cursors, leases and other changes of the log, apart from appends.
+    /// Returns the number of cursors and other changes of the log, apart from appends.
     pub(crate) fn marks(&self) -> usize {
         let mut state = self.world.state();
         let log = state.log();
         let changes = [log.start > 0, log.writer.epoch > 0, log.config != v1::LogConfig::default()];
-        log.cursors.len() + log.leases.len() + log.resolutions + changes.into_iter().filter(|made| *made).count()
+        log.cursors.len() + log.resolutions + changes.into_iter().filter(|made| *made).count()
     }
 
     /// Makes these nodes lag behind: they do not know any log yet.

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use futures_util::{Stream, StreamExt};
 use quipu_protocol::v1;
 use quipu_protocol::v1::append_response::Outcome;
+use quipu_protocol::v1::cursor_hold::State;
 use quipu_protocol::v1::records_server::Records;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -142,59 +143,6 @@ impl Records for Node {
         Ok(Response::new(v1::ResolveResponse { outcome: Some(outcome), log_id: log.id }))
     }
 
-    async fn hold_lease(
-        &self,
-        request: Request<v1::HoldLeaseRequest>,
-    ) -> Result<Response<v1::HoldLeaseResponse>, Status> {
-        let v1::HoldLeaseRequest { log, holder, offset, ms, grant, log_id, request_id, .. } = request.into_inner();
-        self.world.answer_of_change()?;
-        self.world.check_leader(self.node, &log, log_id)?;
-        let mut state = self.world.state();
-        let log = state.find(&log, log_id)?;
-        assert_ne!(request_id, 0, "a late copy would not be known");
-        let held = log.leases.get(&holder);
-        if grant != 0 && held.is_none_or(|held| held.grant != grant) {
-            return Err(v1::Error::lease_not_held(&holder, held.map(|held| held.grant)).into());
-        }
-        let offset = offset.or(held.map(|held| held.offset)).unwrap_or(log.start);
-        log.grants += u64::from(grant == 0);
-        let grant = if grant == 0 { log.grants } else { grant };
-        let until = i64::try_from(ms).unwrap_or(i64::MAX);
-        let lease = v1::Lease { holder: holder.clone(), offset, until, grant, log_id: log.id };
-        log.leases.insert(holder, lease.clone());
-        Ok(Response::new(v1::HoldLeaseResponse { lease: Some(lease), log_id: log.id }))
-    }
-
-    async fn release_lease(
-        &self,
-        request: Request<v1::ReleaseLeaseRequest>,
-    ) -> Result<Response<v1::ReleaseLeaseResponse>, Status> {
-        let v1::ReleaseLeaseRequest { log, holder, log_id, grant } = request.into_inner();
-        self.world.answer_of_change()?;
-        self.world.check_leader(self.node, &log, log_id)?;
-        let mut state = self.world.state();
-        let log = state.find(&log, log_id)?;
-        let held = log.leases.get(&holder).map(|held| held.grant);
-        if held.is_some_and(|held| held != grant) {
-            return Err(v1::Error::lease_not_held(&holder, held).into());
-        }
-        let released = log.leases.remove(&holder).is_some();
-        Ok(Response::new(v1::ReleaseLeaseResponse { released, log_id: log.id }))
-    }
-
-    async fn list_leases(
-        &self,
-        request: Request<v1::ListLeasesRequest>,
-    ) -> Result<Response<v1::ListLeasesResponse>, Status> {
-        let v1::ListLeasesRequest { log, log_id } = request.into_inner();
-        self.world.check_leader(self.node, &log, log_id)?;
-        let mut state = self.world.state();
-        let log = state.find(&log, log_id)?;
-        let leases = log.leases.values().cloned().collect();
-        let (start, end, grants) = (log.start, log.end, log.grants);
-        Ok(Response::new(v1::ListLeasesResponse { leases, grants, start, end, log_id: log.id }))
-    }
-
     async fn trim(&self, request: Request<v1::TrimRequest>) -> Result<Response<v1::TrimResponse>, Status> {
         let v1::TrimRequest { log, to, force, log_id } = request.into_inner();
         self.world.answer_of_change()?;
@@ -202,13 +150,18 @@ impl Records for Node {
         let mut state = self.world.state();
         let log = state.find(&log, log_id)?;
         let to = to.min(log.end);
-        let stranded: Vec<v1::Lease> = log.leases.values().filter(|lease| lease.offset < to).cloned().collect();
-        if !force && !stranded.is_empty() {
-            return Err(v1::Error::strands_leases(stranded).into());
+        let is_in_the_way = |cursor: &&mut v1::Cursor| {
+            cursor.hold.is_some_and(|hold| hold.state() == State::Active) && cursor.position < Some(to)
+        };
+        let in_the_way: Vec<&mut v1::Cursor> = log.cursors.values_mut().filter(is_in_the_way).collect();
+        let hold = |it: &&mut v1::Cursor| v1::Hold { cursor: it.name.clone(), offset: it.position(), until: 0 };
+        let ended_holds: Vec<v1::Hold> = in_the_way.iter().map(hold).collect();
+        if !force && !ended_holds.is_empty() {
+            return Err(v1::Error::records_held(ended_holds).into());
         }
-        log.leases.retain(|_, lease| lease.offset >= to);
+        in_the_way.into_iter().flat_map(|cursor| &mut cursor.hold).for_each(|hold| hold.set_state(State::Trimmed));
         log.start = log.start.max(to);
-        Ok(Response::new(v1::TrimResponse { start: log.start, end: log.end, stranded, log_id: log.id }))
+        Ok(Response::new(v1::TrimResponse { start: log.start, end: log.end, ended_holds, log_id: log.id }))
     }
 }
 

@@ -2,7 +2,7 @@
 //! moment between its request and its answer.
 //!
 //! [`search`] looks for such an order under any [`Model`]: [`LogModel`], [`CursorModel`] or
-//! [`LeaseModel`]. Each log, each cursor and each holder's lease is searched separately: a history
+//! [`HoldModel`]. Each log, each cursor and each hold is searched separately: a history
 //! is linearizable if that of each object is.
 //!
 //! Local reads promise no such order and are left out; the [oracle](super::oracle) judges them.
@@ -11,13 +11,13 @@
 mod call_list;
 mod cursor;
 mod engine;
-mod lease;
+mod hold;
 mod log;
 mod registers;
 
 pub use cursor::{CursorModel, CursorState};
 pub use engine::{Attempt, Bound, Model, Outcome, Stuck, search};
-pub use lease::{Held, LeaseModel};
+pub use hold::{Held, HoldModel};
 pub use log::{LogModel, LogState};
 
 use super::order::{self, Span};
@@ -32,7 +32,7 @@ const MAX_CANDIDATES: usize = 8;
 /// Judges all `operations` of a run, given the final copies of the replicas. Reports `linearizable`
 /// for each log whose calls have no order, and `linearizable-undecided` for each log whose search
 /// reached its bound, which proves nothing. Reports `cursors-linearizable` and
-/// `leases-linearizable` for each cursor and each holder's lease whose calls have no order.
+/// `holds-linearizable` for each cursor and each hold whose calls have no order.
 ///
 /// # Panics
 /// Panics if an answer does not fit its call.

@@ -1,4 +1,4 @@
-//! Search for one order of all calls to a cursor, or to a holder's lease. Each of them is searched
+//! Search for one order of all calls to a cursor, or to its hold. Each of them is searched
 //! separately, as each log is.
 
 use std::collections::BTreeMap;
@@ -7,28 +7,28 @@ use std::fmt;
 use super::candidates;
 use super::cursor::CursorModel;
 use super::engine::{Attempt, Bound, Model, Outcome, Stuck, search};
-use super::lease::LeaseModel;
+use super::hold::HoldModel;
 use crate::checkers::order;
 use crate::checkers::text::CallText;
-use crate::history::{self, Call, CursorAnswer, CursorCall, LeaseAnswer, LeaseCall, Operation};
+use crate::history::{self, Call, CursorAnswer, CursorCall, HoldAnswer, HoldCall, Operation};
 use crate::violation::Violation;
 
-/// Judges all calls to cursors and leases: `cursors-linearizable` for each cursor and
-/// `leases-linearizable` for each holder's lease of a log whose calls have no order.
+/// Judges all calls to cursors and holds: `cursors-linearizable` for each cursor and
+/// `holds-linearizable` for each hold of a log whose calls have no order.
 pub(super) fn check(operations: &[Operation]) -> Vec<Violation> {
     let mut cursors: BTreeMap<(&str, &str), Vec<&Operation>> = BTreeMap::new();
-    let mut leases: BTreeMap<(&str, &str), Vec<&Operation>> = BTreeMap::new();
+    let mut holds: BTreeMap<(&str, &str), Vec<&Operation>> = BTreeMap::new();
     for operation in operations {
         match &operation.call {
             Call::Cursor { cursor, .. } => cursors.entry((&operation.log, cursor)).or_default().push(operation),
-            Call::Lease { holder, .. } => drop(leases.entry((&operation.log, holder)).or_default()),
+            Call::Hold { cursor, .. } => drop(holds.entry((&operation.log, cursor)).or_default()),
             _ => {}
         }
     }
-    // A trim affects every lease of its log.
-    for ((log, holder), calls) in &mut leases {
+    // A trim affects every hold of its log.
+    for ((log, cursor), calls) in &mut holds {
         let of_this = |operation: &&Operation| match &operation.call {
-            Call::Lease { holder: of, .. } => of == holder,
+            Call::Hold { cursor: of, .. } => of == cursor,
             Call::Trim { .. } => true,
             _ => false,
         };
@@ -42,15 +42,15 @@ pub(super) fn check(operations: &[Operation]) -> Vec<Violation> {
                 Violation::new("cursors-linearizable", details).shown_by(shown_by)
             }))
         });
-    let leases =
-        leases.into_iter().filter_map(|((log, holder), calls)| {
-            let what = format!("log {log}, lease of {holder}");
-            let stuck = unordered(&what, &LeaseModel, &calls, |operation| of_lease(operation, holder))?;
-            Some(stuck.unwrap_or_else(|(details, shown_by)| {
-                Violation::new("leases-linearizable", details).shown_by(shown_by)
-            }))
-        });
-    cursors.chain(leases).collect()
+    let holds = holds.into_iter().filter_map(|((log, cursor), calls)| {
+        let what = format!("log {log}, hold of {cursor}");
+        let stuck = unordered(&what, &HoldModel, &calls, |operation| of_hold(operation, cursor))?;
+        Some(
+            stuck
+                .unwrap_or_else(|(details, shown_by)| Violation::new("holds-linearizable", details).shown_by(shown_by)),
+        )
+    });
+    cursors.chain(holds).collect()
 }
 
 /// A call to a cursor with its answer, if an order has to explain it or may need it.
@@ -63,26 +63,26 @@ fn of_cursor(operation: &Operation) -> Option<(CursorCall, Option<CursorAnswer>)
     }
 }
 
-fn of_lease(operation: &Operation, holder: &str) -> Option<(LeaseCall, Option<LeaseAnswer>)> {
+fn of_hold(operation: &Operation, cursor: &str) -> Option<(HoldCall, Option<HoldAnswer>)> {
     let call = match &operation.call {
-        Call::Lease { call, .. } => call,
-        Call::Trim { to } => return Some((LeaseCall::Trim { to: *to }, Some(of_trim(&operation.outcome, holder)?))),
+        Call::Hold { call, .. } => call,
+        Call::Trim { to } => return Some((HoldCall::Trim { to: *to }, Some(of_trim(&operation.outcome, cursor)?))),
         _ => return None,
     };
     match &operation.outcome {
-        history::Outcome::Lease(answer) => Some((*call, Some(*answer))),
-        history::Outcome::Unknown { .. } | history::Outcome::Pending if *call != LeaseCall::Get => Some((*call, None)),
+        history::Outcome::Hold(answer) => Some((*call, Some(*answer))),
+        history::Outcome::Unknown { .. } | history::Outcome::Pending if *call != HoldCall::Get => Some((*call, None)),
         _ => None,
     }
 }
 
-/// Meaning of a trim's answer for one holder's lease.
-fn of_trim(outcome: &history::Outcome, holder: &str) -> Option<LeaseAnswer> {
+/// Meaning of a trim's answer for one hold.
+fn of_trim(outcome: &history::Outcome, cursor: &str) -> Option<HoldAnswer> {
     match outcome {
-        history::Outcome::Trimmed { start } => Some(LeaseAnswer::Trimmed { start: *start }),
-        history::Outcome::Strands { leases } => {
-            let (_, offset) = leases.iter().find(|(of, _)| of == holder)?;
-            Some(LeaseAnswer::Strands { offset: *offset })
+        history::Outcome::Trimmed { start } => Some(HoldAnswer::Trimmed { start: *start }),
+        history::Outcome::Held { holds } => {
+            let (_, offset) = holds.iter().find(|(of, _)| of == cursor)?;
+            Some(HoldAnswer::Held { offset: *offset })
         }
         _ => None,
     }

@@ -1,7 +1,7 @@
-//! Histories of cursors and leases that have an order, and that have none.
+//! Histories of cursors and holds that have an order, and that have none.
 
 use super::story::{Story, failed, unknown};
-use crate::history::{Call, CursorAnswer, CursorCall, LeaseAnswer, LeaseCall, Outcome};
+use crate::history::{Call, CursorAnswer, CursorCall, HoldAnswer, HoldCall, Outcome};
 
 fn cursor(call: CursorCall) -> Call {
     Call::Cursor { cursor: "c".to_owned(), call }
@@ -46,50 +46,36 @@ fn deleted(existed: bool) -> Outcome {
     Outcome::Cursor(CursorAnswer::Deleted { existed })
 }
 
-fn lease(holder: &str, call: LeaseCall) -> Call {
-    Call::Lease { holder: holder.to_owned(), call }
+fn hold_of(cursor: &str, call: HoldCall) -> Call {
+    Call::Hold { cursor: cursor.to_owned(), call }
 }
 
-fn hold(offset: u64) -> Call {
-    lease("h", LeaseCall::Hold { offset, grant: 0, ends: false })
+fn begin(offset: u64) -> (Call, Outcome) {
+    (hold_of("h", HoldCall::Begin { offset, ends: false }), Outcome::Hold(HoldAnswer::Committed))
 }
 
-fn hold_shortly(offset: u64) -> Call {
-    lease("h", LeaseCall::Hold { offset, grant: 0, ends: true })
+fn begin_short(offset: u64) -> (Call, Outcome) {
+    (hold_of("h", HoldCall::Begin { offset, ends: true }), Outcome::Hold(HoldAnswer::Committed))
 }
 
-fn renew(offset: u64) -> Call {
-    lease("h", LeaseCall::Hold { offset, grant: 1, ends: false })
+fn moved(offset: u64) -> (Call, Outcome) {
+    (hold_of("h", HoldCall::Move { offset }), Outcome::Hold(HoldAnswer::Committed))
 }
 
-fn release() -> Call {
-    lease("h", LeaseCall::Release { grant: 1 })
+fn released(number: u64, existed: bool) -> (Call, Outcome) {
+    (hold_of("h", HoldCall::Release { number }), Outcome::Hold(HoldAnswer::Released { existed }))
 }
 
-fn look() -> Call {
-    lease("h", LeaseCall::Get)
+fn active(number: u64, offset: u64) -> (Call, Outcome) {
+    (hold_of("h", HoldCall::Get), Outcome::Hold(HoldAnswer::Active { number, offset }))
 }
 
-fn held(offset: u64) -> Outcome {
-    held_by(1, offset)
+fn inactive() -> (Call, Outcome) {
+    (hold_of("h", HoldCall::Get), Outcome::Hold(HoldAnswer::Inactive))
 }
 
-fn held_by(grant: u64, offset: u64) -> Outcome {
-    Outcome::Lease(LeaseAnswer::Held { grant, offset })
-}
-
-fn held_now_by(grant: u64) -> Outcome {
-    Outcome::Lease(LeaseAnswer::NotHeld { now: Some(grant) })
-}
-
-const NOT_HELD: Outcome = Outcome::Lease(LeaseAnswer::NotHeld { now: None });
-
-fn released(existed: bool) -> Outcome {
-    Outcome::Lease(LeaseAnswer::Released { existed })
-}
-
-fn strands(holder: &str, offset: u64) -> Outcome {
-    Outcome::Strands { leases: vec![(holder.to_owned(), offset)] }
+fn unanswered((call, _): (Call, Outcome)) -> (Call, Outcome) {
+    (call, unknown())
 }
 
 /// Plays calls one after the other.
@@ -117,8 +103,8 @@ fn no_cursor_does(calls: Vec<(Call, Outcome)>) {
 }
 
 #[track_caller]
-fn no_lease_does(calls: Vec<(Call, Outcome)>) {
-    has_none("leases-linearizable: log a, lease of h: ", calls);
+fn no_hold_does(calls: Vec<(Call, Outcome)>) {
+    has_none("holds-linearizable: log a, hold of h: ", calls);
 }
 
 #[test]
@@ -212,86 +198,70 @@ fn cursor_may_expire_after_its_expiry_time_only() {
 }
 
 #[test]
-fn lease_must_be_held_until_its_release() {
+fn hold_must_be_active_until_its_release() {
     has_an_order(vec![
-        (look(), NOT_HELD),
-        (hold(5), held(5)),
-        (look(), held(5)),
-        (renew(7), held(7)),
-        (release(), released(true)),
-        (renew(9), NOT_HELD),
-        (release(), released(false)),
+        inactive(),
+        begin(5),
+        active(1, 5),
+        moved(7),
+        active(1, 7),
+        released(1, true),
+        released(1, false),
     ]);
-    no_lease_does(vec![(hold(5), held(5)), (look(), NOT_HELD)]);
-    no_lease_does(vec![(hold(5), held(5)), (hold(7), held_by(2, 7)), (look(), held(5))]);
-    no_lease_does(vec![(hold(5), held(5)), (renew(6), NOT_HELD)]);
-    no_lease_does(vec![(hold(5), held(5)), (release(), released(true)), (look(), held(5))]);
-    no_lease_does(vec![(hold(5), held(5)), (release(), released(false))]);
-    no_lease_does(vec![(renew(5), held(5))]);
+    has_an_order(vec![moved(5), inactive()]);
+    no_hold_does(vec![begin(5), inactive()]);
+    no_hold_does(vec![begin(5), moved(7), active(1, 5)]);
+    no_hold_does(vec![begin(5), released(1, true), active(1, 5)]);
+    no_hold_does(vec![begin(5), active(1, 5), released(1, false)]);
+    no_hold_does(vec![moved(5), active(1, 5)]);
 }
 
 #[test]
-fn request_for_a_grant_must_not_affect_the_next_one() {
-    let again = || vec![(hold(5), held(5)), (hold(7), held_by(2, 7))];
-    let then = |calls: Vec<(Call, Outcome)>| again().into_iter().chain(calls).collect();
-    has_an_order(then(vec![(renew(8), held_now_by(2)), (release(), held_now_by(2)), (look(), held_by(2, 7))]));
-    has_an_order(then(vec![(release(), unknown()), (look(), held_by(2, 7))]));
-    no_lease_does(then(vec![(renew(8), held(8))]));
-    no_lease_does(then(vec![(release(), released(true))]));
-    no_lease_does(then(vec![(release(), unknown()), (look(), NOT_HELD)]));
-    no_lease_does(then(vec![(renew(8), held_now_by(3))]));
-    // No number is given twice.
-    no_lease_does(vec![(hold(5), held(5)), (hold(7), held(7))]);
-    no_lease_does(vec![(hold(5), held_by(2, 5)), (hold(7), held(7))]);
-    no_lease_does(vec![(hold(5), held_by(2, 5)), (hold(7), unknown()), (look(), held(7))]);
-    has_an_order(vec![(hold(5), held_by(2, 5)), (hold(7), unknown()), (look(), held_by(4, 7))]);
+fn release_of_a_former_hold_must_not_end_the_next_one() {
+    let then = |calls: Vec<(Call, Outcome)>| [begin(5), active(2, 5), begin(7)].into_iter().chain(calls).collect();
+    has_an_order(then(vec![released(2, false), active(4, 7)]));
+    has_an_order(then(vec![unanswered(released(2, true)), active(3, 7)]));
+    no_hold_does(then(vec![released(2, true)]));
+    no_hold_does(then(vec![unanswered(released(2, true)), inactive()]));
+    // No number is given twice, and a move keeps it.
+    no_hold_does(then(vec![active(2, 7)]));
+    no_hold_does(then(vec![active(3, 7), moved(8), active(4, 8)]));
 }
 
 #[test]
-fn unanswered_lease_request_may_apply_at_any_time_or_never() {
-    has_an_order(vec![(hold(5), unknown()), (look(), NOT_HELD), (look(), held(5))]);
-    has_an_order(vec![(hold(5), held(5)), (release(), unknown()), (look(), held(5)), (renew(6), NOT_HELD)]);
-    // A renewal makes no lease, whenever it lands.
-    no_lease_does(vec![(renew(5), unknown()), (look(), held(5))]);
-    no_lease_does(vec![(hold(5), unknown()), (look(), held(5)), (look(), NOT_HELD)]);
+fn unanswered_call_to_a_hold_may_apply_at_any_time_or_never() {
+    has_an_order(vec![unanswered(begin(5)), inactive(), active(1, 5)]);
+    has_an_order(vec![begin(5), unanswered(released(1, true)), active(1, 5), inactive()]);
+    has_an_order(vec![unanswered(moved(6)), begin(5), active(1, 5), active(1, 6)]);
+    no_hold_does(vec![unanswered(begin(5)), active(1, 5), inactive()]);
 }
 
 #[test]
-fn short_lease_may_expire_and_stays_expired() {
-    has_an_order(vec![(hold_shortly(5), held(5)), (look(), held(5)), (look(), NOT_HELD), (release(), released(false))]);
-    has_an_order(vec![(hold_shortly(5), held(5)), (renew(6), held(6)), (look(), held(6))]);
-    has_an_order(vec![(hold_shortly(5), held(5)), (renew(6), NOT_HELD), (look(), NOT_HELD)]);
-    no_lease_does(vec![(hold_shortly(5), held(5)), (look(), NOT_HELD), (look(), held(5))]);
-    // Renewed for long, it ends no more by itself.
-    no_lease_does(vec![(hold_shortly(5), held(5)), (renew(6), held(6)), (look(), NOT_HELD)]);
+fn short_hold_may_expire_and_stays_expired() {
+    has_an_order(vec![begin_short(5), active(1, 5), inactive(), released(1, false)]);
+    has_an_order(vec![begin_short(5), moved(6), active(1, 6), released(1, false)]);
+    no_hold_does(vec![begin_short(5), inactive(), moved(6), active(1, 6)]);
+    no_hold_does(vec![begin_short(5), begin(6), inactive()]);
 }
 
 #[test]
-fn trim_must_respect_leases_and_a_refused_one_names_them() {
-    let trim = |to| Call::Trim { to };
-    let trimmed = |start| Outcome::Trimmed { start };
-    has_an_order(vec![
-        (trim(2), trimmed(2)),
-        (hold(5), held(5)),
-        (trim(5), trimmed(5)),
-        (trim(6), strands("h", 5)),
-        (trim(6), strands("somebody else", 5)),
-        (release(), released(true)),
-        (trim(6), trimmed(6)),
-    ]);
-    has_an_order(vec![(hold_shortly(5), held(5)), (trim(6), trimmed(6)), (look(), NOT_HELD)]);
-    no_lease_does(vec![(hold(5), held(5)), (trim(6), trimmed(6))]);
-    no_lease_does(vec![(look(), NOT_HELD), (trim(6), strands("h", 5))]);
-    no_lease_does(vec![(hold(5), held(5)), (trim(6), strands("h", 4))]);
-    no_lease_does(vec![(hold_shortly(5), held(5)), (trim(6), trimmed(6)), (look(), held(5))]);
+fn trim_must_respect_holds_and_a_refused_one_names_them() {
+    let trimmed = |start| (Call::Trim { to: start }, Outcome::Trimmed { start });
+    let refused = |cursor: &str, offset| (Call::Trim { to: 6 }, Outcome::Held { holds: vec![(cursor.into(), offset)] });
+    has_an_order(vec![trimmed(2), begin(5), trimmed(5), refused("h", 5), refused("i", 5), moved(6), trimmed(6)]);
+    has_an_order(vec![begin_short(5), trimmed(6), inactive()]);
+    no_hold_does(vec![begin(5), trimmed(6)]);
+    no_hold_does(vec![inactive(), refused("h", 5)]);
+    no_hold_does(vec![begin(5), refused("h", 4)]);
+    no_hold_does(vec![begin_short(5), trimmed(6), active(1, 5)]);
 }
 
 #[test]
-fn each_cursor_and_lease_is_checked_separately() {
+fn each_cursor_and_hold_is_checked_separately() {
     let other = |call| Call::Cursor { cursor: "d".to_owned(), call };
     has_an_order(vec![(commit(5, 0), COMMITTED), (other(CursorCall::Get), MISSING)]);
-    has_an_order(vec![(hold(5), held(5)), (lease("i", LeaseCall::Get), NOT_HELD)]);
-    let mut story = played(vec![(commit(5, 0), COMMITTED), (get(), MISSING), (hold(5), held(5)), (look(), NOT_HELD)]);
+    has_an_order(vec![begin(5), (hold_of("i", HoldCall::Get), inactive().1)]);
+    let mut story = played(vec![(commit(5, 0), COMMITTED), (get(), MISSING), begin(5), inactive()]);
     assert_eq!(story.found().len(), 2);
     // The log's own order says nothing of them.
     story.holds(&[]).breaks(&[]);

@@ -66,7 +66,7 @@ impl Story {
         assert_eq!(self.unordered(), None);
     }
 
-    /// Results of the searches for an order, of all logs, cursors and leases.
+    /// Results of the searches for an order, of all logs, cursors and holds.
     pub(super) fn found(&self) -> Vec<String> {
         linearizable::check(&self.history.snapshot(), &self.copies).iter().map(ToString::to_string).collect()
     }

@@ -1,7 +1,10 @@
 //! Cursors: named positions that a log stores for its readers.
 
+mod holding;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_protocol::v1::cursors_client::CursorsClient;
@@ -9,8 +12,10 @@ use quipu_protocol::{CursorName, LogId, LogName, Offset, OffsetRange, Timestamp,
 
 use crate::cluster::{Cluster, NodeResponse, Target};
 use crate::requests::decode;
-use crate::wire::{MalformedResponse, TryFromMessage};
-use crate::{CursorError, LogError, LogRef};
+use crate::wire::{FromMessage, MalformedResponse, TryFromMessage};
+use crate::{CursorError, CursorHold, LogError, LogRef};
+
+pub use holding::RenewingHold;
 
 /// A cursor of a log: a named position that the log stores. It need not exist yet.
 ///
@@ -34,6 +39,7 @@ pub struct CursorCommit {
     generation: u64,
     metadata: Bytes,
     expected: Option<Option<Offset>>,
+    hold_ms: u64,
 }
 
 /// State of a cursor.
@@ -51,6 +57,9 @@ pub struct CursorDescription {
     pub metadata: Bytes,
     /// Time of the last commit or claim, on the clock of the log's leader.
     pub committed_at: Timestamp,
+    /// Its present or last hold; `None` if it never had one. An active hold expires its duration
+    /// after `committed_at`. It is reported as expired from the log's next entry on.
+    pub hold: Option<CursorHold>,
     /// Readable offsets of the cursor's log, at the time of the answer.
     pub range: OffsetRange,
 }
@@ -88,7 +97,7 @@ impl Cursor {
     /// ([`Producer::append_with`](crate::Producer::append_with)).
     pub fn at(&self, position: Offset) -> CursorCommit {
         let (cursor, metadata) = (self.name.clone(), Bytes::new());
-        CursorCommit { cursor, position, of: None, generation: 0, metadata, expected: None }
+        CursorCommit { cursor, position, of: None, generation: 0, metadata, expected: None, hold_ms: 0 }
     }
 
     /// Moves the cursor to `position`, the offset of the next record to read, forward or backward.
@@ -124,7 +133,7 @@ impl Cursor {
     }
 
     /// Deletes the cursor. Returns whether it existed, as far as this attempt or an earlier one can
-    /// tell. May be repeated.
+    /// tell. May be repeated. Fails while the cursor has an active [hold](Self::hold).
     pub async fn delete(&self) -> Result<bool, CursorError> {
         let log_id = self.log_id().await?;
         let request = || v1::DeleteCursorRequest { log: self.log.to_string(), cursor: self.name.to_string(), log_id };
@@ -162,6 +171,13 @@ impl CursorCommit {
         Self { expected: Some(position), ..self }
     }
 
+    /// Begins a [hold](Cursor::hold) that ends after `duration` without a commit or claim, at least
+    /// 1 ms. Without this, a commit moves and renews an active hold, and begins none.
+    #[must_use]
+    pub fn holding(self, duration: Duration) -> Self {
+        Self { hold_ms: u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).max(1), ..self }
+    }
+
     /// Name of the cursor.
     pub fn cursor(&self) -> &CursorName {
         &self.cursor
@@ -175,6 +191,7 @@ impl CursorCommit {
             of: self.of.map_or(0, LogId::get),
             generation: self.generation,
             metadata: self.metadata.clone(),
+            hold_ms: self.hold_ms,
             expected: self.expected.map(|expected| match expected {
                 Some(position) => Expected::PositionIs(position.get()),
                 None => Expected::NoPosition(NoPosition {}),
@@ -258,6 +275,7 @@ fn description(cursor: v1::Cursor, range: OffsetRange) -> Result<CursorDescripti
         generation: cursor.generation,
         metadata: cursor.metadata,
         committed_at: Timestamp::new(cursor.committed_at),
+        hold: cursor.hold.map(FromMessage::of),
         range,
     })
 }
@@ -286,6 +304,7 @@ mod tests {
             generation: 0,
             metadata: Bytes::new(),
             committed_at: Timestamp::new(0),
+            hold: None,
             range: OffsetRange::new(Offset::new(5), Offset::new(9)),
         }
     }

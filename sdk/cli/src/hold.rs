@@ -1,0 +1,83 @@
+//! Holds of cursors, as text and as JSON.
+
+use std::time::{Duration, SystemTime};
+
+use quipu_sdk::{CursorDescription, HoldState, HoldUsage, Timestamp};
+use serde::Serialize;
+
+/// Hold of a cursor.
+#[derive(Serialize)]
+pub(crate) struct JsonCursorHold {
+    pub(crate) state: &'static str,
+    duration_ms: u64,
+    /// Null unless it is active.
+    until_ms: Option<i64>,
+}
+
+impl JsonCursorHold {
+    pub(crate) fn of(cursor: &CursorDescription) -> Option<Self> {
+        let hold = cursor.hold?;
+        let duration_ms = u64::try_from(hold.duration.as_millis()).unwrap_or(u64::MAX);
+        Some(Self { state: words(hold.state).0, duration_ms, until_ms: until(cursor).map(Timestamp::get) })
+    }
+}
+
+/// An active hold of a log.
+#[derive(Serialize)]
+pub(crate) struct JsonHoldUsage<'a> {
+    cursor: &'a str,
+    offset: u64,
+    bytes: u64,
+    until_ms: i64,
+}
+
+impl<'a> From<&'a HoldUsage> for JsonHoldUsage<'a> {
+    fn from(HoldUsage { hold, bytes }: &'a HoldUsage) -> Self {
+        Self { cursor: &hold.cursor, offset: hold.offset.get(), bytes: *bytes, until_ms: hold.until.get() }
+    }
+}
+
+/// Describes the present or last hold of a cursor, if it has one.
+pub(crate) fn describe(cursor: &CursorDescription) -> Option<String> {
+    let (_, sentence) = words(cursor.hold?.state);
+    Some(until(cursor).map_or_else(|| sentence.to_owned(), |until| format!("{sentence} {}", until_text(until))))
+}
+
+/// `until` and a time in UTC.
+pub(crate) fn until_text(time: Timestamp) -> String {
+    // RFC 3339 ends with the year 9999.
+    let since = u64::try_from(time.get()).ok().filter(|ms| *ms < 253_402_300_800_000);
+    match since.and_then(|ms| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(ms))) {
+        Some(time) => format!("until {}", humantime::format_rfc3339_seconds(time)),
+        None => "without a time limit".to_owned(),
+    }
+}
+
+fn until(cursor: &CursorDescription) -> Option<Timestamp> {
+    let hold = cursor.hold.filter(|hold| hold.state == HoldState::Active)?;
+    let ms = i64::try_from(hold.duration.as_millis()).unwrap_or(i64::MAX);
+    Some(Timestamp::new(cursor.committed_at.get().saturating_add(ms)))
+}
+
+/// Name of a state, and its explanation.
+const fn words(state: HoldState) -> (&'static str, &'static str) {
+    match state {
+        HoldState::Active => ("active", "it holds the records from there on"),
+        HoldState::Released => ("released", "its hold was released"),
+        HoldState::Expired => ("expired", "its hold has expired: it was not committed in time"),
+        HoldState::TooManyBytes => ("too-many-bytes", "its hold has ended: it kept more than max_hold_bytes"),
+        HoldState::Trimmed => ("trimmed", "its hold has ended: a forced trim deleted its records"),
+        HoldState::Unknown => ("unknown", "its hold has ended"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expiry_is_printed_in_utc_unless_it_is_too_far() {
+        assert_eq!(until_text(Timestamp::new(1_764_072_000_250)), "until 2025-11-25T12:00:00Z");
+        assert_eq!(until_text(Timestamp::new(i64::MAX)), "without a time limit");
+    }
+}
