@@ -20,6 +20,11 @@ help: ## list these targets
 demo: build ## run three nodes, kill the leader, delete a disk, and verify every record
 	"$(QUIPU)" demo $(DEMO)
 
+.PHONY: demo-cache
+demo-cache: build ## kill a cache of 200 MB, delete its disk, and watch it resync
+	$(CARGO) build --release --bin quipu --example cache
+	scripts/demo-cache "$(QUIPU)" "$(TARGET)/release/examples/cache"
+
 .PHONY: test
 test: set-up ## run every test, or with NAMES="a b" those whose names contain a or b
 	scripts/test $(NAMES)

@@ -76,6 +76,10 @@ groups:
           min_over_time(quipu_cursor_lag_records[1h]) > 1000
           and deriv(quipu_cursor_lag_records[1h]) > 0
         labels: { severity: warning }
+      - alert: QuipuChunksMissing
+        expr: quipu_chunks_missing > 0 and rate(quipu_chunks_fetched_bytes_total[10m]) == 0
+        for: 1h
+        labels: { severity: warning }
       - alert: QuipuHoldKeepsData
         expr: >-
           min_over_time(quipu_cursor_held_bytes[1h]) > 1e9

@@ -1,6 +1,6 @@
 //! Requests of clients: any bytes as the message of any call of `quipu.v1`, sent to a running node.
 //!
-//! Input: a byte (bit 7: batches are sealed; bits 0–4: the call), then the message; a stream's
+//! Input: a byte (bit 7: batches are sealed; bits 0–5: the call), then the message; a stream's
 //! messages have their length in two bytes each. The node has to answer every call, with typed
 //! errors, and to continue.
 
@@ -9,7 +9,8 @@ use std::cell::RefCell;
 use bytes::Bytes;
 use prost::Message;
 use quipu_protocol::batch::{BatchBuilder, Codecs, Compression, Record};
-use quipu_protocol::{Timestamp, v1};
+use quipu_protocol::chunk_list::{ChunkList, ChunkRef, ChunkSize, Level};
+use quipu_protocol::{Digest, Timestamp, v1};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request, Status};
@@ -33,7 +34,7 @@ const APPEND_ONE: usize = 0;
 const APPEND: &str = "/quipu.v1.Records/Append";
 const READ: &str = "/quipu.v1.Records/Read";
 /// Later calls, so that the ones above keep their numbers.
-const MORE: [&str; 19] = [
+const MORE: [&str; 27] = [
     "/quipu.v1.Records/OffsetAt",
     "/quipu.v1.Cluster/AlterLog",
     "/quipu.v1.Cluster/DeleteLog",
@@ -53,6 +54,14 @@ const MORE: [&str; 19] = [
     "/quipu.v1.ReaderGroups/Describe",
     "/quipu.v1.ReaderGroups/List",
     "/quipu.v1.Cursors/ReleaseHold",
+    "/quipu.v1.Checkpoints/BeginUpload",
+    "/quipu.v1.Checkpoints/PutChunks",
+    "/quipu.v1.Checkpoints/CommitCheckpoint",
+    "/quipu.v1.Checkpoints/ListCheckpoints",
+    "/quipu.v1.Checkpoints/ReadChunk",
+    "/quipu.v1.Checkpoints/DeleteCheckpoint",
+    "/quipu.v1.Resync/CountBytes",
+    "/quipu.v1.Resync/ListSessions",
 ];
 const HEARTBEAT: &str = "/quipu.v1.ReaderGroups/Heartbeat";
 const FIRST_OF_MORE: usize = UNARY.len() + 2;
@@ -85,7 +94,7 @@ pub fn run(input: &[u8]) {
 
 fn call(node: &Node, input: &[u8]) {
     let (how, message) = choice(input);
-    let (sealed, which) = (how & SEALED != 0, usize::from(how & 0x1f) % (FIRST_OF_MORE + MORE.len()));
+    let (sealed, which) = (how & SEALED != 0, usize::from(how & 0x3f) % (FIRST_OF_MORE + MORE.len()));
     let message = Bytes::copy_from_slice(message);
     node.talk(async |channel| {
         let mut client = Grpc::new(channel);
@@ -96,7 +105,11 @@ fn call(node: &Node, input: &[u8]) {
             let called =
                 client.unary::<Bytes, Bytes, _>(Request::new(message), PathAndQuery::from_static(path), RawCodec);
             match *path {
-                HEARTBEAT => poll_briefly(called).await.map_or((), |answer| typed(answer.map(drop))),
+                HEARTBEAT | "/quipu.v1.Checkpoints/ReadChunk" => {
+                    if let Some(answer) = poll_briefly(called).await {
+                        typed(answer.map(drop));
+                    }
+                }
                 _ => typed(called.await.map(drop)),
             }
         } else if which == UNARY.len() {
@@ -218,6 +231,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
             at_least: 1,
             wait_ms: 5,
             max_age_ms: None,
+            background: false,
+            session: Some(session()),
         };
         request.encode_to_vec()
     };
@@ -310,5 +325,33 @@ pub fn seeds() -> Vec<Vec<u8>> {
         (27, v1::ReleaseHoldRequest { log: LOG.to_owned(), cursor: cursor(), number: 1, log_id: 0 }.encode_to_vec()),
         (16, v1::ChangeLogFilterRequest { filter: "info,quipu_raft=debug".to_owned() }.encode_to_vec()),
     ]);
+    seeds.extend((28..).zip(checkpoint_seeds()));
     seeds.into_iter().map(|(how, message)| [&[how], &message[..]].concat()).collect()
+}
+
+fn session() -> v1::SessionReport {
+    v1::SessionReport { id: 1, name: "cache".to_owned(), done_bytes: 1, total_bytes: 9 }
+}
+
+/// The calls that store, read and delete a checkpoint, and those of resync sessions.
+fn checkpoint_seeds() -> [Vec<u8>; 8] {
+    let list = |level, chunk: &Bytes| {
+        let entries = vec![ChunkRef { hash: Digest::of(chunk), bytes: 5 }];
+        ChunkList { entries, ..ChunkList::new(level, ChunkSize::default()) }.encode()
+    };
+    let data = Bytes::from("state");
+    let (list, root) = (list(Level::List, &data), list(Level::Root, &list(Level::List, &data)));
+    let hash = Digest::of(&root).to_bytes();
+    let chunks = [data, list, root].map(|data| v1::Chunk { hash: Digest::of(&data).to_bytes(), data }).into();
+    let (log, log_id) = (|| LOG.to_owned(), 0);
+    [
+        v1::BeginUploadRequest { log: log(), log_id, offset: 3, request_id: 9 }.encode_to_vec(),
+        v1::PutChunksRequest { log: log(), log_id, upload: 1, chunks }.encode_to_vec(),
+        v1::CommitCheckpointRequest { log: log(), log_id, upload: 1, bytes: 5, root: hash.clone() }.encode_to_vec(),
+        v1::ListCheckpointsRequest { log: log(), log_id }.encode_to_vec(),
+        v1::ReadChunkRequest { log: log(), log_id, checkpoint: 1, hash, session: Some(session()) }.encode_to_vec(),
+        v1::DeleteCheckpointRequest { log: log(), log_id, id: 1 }.encode_to_vec(),
+        v1::CountBytesRequest { log: log(), log_id, from: 3, to: 4 }.encode_to_vec(),
+        Vec::new(),
+    ]
 }

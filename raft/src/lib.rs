@@ -42,10 +42,10 @@ pub use log::{
 };
 pub use log_store::LogStore;
 pub use machine::{CompactionPoint, LoadError, Machine, MachineError, MachineStore, Raft, Row};
-pub use node::{LogHandle, NodeConfig, PeersService, RaftNode};
+pub use node::{CheckpointError, LogHandle, NodeConfig, PeersService, RaftNode};
 pub use types::{
-    Acquired, BatchOutcome, Command, CommandOutcome, CursorAnswer, CursorRefusal, Member, Reply, Resolution, Trimmed,
-    TypeConfig,
+    Acquired, BatchOutcome, CheckpointRefusal, Command, CommandOutcome, CursorAnswer, CursorRefusal, Member, Reply,
+    Resolution, Trimmed, TypeConfig,
 };
 
 /// Directives of a log filter that turn off two modules of openraft. They log an error for each

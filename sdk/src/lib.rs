@@ -38,6 +38,7 @@
 #![forbid(unsafe_code)]
 
 mod append_id;
+mod checkpoints;
 mod client;
 mod cluster;
 mod config;
@@ -52,6 +53,7 @@ mod nodes;
 mod producer;
 mod reader;
 mod requests;
+mod resync;
 mod staleness;
 pub mod system;
 mod trims;
@@ -59,13 +61,15 @@ mod wire;
 mod writers;
 
 pub use append_id::AppendId;
+pub use checkpoints::{CheckpointDownload, CheckpointUpload, Checkpoints, UploadedCheckpoint};
 pub use client::Client;
 pub use cluster::Silence;
 pub use config::{ClientConfig, ConfigError, Consistency, OnTrimmed, ProducerConfig, ReadFrom, ReaderConfig};
 pub use cursors::{Cursor, CursorCommit, CursorDescription, RenewingHold};
 pub use errors::{
-    AlterLogError, AppendError, ClusterMismatch, CreateLogError, CursorError, CursorRefusal, DeleteLogError,
-    FailedAttempt, GroupError, LogError, PositionError, ReadError, RequestError, SendError, TrimError, WriterError,
+    AlterLogError, AppendError, CheckpointError, ClusterMismatch, CreateLogError, CursorError, CursorRefusal,
+    DeleteLogError, Divergence, FailedAttempt, GroupError, LogError, PositionError, ReadError, RequestError,
+    ResyncError, SendError, TrimError, WriterError,
 };
 pub use groups::{
     Committed, GroupConfig, GroupDescription, GroupMember, GroupReader, GroupRecords, GroupSummary, LogAssignment,
@@ -80,15 +84,21 @@ pub use logs::{
 pub use nodes::{ClusterStatus, JournalCounters, LogFilterChange, LowSpace, NodeState, NodeStatus, ServiceCounters};
 pub use producer::{Append, Delivery, Producer};
 pub use reader::{ReadRecord, Reader};
+pub use resync::{
+    ResyncConfig, ResyncEvent, ResyncPhase, ResyncPlan, ResyncPosition, ResyncProgress, ResyncSession,
+    SessionDescription,
+};
 pub use staleness::{Barrier, LocalOffsets, Staleness};
 pub use trims::Trimmed;
 pub use writers::{AcquiredWriter, Resolution, WriterDescription};
 
 pub use quipu_protocol::batch::{Codecs, Compression, Header, Record};
+pub use quipu_protocol::chunk_list::ChunkSize;
 pub use quipu_protocol::environment::Environment;
 pub use quipu_protocol::trace::{TraceContext, TraceContextError};
 pub use quipu_protocol::{
-    ByteCount, ClusterId, CursorName, DiskHold, DiskUsage, Generation, LOG_SETTINGS, LogAlteration, LogConfig, LogId,
-    LogName, LogPattern, LogSetting, LogUnit, MemberId, NameError, NodeId, Offset, OffsetRange, Position,
-    ProducerEpoch, ProducerId, ReaderGroupName, RetentionDelay, Sequence, TimeSpan, Timestamp, WriterEpoch, Writers,
+    ByteCount, Checkpoint, CheckpointId, ClusterId, CursorName, Digest, DiskHold, DiskUsage, Generation, LOG_SETTINGS,
+    LogAlteration, LogConfig, LogId, LogName, LogPattern, LogSetting, LogUnit, MemberId, NameError, NodeId, Offset,
+    OffsetRange, Position, ProducerEpoch, ProducerId, ReaderGroupName, RetentionDelay, Sequence, SessionName, TimeSpan,
+    Timestamp, WriterEpoch, Writers,
 };

@@ -24,11 +24,13 @@ use futures_util::future::LocalBoxFuture;
 use quipu_protocol::NodeId;
 use quipu_protocol::environment::{BoxFuture, Environment, Task};
 use quipu_protocol::transport::{AddressError, MAX_FRAME_BYTES};
+use quipu_protocol::v1::checkpoints_server::CheckpointsServer;
 use quipu_protocol::v1::cluster_server::ClusterServer;
 use quipu_protocol::v1::cursors_server::CursorsServer;
 use quipu_protocol::v1::operator_server::OperatorServer;
 use quipu_protocol::v1::reader_groups_server::ReaderGroupsServer;
 use quipu_protocol::v1::records_server::RecordsServer;
+use quipu_protocol::v1::resync_server::ResyncServer;
 use quipu_raft::node::{self, Fatal, Gauge, NodeStartError, Recovered, RecoveryError};
 use quipu_raft::{GroupOptions, LogOptions, NodeConfig, RaftNode};
 use quipu_storage::journal::JournalConfig;
@@ -40,13 +42,15 @@ use tonic::service::InterceptorLayer;
 use crate::config::{ServerConfig, Settings};
 use crate::exporter::Exporter;
 use crate::grpc::{
-    ClusterCheck, ClusterService, CursorsService, MAX_MESSAGE_BYTES, OperatorService, ReaderGroupsService,
-    RecordsService,
+    CheckpointsService, ClusterCheck, ClusterService, CursorsService, MAX_MESSAGE_BYTES, OperatorService,
+    ReaderGroupsService, RecordsService, ResyncService,
 };
 use crate::health::Health;
 use crate::http::{self, Http, HttpState};
 use crate::listener::{self, ConnectionLimit};
 use crate::reflection;
+use crate::services::background::BackgroundReads;
+use crate::services::sessions::Sessions;
 use crate::services::{Metrics, Shared};
 use crate::telemetry::LogFilter;
 
@@ -174,6 +178,8 @@ impl Server {
             shutdown: CancellationToken::new(),
             active_requests: TaskTracker::new(),
             windows: Arc::default(),
+            background: BackgroundReads::default(),
+            sessions: Sessions::default(),
             metrics,
             connections: ConnectionLimit::new("server.max_connections", connections_within(&settings, max_descriptors)),
             http_connections: ConnectionLimit::new("http_connections", settings.http_connections),
@@ -196,6 +202,8 @@ impl Server {
             .add_service(cluster)
             .add_service(ReaderGroupsServer::new(ReaderGroupsService::new(Arc::clone(&shared))))
             .add_service(CursorsServer::new(CursorsService::new(Arc::clone(&shared))))
+            .add_service(CheckpointsServer::new(CheckpointsService::new(Arc::clone(&shared))))
+            .add_service(ResyncServer::new(ResyncService::new(Arc::clone(&shared))))
             .add_service(OperatorServer::new(OperatorService::new(log_filter)))
             .add_optional_service((shared.settings.reflection == 1).then(reflection::service))
             .add_service(shared.node.peers_service())

@@ -23,6 +23,7 @@ compile_error!(
 
 pub mod bundle;
 pub mod checkers;
+mod chunk_files;
 mod cluster;
 mod environment;
 pub mod event;

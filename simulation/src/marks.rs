@@ -21,7 +21,16 @@ pub const ALL: &[(&str, &str)] = &[
     ("all-nodes-down-at-once", "no node was running"),
     ("an-append-with-a-cursor-came-again", "an append with a cursor commit was repeated after the cursor had moved on"),
     ("append-repeated", "an append that was stored was applied again, and changed nothing"),
+    ("background-read-delayed", "a background read waited, because its node replicated appends"),
     ("catalog-copy-lags", "a node could not answer because its copy of the catalog was too old"),
+    ("checkpoint-commit-postponed", "a commit of a checkpoint had to be repeated, because replicas needed more time"),
+    ("checkpoint-committed", "a client has stored a checkpoint"),
+    ("chunk-damaged", "a node found a damaged chunk"),
+    ("chunk-kept-by-a-pin", "a chunk that no checkpoint names was kept for a running upload"),
+    ("chunk-read-from-a-peer", "a node lacked a chunk that a client read, and asked its peers"),
+    ("chunk-restored", "a replica fetched a missing or damaged chunk of a checkpoint"),
+    ("chunk-reused", "an upload pinned a chunk that was stored before"),
+    ("chunks-removed", "a replica removed chunks that no checkpoint names"),
     ("cluster-bootstrapped", "a node bootstrapped the cluster"),
     ("cluster-joined", "a node joined an existing cluster"),
     ("commit-notice-replaced", "an append carried the commit index in place of an append without entries"),
@@ -42,6 +51,11 @@ pub const ALL: &[(&str, &str)] = &[
     ("disk-replaced", "a node got an empty disk in place of one that was in doubt"),
     ("disk-stalled", "a node's disk completed nothing for 2 s while writes waited"),
     ("early-election", "a follower campaigned at once, because a majority had lost its leader's process"),
+    ("resync-cannot-catch-up", "a session needed trimmed records, and the log had no checkpoint"),
+    ("resync-followed-live", "a session got a record after it had caught up"),
+    ("resync-from-a-checkpoint", "a session has read a checkpoint"),
+    ("resync-interrupted", "a session was dropped before it had caught up"),
+    ("resync-planned-again", "the records or the checkpoint of a session were deleted meanwhile"),
     ("silent-leader-challenged", "a follower began a pre-vote in its turn, because its leader was silent"),
     ("emergency-gc-reclaimed", "below the low-space mark, a segment was released before any other was sealed"),
     ("emergency-gc-round", "below the low-space mark, live entries of old segments were relocated to free space"),
@@ -117,7 +131,10 @@ pub const ALL: &[(&str, &str)] = &[
     ("state-saved", "a group's state was saved"),
     ("torn-commit-dropped", "recovery dropped a commit that was never synced"),
     ("trimmed-before-it-was-read", "retention removed records before a client had read them"),
+    ("upload-displaced", "an upload was ended by eight newer ones"),
+    ("upload-interrupted", "an upload was dropped at a random moment"),
     ("vote-saved", "a vote was on stable storage, before it was sent"),
+    ("voter-waits-for-chunks", "a new replica did not become a voter yet, because it lacked chunks"),
     ("woken-by-request", "a request of a client woke a replica"),
     ("woken-for-retention", "a sleeping log was woken to be trimmed"),
     ("writer-acquired", "a log's writer epoch was raised"),
@@ -135,7 +152,7 @@ mod tests {
 
     #[test]
     fn list_of_marks_matches_the_source_code() {
-        let mut found = sources::literals(&["storage/src", "raft/src"], "point!(");
+        let mut found = sources::literals(&["storage/src", "raft/src", "server/src", "sdk/src"], "point!(");
         found.extend(sources::literals(&["simulation/src"], ".mark("));
         let listed: BTreeSet<String> = ALL.iter().map(|(mark, _)| (*mark).to_owned()).collect();
         assert_eq!(found, listed, "marks in the sources, and marks in simulation/src/marks.rs");

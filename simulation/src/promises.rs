@@ -114,6 +114,20 @@ pub const ALL: &[(&str, &str)] = &[
         "Once all faults are over, the last member of a reader group reads all logs of its group.",
     ),
     ("start-is-what-was-asked", "A log starts where it was trimmed, and no earlier record can be read."),
+    ("checkpoints-are-on-a-majority", "Every chunk of a checkpoint that exists is on the disks of a majority."),
+    (
+        "checkpoints-are-kept-whole",
+        "The newest acknowledged checkpoint stays, and each one has the bytes of its upload.",
+    ),
+    ("uploads-keep-their-chunks", "Unless a disk is lost, no chunk of a running upload disappears."),
+    (
+        "replicas-have-exactly-their-chunks",
+        "In the end, each replica has all chunks of the checkpoints intact, and no others.",
+    ),
+    (
+        "resync-has-no-gap-and-no-repeat",
+        "A session delivers each record after its position or checkpoint once, in order.",
+    ),
     ("held-records-are-kept", "Records that a cursor holds are not trimmed, and its hold does not end early."),
     ("records-are-what-was-appended", "A reader gets the bytes that were appended."),
     ("readers-see-no-gap-and-no-damage", "A reader never gets an error about a gap or damage."),

@@ -114,6 +114,8 @@ fn logs_of(job: &mut Job) -> [Option<&mut usize>; 2] {
         | Job::Barrier { log, .. }
         | Job::Late { log, .. }
         | Job::Hold { log, .. }
+        | Job::Checkpoints { log, .. }
+        | Job::Resync { log, .. }
         | Job::Trim { log, .. }
         | Job::Remember { log, .. }
         | Job::Fight { log, .. }

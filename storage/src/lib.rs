@@ -1,7 +1,9 @@
-//! Storage of a node: the journal, the metadata beside it, and the two interfaces through
-//! which they use the machine.
+//! Storage of a node: the journal, the metadata and the chunks beside it, and the two interfaces
+//! through which they use the machine.
 //!
 //! ```text
+//!   chunks ─────┐
+//!               ▼
 //!   journal ──► Disk  (submit and complete)   SystemDisk │ MemoryDisk
 //!      │
 //!      └──────► Kv    (a cache of the journal) RocksKv   │ MemoryKv
@@ -12,6 +14,7 @@
 //! their meaning.
 #![forbid(unsafe_code)]
 
+pub mod chunks;
 pub mod disk;
 pub mod identity;
 pub mod journal;

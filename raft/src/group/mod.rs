@@ -318,14 +318,14 @@ impl<M: Machine> Group<M> {
     ///
     /// # Errors
     /// If the key-value store fails. A later call writes the state.
-    pub fn checkpoint(&self) -> Result<(), KvError> {
-        self.inner.shared.checkpoint()
+    pub fn save_state(&self) -> Result<(), KvError> {
+        self.inner.shared.save_state()
     }
 
-    /// Like [`checkpoint`](Self::checkpoint), but postpones a large state until the entries since the
+    /// Like [`save_state`](Self::save_state), but postpones a large state until the entries since the
     /// last save are as large.
-    pub(crate) fn checkpoint_if_worthwhile(&self) -> Result<(), KvError> {
-        if self.inner.shared.is_worth_saving() { self.checkpoint() } else { Ok(()) }
+    pub(crate) fn save_state_if_worthwhile(&self) -> Result<(), KvError> {
+        if self.inner.shared.is_worth_saving() { self.save_state() } else { Ok(()) }
     }
 
     /// True if the key-value store may have lost rows of the machine. They are restored soon.

@@ -10,6 +10,7 @@
 //! replica has applied.
 
 mod activity;
+mod checkpoints;
 mod commands;
 mod cursors;
 mod errors;
@@ -39,20 +40,23 @@ use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::stored::log_command::Command as LogCommand;
 use quipu_protocol::stored::waiting_command::Command;
 use quipu_protocol::trace::TraceContext;
-use quipu_protocol::{LogConfig, Offset, OffsetRange, Timestamp, stored};
+use quipu_protocol::{Checkpoint, CheckpointId, LogConfig, Offset, OffsetRange, Timestamp, stored};
 use quipu_storage::Kv;
 use quipu_storage::journal::{Journal, LowSpace, ReplicaKey};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, RwLock};
 
 use self::commands::Commands;
 use crate::clocks::NodeClock;
 use crate::group::{BarrierError, Group, GroupOptions, ProposeError, Role, Staleness, StartError, StopReason};
 use crate::machine::GroupTime;
 use crate::traces::Traces;
-use crate::types::{Acquired, CursorAnswer, Reply, Resolution, Trimmed, TypeConfig};
+use crate::types::{
+    Acquired, CheckpointAnswer, CheckpointRefusal, CursorAnswer, Reply, Resolution, Trimmed, TypeConfig,
+};
 pub use crate::types::{Cursor, CursorHold, Hold, HoldState};
 
 pub(crate) use activity::{Activity, KeepAwake};
+pub(crate) use checkpoints::Checkpoints;
 pub use commands::{IssuedProducers, ProducerBounds};
 pub use cursors::{
     CursorTotals, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, MAX_HOLDS,
@@ -163,6 +167,8 @@ struct Inner {
     retention: Mutex<Option<Task>>,
     /// Makes that task check the log at once.
     retention_due: Arc<Notify>,
+    /// See [`LogReplica::voters_lock`].
+    voters_lock: Arc<RwLock<()>>,
 }
 
 impl LogReplica {
@@ -203,6 +209,7 @@ impl LogReplica {
             _proposer: proposer,
             retention: Mutex::default(),
             retention_due: Arc::default(),
+            voters_lock: Arc::default(),
         };
         let log = Self { inner: Arc::new(inner) };
         log.start_retention();
@@ -277,7 +284,7 @@ impl LogReplica {
 
     /// The shortage that forbids appends, if the disk is nearly full. `None` on a follower, which
     /// refuses appends for not being the leader.
-    fn space_shortage(&self) -> Option<LowSpace> {
+    pub(crate) fn space_shortage(&self) -> Option<LowSpace> {
         let low = self.journal.low_space()?;
         (self.inner.group.status().role == Role::Leader).then(|| {
             quipu_protocol::point!("low-space-refused");
@@ -323,6 +330,40 @@ impl LogReplica {
             Reply::Released(released) => Ok(released),
             reply => unreachable!("a release was answered by {reply:?}"),
         }
+    }
+
+    /// Proposes a command to a checkpoint or an upload at once. Each may be repeated.
+    pub(crate) async fn run_checkpoint(
+        &self,
+        action: stored::checkpoint_command::Action,
+    ) -> Result<Result<CheckpointAnswer, CheckpointRefusal>, ProposeError> {
+        let command =
+            self.inner.commands.now(LogCommand::Checkpoint(stored::CheckpointCommand { action: Some(action) }));
+        match self.inner.group.propose(command).await? {
+            Reply::Checkpoint(answer) => Ok(answer),
+            reply => unreachable!("a command to a checkpoint was answered by {reply:?}"),
+        }
+    }
+
+    /// True if `upload` is running here, and was renewed within the last tenth of its time.
+    pub(crate) fn is_upload_fresh(&self, upload: CheckpointId) -> bool {
+        let stamp = self.inner.commands.clock().stamp();
+        let (until, now) = self.inner.group.view(|log| (log.checkpoints().expiry(upload), log.log_time().at(stamp)));
+        until.is_some_and(|until| until.get().saturating_sub(now.get()) > checkpoints::UPLOAD_MS / 10 * 9)
+    }
+
+    /// Locked for reading while a checkpoint is committed, and for writing while a voter is added. So
+    /// a checkpoint is on a majority of the old voters and on the new one, or on a majority of the
+    /// new voters.
+    pub(crate) fn voters_lock(&self) -> Arc<RwLock<()>> {
+        Arc::clone(&self.inner.voters_lock)
+    }
+
+    /// The log's checkpoints from the lowest offset to the highest, and its range. Both include
+    /// everything that was acknowledged before the call. Only the leader can answer.
+    pub async fn checkpoints(&self) -> Result<(Vec<Checkpoint>, OffsetRange), BarrierError> {
+        self.barrier().await?;
+        Ok(self.inner.group.view(|log| (log.checkpoints().kept().to_vec(), log.range())))
     }
 
     /// Raises the log's writer epoch for `holder`, and fences writers with older epochs. A

@@ -63,7 +63,7 @@ impl LogMachine {
     }
 
     /// Size of the batches from the entry with `offset` to the end, in bytes.
-    fn bytes_from(&self, offset: Offset, kv: &dyn Kv, key: ReplicaKey) -> Result<u64, MachineError> {
+    pub(super) fn bytes_from(&self, offset: Offset, kv: &dyn Kv, key: ReplicaKey) -> Result<u64, MachineError> {
         if offset >= self.range().end() {
             return Ok(0);
         }

@@ -196,12 +196,12 @@ impl LogMachine {
         let (start, end) = (self.range().start(), self.range().end());
         // Checked before any other row is read: the answer is the same as long as the hold is
         // active.
-        let keeps_all = |hold: Hold| hold.offset <= start && hold.until > now.log;
-        if start < end
-            && self.holds().into_iter().any(keeps_all)
-            && !self.is_over(&self.row(start, kv, key)?, retention.bytes, most)
-        {
-            return Ok(None);
+        let first: Vec<Hold> = self.holds().into_iter().filter(|it| it.offset <= start && it.until > now.log).collect();
+        if start < end && !first.is_empty() {
+            let has_no_limit = first.iter().any(|hold| hold.is_checkpoint);
+            if has_no_limit || !self.is_over(&self.row(start, kv, key)?, retention.bytes, most) {
+                return Ok(None);
+            }
         }
         let Some(to) = self.start_within(retention, now, kv, key)? else { return Ok(None) };
         let past_before = self.over_before(to, retention.bytes, most, kv, key)?;

@@ -8,6 +8,7 @@ use quipu_protocol::{DiskHold, LogConfig, Offset, OffsetRange, RetentionDelay, T
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 use quipu_storage::{Kv, KvError};
 
+use super::checkpoints::Checkpoints;
 use super::offsets::RowsError;
 use super::{
     CursorView, Hold, HoldUsage, LogMachine, ReadChunk, ReadError, Retained, Retention, SeekResult, read, seek,
@@ -96,6 +97,26 @@ impl LogView {
     /// Calls `look` with the log's cursors as of the last entry applied here.
     pub fn local_cursors<T>(&self, look: impl FnOnce(CursorView<'_>) -> T) -> T {
         self.state.view(|log| look(CursorView::of(log)))
+    }
+
+    /// Checkpoints and uploads of the log as of the last entry applied here.
+    pub(crate) fn local_checkpoints(&self) -> Checkpoints {
+        self.state.view(|log| log.checkpoints().clone())
+    }
+
+    /// Size of the batches with these `offsets` in bytes. Both ends are rounded down to the first
+    /// offset of an entry. Reads offset rows, but no records.
+    ///
+    /// # Errors
+    /// If the offsets are out of range, or the rows cannot be read.
+    pub fn bytes_of(&self, offsets: OffsetRange) -> Result<u64, ReadError> {
+        self.view_rows(|log| {
+            let (range, from) = (log.range(), |offset| log.bytes_from(offset, &*self.kv, self.key()));
+            if offsets.start() < range.start() || offsets.end() > range.end() {
+                return Ok(Err(ReadError::OutOfRange { range }));
+            }
+            Ok(Ok(from(offsets.start())?.saturating_sub(from(offsets.end())?)))
+        })?
     }
 
     /// Size of the readable range, as of the last entry applied here. Reads offset rows, but no

@@ -15,7 +15,7 @@
 //! - One in the journal, at the **compaction point** ([`CompactionPoint`]). Replicas that lack
 //!   purged entries receive it. openraft by default takes a snapshot of the last applied entry.
 //!   That of a log is as of the last entry before the first retained record instead.
-//! - A newer one in Kv, with the rows: the **checkpoint**. Kv is a cache. If it loses its data, the
+//! - A newer one in Kv, with the rows: the **saved state**. Kv is a cache. If it loses its data, the
 //!   journal is applied again, starting with the snapshot there.
 
 mod saved;

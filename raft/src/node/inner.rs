@@ -90,9 +90,11 @@ impl Inner {
         Ok(Arc::new(Self {
             config,
             environment,
+            chunks: super::checkpoints::Chunks::new(Arc::clone(&disk)),
             disk,
             kv,
             journal,
+            last_write: Arc::default(),
             peers,
             identity: Mutex::new(identity),
             catalog: watch::channel(None).0,

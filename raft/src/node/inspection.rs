@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quipu_protocol::{LogId, NodeId, OffsetRange, ReplicaId};
+use quipu_protocol::{Checkpoint, Index, LogId, NodeId, OffsetRange, ReplicaId};
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 
 use super::{Inner, LogState, RaftNode};
@@ -93,6 +93,18 @@ impl RaftNode {
             logs.sleeping().map(|key| (key, !logs.joining.contains(&key.group))).collect()
         };
         keys.into_iter().map(|(key, votes)| SleepingReplica { key, last: inner.last_entry(key), votes }).collect()
+    }
+
+    /// The last applied entry and the checkpoints of the replica of `log`, if it runs.
+    pub fn applied_checkpoints(&self, log: LogId) -> Option<(Index, Vec<Checkpoint>)> {
+        let replica = self.inner().logs.lock().get(log)?.state.log()?.clone();
+        Some((replica.applied()?.index, replica.local_checkpoints().kept().to_vec()))
+    }
+
+    /// Time since the journal's last commit.
+    pub fn since_last_write(&self) -> Duration {
+        let last = *self.inner().last_write.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        self.inner().environment.clock.monotonic().saturating_sub(last)
     }
 
     /// Number of replicas that sleep here.

@@ -1,6 +1,6 @@
 //! Life cycle of a node, from its start to its end.
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -12,7 +12,9 @@ use quipu_storage::journal::ReplicaKey;
 use tokio::sync::{Notify, oneshot};
 
 use super::inner::POISONED;
-use super::{Fatal, Inner, bootstrap, disk_watch, errors, failover, reconcile, repair, replica_start, scrub, sleep};
+use super::{
+    Fatal, Inner, bootstrap, checkpoints, disk_watch, errors, failover, reconcile, repair, replica_start, scrub, sleep,
+};
 use crate::catalog::{self, Catalog, Place};
 use crate::group::{Group, Role, StartError, StopReason};
 use crate::peers::{GroupNetwork, LocalReplica};
@@ -67,6 +69,7 @@ impl Inner {
         self.spawn("registration", async move { registering.register().await });
         self.spawn("failover", failover::run(Arc::clone(self)));
         self.spawn("repair", repair::run(Arc::downgrade(self)));
+        checkpoints::spawn_tasks(self);
         sleep::spawn_tasks(self);
         reconcile::run(self).await;
         Ok(())
@@ -204,7 +207,7 @@ impl Inner {
     /// of the last commit is checked once in [`IDLE`].
     fn mark_when_idle(self: &Arc<Self>) {
         let clock = Arc::clone(&self.environment.clock);
-        let (active, last) = (Arc::new(Notify::new()), Arc::new(Mutex::new(Duration::ZERO)));
+        let (active, last) = (Arc::new(Notify::new()), Arc::clone(&self.last_write));
         let (hook, noted, now) = (Arc::clone(&active), Arc::clone(&last), Arc::clone(&clock));
         self.journal.set_activity_hook(Box::new(move || {
             *noted.lock().expect(POISONED) = now.monotonic();
@@ -337,9 +340,9 @@ impl Inner {
 /// Saves the state of every machine, as far as its entries are durable in the journal.
 fn save_states(node: &Weak<Inner>) {
     let Some(node) = node.upgrade() else { return };
-    let catalog = node.catalog().map(|catalog| (LogId::CATALOG, catalog.checkpoint_if_worthwhile()));
+    let catalog = node.catalog().map(|catalog| (LogId::CATALOG, catalog.save_state_if_worthwhile()));
     let logs = node.logs.lock().active().clone();
-    let logs = logs.into_iter().filter_map(|(id, log)| Some((id, log.state.checkpoint()?)));
+    let logs = logs.into_iter().filter_map(|(id, log)| Some((id, log.state.save_state()?)));
     for (group, saved) in catalog.into_iter().chain(logs) {
         if let Err(error) = saved {
             tracing::error!(group = group.get(), %error, "cannot save a state");

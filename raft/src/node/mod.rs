@@ -14,6 +14,7 @@
 
 mod bootstrap;
 mod catalog_client;
+mod checkpoints;
 mod config;
 mod cursor_lags;
 mod disk_usage;
@@ -70,6 +71,7 @@ use lost_disks::LostDisks;
 use repair::RepairStatus;
 use replacement::SilentNodes;
 
+pub use checkpoints::{CheckpointError, ChunkCounters};
 pub use config::{ConfigError, NodeConfig};
 pub use cursor_lags::CursorLag;
 pub use errors::{
@@ -108,6 +110,9 @@ pub(crate) struct Inner {
     disk: Arc<dyn Disk>,
     kv: Arc<dyn Kv>,
     journal: Journal,
+    chunks: checkpoints::Chunks,
+    /// Time of the journal's last commit.
+    last_write: Arc<Mutex<Duration>>,
     peers: Arc<Peers>,
     identity: Mutex<stored::Identity>,
     /// The catalog's replica, once it runs.

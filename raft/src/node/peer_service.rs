@@ -6,11 +6,13 @@ use std::sync::Arc;
 use futures_util::{Stream, StreamExt as _};
 use quipu_protocol::peer::peers_server::Peers as PeersRpc;
 use quipu_protocol::peer::{
-    CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchReply, FetchRequest, Fetched, Frame,
-    HelloReply, HelloRequest, JoinReply, JoinRequest, ProposeReply, ProposeRequest, StatusReply, StatusRequest,
-    fetch_reply, join_reply, propose_reply, refusal as refused, status_reply,
+    CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchChunkReply, FetchChunkRequest, FetchReply,
+    FetchRequest, Fetched, Frame, HelloReply, HelloRequest, JoinReply, JoinRequest, ProposeReply, ProposeRequest,
+    SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, fetch_reply, join_reply, propose_reply,
+    refusal as refused, status_reply,
 };
-use quipu_protocol::{Index, LogId, NodeId, peer};
+use quipu_protocol::{Index, LogId, NodeId, ReplicaId, peer};
+use quipu_storage::journal::ReplicaKey;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Inner;
@@ -130,6 +132,36 @@ impl PeersRpc for PeersService {
         });
         let refused = |refusal| CompareReply { refusal: Some(refusal), ..CompareReply::default() };
         Ok(Response::new(compared.unwrap_or_else(refused)))
+    }
+
+    async fn fetch_chunk(&self, request: Request<FetchChunkRequest>) -> Result<Response<FetchChunkReply>, Status> {
+        let request = request.into_inner();
+        let fetched = async {
+            self.admit(request.from.as_ref(), request.to)?;
+            Ok(self.node.chunk_for_peer(LogId::new(request.group), &request.hash).await?)
+        };
+        Ok(Response::new(match fetched.await {
+            Ok(data) => FetchChunkReply { data: data.unwrap_or_default(), refusal: None },
+            Err(refusal) => FetchChunkReply { refusal: Some(refusal), ..FetchChunkReply::default() },
+        }))
+    }
+
+    async fn secure_chunks(
+        &self,
+        request: Request<SecureChunksRequest>,
+    ) -> Result<Response<SecureChunksReply>, Status> {
+        let SecureChunksRequest { from, to, group, replica, chunks } = request.into_inner();
+        let secured = async {
+            self.admit(from.as_ref(), to)?;
+            let key = ReplicaKey { group: LogId::new(group), replica: ReplicaId::new(replica) };
+            let leader = from.as_ref().map(|from| NodeId::new(from.node));
+            let chunks = chunks.ok_or_else(|| refusal(refused::Reason::Malformed, "the call names no chunks"))?;
+            Ok(self.node.secure_chunks(key, &chunks, leader).await?)
+        };
+        Ok(Response::new(match secured.await {
+            Ok(is_complete) => SecureChunksReply { is_complete, refusal: None },
+            Err(refusal) => SecureChunksReply { is_complete: false, refusal: Some(refusal) },
+        }))
     }
 
     async fn control(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frames>, Status> {

@@ -86,10 +86,10 @@ impl LogState {
 
     /// Writes the state of a running replica to the key-value store, as far as its entries are
     /// durable.
-    pub(crate) fn checkpoint(&self) -> Option<Result<(), KvError>> {
+    pub(crate) fn save_state(&self) -> Option<Result<(), KvError>> {
         match self {
-            Self::Running(replica) => Some(replica.group().checkpoint()),
-            Self::Coordinator(replica) => Some(replica.group().checkpoint()),
+            Self::Running(replica) => Some(replica.group().save_state()),
+            Self::Coordinator(replica) => Some(replica.group().save_state()),
             _ => None,
         }
     }

@@ -15,7 +15,7 @@ const PORTIONS_PER_SECOND: u64 = 4;
 /// Largest size of one read in bytes, at any rate.
 const MAX_PORTION_BYTES: u64 = 4 << 20;
 /// Shortest time between the starts of two passes, even if the interval is shorter.
-const MIN_PASS_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const MIN_PASS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reads all sealed segments again and again, at the configured rate.
 pub(super) fn run(

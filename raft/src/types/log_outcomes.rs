@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 pub use quipu_protocol::stored::HoldState;
-use quipu_protocol::{LogId, Offset, OffsetRange, ProducerEpoch, Sequence, Timestamp, WriterEpoch};
+use quipu_protocol::{
+    Checkpoint, CheckpointId, LogId, Offset, OffsetRange, ProducerEpoch, Sequence, Timestamp, WriterEpoch,
+};
 
 /// Outcome of a cursor command that was proposed together with others.
 pub type CommandOutcome = Result<CursorAnswer, CursorRefusal>;
@@ -188,10 +190,40 @@ pub struct CursorHold {
 /// An active hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hold {
-    /// Name of its cursor.
+    /// Name of its cursor, or `checkpoint N`, or `upload N`.
     pub cursor: String,
+    /// True if it belongs to a checkpoint or an upload. No limit of bytes ends such a hold.
+    pub is_checkpoint: bool,
     /// First offset that it keeps.
     pub offset: Offset,
     /// Expiry in log time. A [`LogView`](crate::log::LogView) returns it by the leader's clock.
     pub until: Timestamp,
+}
+
+/// Result of a command to a checkpoint or an upload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CheckpointAnswer {
+    /// The upload is running.
+    Running(CheckpointId),
+    /// The checkpoint exists.
+    Committed(Checkpoint),
+    /// True if there was something to delete.
+    Deleted(bool),
+}
+
+/// Reason why a command to a checkpoint or an upload was refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CheckpointRefusal {
+    /// The offset of a new upload is not in this range, nor at its end.
+    #[error("its offset is outside of the log, which has {0}")]
+    OutOfRange(OffsetRange),
+    /// There is no such upload or checkpoint.
+    #[error("it was deleted, or its upload has ended")]
+    Gone,
+    /// It would be deleted at once. Its upload has ended.
+    #[error("the log keeps {keep} checkpoints (keep_checkpoints), and has as many with higher offsets")]
+    Superseded {
+        /// Number of checkpoints that the log keeps.
+        keep: u32,
+    },
 }

@@ -15,8 +15,8 @@ use quipu_storage::journal::EntryId;
 pub use crate::command::Command;
 use crate::runtime::Runtime;
 pub use log_outcomes::{
-    Acquired, BatchOutcome, CommandOutcome, Cursor, CursorAnswer, CursorHold, CursorRefusal, Hold, HoldState,
-    Resolution, Trimmed,
+    Acquired, BatchOutcome, CheckpointAnswer, CheckpointRefusal, CommandOutcome, Cursor, CursorAnswer, CursorHold,
+    CursorRefusal, Hold, HoldState, Resolution, Trimmed,
 };
 
 openraft::declare_raft_types!(
@@ -67,6 +67,8 @@ pub enum Reply {
     Held(Vec<Hold>),
     /// True if a hold was released.
     Released(bool),
+    /// Outcome of a command to a checkpoint or an upload.
+    Checkpoint(Result<CheckpointAnswer, CheckpointRefusal>),
     /// Acquired writer epoch.
     Acquired(Acquired),
     /// Final outcome of an append.

@@ -28,7 +28,7 @@ async fn replicas_append_trim_and_take_snapshots_while_their_metadata_stores_fai
         for replica in [1, 2, 3] {
             cluster.values(replica, 5).await;
             cluster.node(replica).kv.set_faults(|operation| operation != KvOperation::Read);
-            cluster.log(replica).group().checkpoint().unwrap_err();
+            cluster.log(replica).group().save_state().unwrap_err();
         }
         let leader = cluster.leader().await;
         let away = leader % 3 + 1;
@@ -65,7 +65,7 @@ async fn saved() -> Cluster {
     for n in 0..COUNT {
         cluster.log(1).append(batch(&[&n.to_string()], None)).await.unwrap();
     }
-    cluster.log(1).group().checkpoint().unwrap();
+    cluster.log(1).group().save_state().unwrap();
     cluster
 }
 
@@ -104,7 +104,7 @@ async fn rows_lost_by_the_metadata_store_are_written_again_while_the_replica_run
         assert_eq!(cluster.values(1, COUNT).await, names(0..COUNT));
         // The store is complete again, so a start applies nothing twice.
         cluster.log(1).append(batch(&[&COUNT.to_string()], None)).await.unwrap();
-        cluster.log(1).group().checkpoint().unwrap();
+        cluster.log(1).group().save_state().unwrap();
         kv.flush().unwrap();
         cluster.crash(1);
         cluster.restart(1).await.unwrap();

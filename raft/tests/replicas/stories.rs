@@ -110,7 +110,7 @@ async fn acknowledged_appends_survive_power_loss_of_all_replicas() {
             cluster.append(batch(&[&n.to_string()], producer(n))).await;
             if n % 9 == 4 {
                 for replica in cluster.running() {
-                    cluster.log(replica).group().checkpoint().unwrap();
+                    cluster.log(replica).group().save_state().unwrap();
                 }
             }
         }
@@ -159,7 +159,7 @@ async fn metadata_store_never_reflects_entries_that_are_not_fsynced() {
         let slow = if leader == 1 { 2 } else { 1 };
         cluster.append(batch(&["before"], None)).await;
         cluster.values(slow, 1).await;
-        cluster.log(slow).group().checkpoint().unwrap();
+        cluster.log(slow).group().save_state().unwrap();
         let saved = cluster.node(slow).kv.scan(Space::State, &[], &[0xff; 17], 9).unwrap();
 
         cluster.node(slow).disk.hold();
@@ -168,7 +168,7 @@ async fn metadata_store_never_reflects_entries_that_are_not_fsynced() {
         assert_eq!(cluster.values(slow, 2).await, ["before", "after"]);
         let status = cluster.log(slow).group().status();
         assert!(status.durable < status.applied, "{status:?}");
-        cluster.log(slow).group().checkpoint().unwrap();
+        cluster.log(slow).group().save_state().unwrap();
         assert_eq!(cluster.node(slow).kv.scan(Space::State, &[], &[0xff; 17], 9).unwrap(), saved);
 
         cluster.crash(slow);
@@ -348,7 +348,7 @@ async fn metadata_of_another_journal_is_refused() {
         let mut cluster = Cluster::start(3).await;
         cluster.append(batch(&["a"], None)).await;
         cluster.values(1, 1).await;
-        cluster.log(1).group().checkpoint().unwrap();
+        cluster.log(1).group().save_state().unwrap();
         let mut rows = Batch::new();
         for (name, value) in cluster.node(1).kv.scan(Space::State, &[], &[0xff; 17], 9).unwrap() {
             // The same state under the name of a replica with an empty log.

@@ -5,8 +5,8 @@ use std::fmt::Display;
 use std::io;
 
 use quipu_sdk::{
-    AlterLogError, AppendError, ConfigError, CreateLogError, CursorError, DeleteLogError, GroupError, LogError,
-    NameError, ReadError, RequestError, SendError, TrimError, WriterError,
+    AlterLogError, AppendError, CheckpointError, ConfigError, CreateLogError, CursorError, DeleteLogError, GroupError,
+    LogError, NameError, ReadError, RequestError, ResyncError, SendError, TrimError, WriterError,
 };
 
 /// Exit codes of failures. Scripts rely on them.
@@ -161,6 +161,18 @@ impl From<AlterLogError> for Failure {
 impl From<DeleteLogError> for Failure {
     fn from(error: DeleteLogError) -> Self {
         Self::from_change(&error, error.is_retryable(), error.has_no_side_effects())
+    }
+}
+
+impl From<CheckpointError> for Failure {
+    fn from(error: CheckpointError) -> Self {
+        Self::from_change(&error, error.is_retryable(), error.has_no_side_effects())
+    }
+}
+
+impl From<ResyncError> for Failure {
+    fn from(error: ResyncError) -> Self {
+        Self::from_read(&error, error.is_retryable())
     }
 }
 

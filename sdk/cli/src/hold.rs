@@ -45,12 +45,16 @@ pub(crate) fn describe(cursor: &CursorDescription) -> Option<String> {
 
 /// `until` and a time in UTC.
 pub(crate) fn until_text(time: Timestamp) -> String {
-    // RFC 3339 ends with the year 9999.
-    let since = u64::try_from(time.get()).ok().filter(|ms| *ms < 253_402_300_800_000);
-    match since.and_then(|ms| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(ms))) {
-        Some(time) => format!("until {}", humantime::format_rfc3339_seconds(time)),
-        None => "without a time limit".to_owned(),
-    }
+    utc(time).map_or_else(|| "without a time limit".to_owned(), |time| format!("until {time}"))
+}
+
+/// A time as in RFC 3339, which ends with the year 9999.
+pub(crate) fn utc(time: Timestamp) -> Option<String> {
+    let since = u64::try_from(time.get()).ok().filter(|ms| *ms < 253_402_300_800_000)?;
+    Some(
+        humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(since))?)
+            .to_string(),
+    )
 }
 
 fn until(cursor: &CursorDescription) -> Option<Timestamp> {

@@ -11,6 +11,7 @@
 
 mod append;
 pub mod bench;
+mod checkpoint;
 pub mod connection;
 mod cursor;
 mod decode;
@@ -23,13 +24,16 @@ mod log_argument;
 mod log_level;
 mod read;
 mod record;
+mod resync;
 pub mod signals;
 mod silence;
 mod since;
+mod state_file;
 mod status;
 mod stdout;
 mod tail;
 mod top;
+mod transfer_bar;
 mod writer;
 
 use std::io::Write as _;
@@ -56,6 +60,9 @@ enum Command {
     Tail(tail::TailArguments),
     #[command(subcommand)]
     Cursor(cursor::CursorCommand),
+    #[command(subcommand)]
+    Checkpoint(checkpoint::CheckpointCommand),
+    Resync(resync::ResyncArguments),
     #[command(subcommand)]
     Writer(writer::WriterCommand),
     #[command(subcommand)]
@@ -89,6 +96,8 @@ impl ClientCommand {
             Command::Read(arguments) => read::run(arguments, &client()?, environment).await,
             Command::Tail(arguments) => tail::run(arguments, &client()?, environment).await,
             Command::Cursor(command) => command.run(&client()?).await,
+            Command::Checkpoint(command) => command.run(&client()?).await,
+            Command::Resync(arguments) => resync::run(arguments, &client()?, environment).await,
             Command::Writer(command) => command.run(&client()?).await,
             Command::Group(command) => command.run(&client()?, environment).await,
             Command::Status(arguments) => status::run(&arguments, &client()?).await,

@@ -48,6 +48,10 @@ number! {
     LogId(u64)
 }
 number! {
+    /// Id of an upload to a log, and of the checkpoint that it becomes. From 1, never reused in the log.
+    CheckpointId(u64)
+}
+number! {
     /// Id of one member of a group on one node. Allocated by the catalog, never reused, and bound
     /// to (group, node, disk incarnation).
     ReplicaId(u64)

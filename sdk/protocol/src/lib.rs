@@ -7,6 +7,9 @@
 
 pub mod batch;
 mod carried_commits;
+mod checkpoint;
+pub mod chunk_list;
+mod digest;
 mod disk_usage;
 pub mod environment;
 pub mod errors;
@@ -20,17 +23,20 @@ mod read_response;
 pub mod refusals;
 pub mod transport;
 
+pub use checkpoint::Checkpoint;
+pub use digest::{Digest, DigestError};
 pub use disk_usage::{ByteCount, DiskHold, DiskUsage, RetentionDelay, TimeSpan};
 pub use environment::trace_context as trace;
 pub use identifiers::{
-    BootCount, ClusterId, Generation, Incarnation, Index, LogId, MemberId, NodeId, ProducerEpoch, ProducerId,
-    ReplicaId, Sequence, Term, Timestamp, WriterEpoch,
+    BootCount, CheckpointId, ClusterId, Generation, Incarnation, Index, LogId, MemberId, NodeId, ProducerEpoch,
+    ProducerId, ReplicaId, Sequence, Term, Timestamp, WriterEpoch,
 };
 pub use log_config::{
-    BadSetting, CURSOR_EXPIRY_MS, LOG_SETTINGS, LogAlteration, LogConfig, LogSetting, LogUnit, Writers,
+    BadSetting, CURSOR_EXPIRY_MS, KEPT_CHECKPOINTS, LOG_SETTINGS, LogAlteration, LogConfig, LogSetting, LogUnit,
+    MAX_KEPT_CHECKPOINTS, Writers,
 };
 pub use log_pattern::LogPattern;
-pub use names::{CursorName, LogName, NameError, ReaderGroupName};
+pub use names::{CursorName, LogName, NameError, ReaderGroupName, SessionName};
 pub use node_address::NodeAddress;
 pub use offset::{Offset, OffsetRange, Position};
 

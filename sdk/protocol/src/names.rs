@@ -1,10 +1,11 @@
-//! Names of logs, of reader groups and of cursors.
+//! Names of logs, reader groups, cursors and resync sessions.
 //!
 //! | type | length in bytes | characters |
 //! |---|---|---|
 //! | [`LogName`] | 1 to 255 | `A-Z a-z 0-9 . _ / -` |
 //! | [`ReaderGroupName`] | 1 to 200 | the same |
 //! | [`CursorName`] | 1 to 255 | any but control characters |
+//! | [`SessionName`] | 1 to 255 | the same |
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -66,6 +67,11 @@ name! {
 name! {
     /// Name of a cursor.
     CursorName: "a cursor's name", 255, "has no control characters", |character| !character.is_control()
+}
+
+name! {
+    /// Name of the client of a resync session, for operators.
+    SessionName: "a session name", 255, "has no control characters", |character| !character.is_control()
 }
 
 /// Returns true if a log's name may contain `character`.

@@ -18,8 +18,8 @@ use tonic::Code;
 use crate::v1::cursor_refused::Reason;
 use crate::v1::error::Kind;
 use crate::{
-    ByteCount, ClusterId, DiskUsage, LogConfig, NodeId, Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence,
-    WriterEpoch, v1,
+    ByteCount, CheckpointId, ClusterId, DiskUsage, LogConfig, NodeId, Offset, OffsetRange, ProducerEpoch, ProducerId,
+    Sequence, WriterEpoch, v1,
 };
 
 /// Properties of a kind of refusal.
@@ -301,6 +301,14 @@ refusals! {
         status: FailedPrecondition, retry: Never, changed: Nothing,
         message: held(&holds);
 
+    /// A call to the upload or checkpoint `id` was refused. `why` is for users.
+    checkpoint_refused(id: CheckpointId, reason: v1::checkpoint_refused::Reason, why: impl ToString) => CheckpointRefused {
+            id: id.get(),
+            reason: reason.into(),
+        },
+        status: FailedPrecondition, retry: Never, changed: Nothing,
+        message: format!("checkpoint {id}: {}", why.to_string());
+
     /// A call for the cluster `expected` has reached `node`, which belongs to `cluster`.
     other_cluster(node: NodeId, cluster: ClusterId, expected: ClusterId) => OtherCluster {
             cluster_id: cluster.get(),
@@ -378,7 +386,7 @@ fn within_a_header(mut holds: Vec<v1::Hold>) -> v1::RecordsHeld {
 fn held(holds: &[v1::Hold]) -> String {
     let name = |hold: &v1::Hold| format!("{:?} (from offset {})", hold.cursor, hold.offset);
     let named: Vec<String> = holds[..fitting(holds)].iter().map(name).collect();
-    format!("trim would delete records held by cursors: {}", named.join(", "))
+    format!("trim would delete held records: {}", named.join(", "))
 }
 
 /// An error of each kind, in the order of the table.
@@ -418,6 +426,7 @@ pub(crate) fn one_of_each_kind() -> Vec<v1::Error> {
         v1::Error::too_stale(v1::TooStale { node: 4, age_ms: Some(9), ..v1::TooStale::default() }),
         v1::Error::not_yet_applied(node, Offset::new(9), Offset::new(5)),
         v1::Error::records_held(vec![v1::Hold::default()]),
+        v1::Error::checkpoint_refused(CheckpointId::new(3), v1::checkpoint_refused::Reason::Gone, "it was deleted"),
         v1::Error::other_cluster(node, ClusterId::new(7), ClusterId::new(8)),
     ];
     let named: Vec<&str> = errors.iter().filter_map(|error| Some(error.kind.as_ref()?.refusal().name)).collect();

@@ -19,6 +19,8 @@ pub(crate) enum Target {
     Any,
     /// The leader of this log.
     Leader(LogName),
+    /// Any node, and the one that is known to lead this log last.
+    Follower(LogName),
     /// The coordinator of this reader group.
     Coordinator(ReaderGroupName),
     /// This node.
@@ -38,7 +40,7 @@ impl Target {
         match self {
             Self::Leader(log) => Some(LeaderKey::Log(log.clone())),
             Self::Coordinator(group) => Some(LeaderKey::ReaderGroup(group.clone())),
-            Self::Any | Self::Node(_) => None,
+            Self::Any | Self::Follower(_) | Self::Node(_) => None,
         }
     }
 
@@ -70,6 +72,10 @@ impl Directory {
         known.extend(not_yet_named);
         let count = known.len().max(1) as u64;
         known.rotate_left(usize::try_from(turn % count).unwrap_or(0));
+        if let Target::Follower(log) = target {
+            let leader = self.leaders.get(&LeaderKey::Log(log.clone()));
+            known.sort_by_key(|address| Some(*address) == leader);
+        }
         let leader = target.leader_key().and_then(|key| self.leaders.get(&key));
         leader.into_iter().chain(known.into_iter().filter(|address| Some(*address) != leader)).cloned().collect()
     }
@@ -137,6 +143,7 @@ mod tests {
         assert_eq!(directory.candidates(&Target::Any, 6), ["n:3", "b:1", "n:1", "n:2"]);
         directory.set_leader(&Target::Leader(log.clone()), "n:3");
         assert_eq!(directory.candidates(&Target::Leader(log.clone()), 0), ["n:3", "n:1", "n:2", "b:1"]);
+        assert_eq!(directory.candidates(&Target::Follower(log.clone()), 2), ["b:1", "n:1", "n:2", "n:3"]);
         directory.remove_leader(&Target::Leader(log.clone()), "n:1");
         assert_eq!(directory.candidates(&Target::Leader(log.clone()), 0)[0], "n:3", "another one was meant");
         directory.remove_leader(&Target::Leader(log.clone()), "n:3");

@@ -103,7 +103,7 @@ operation_error! {
     /// Error of trimming a log.
     TrimError on a log {
         /// The trim would delete records that cursors hold.
-        #[error("trim would delete records held by cursors: {}", named(.holds, *.more))]
+        #[error("trim would delete held records: {}", named(.holds, *.more))]
         RecordsHeld {
             /// These holds, sorted by cursor. The node may leave some out.
             holds: Vec<Hold>,

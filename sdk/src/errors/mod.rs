@@ -7,6 +7,7 @@
 //! - `has_no_side_effects`: true if it is certain that nothing was changed.
 
 mod append;
+mod checkpoints;
 mod cursors;
 mod groups;
 mod logs;
@@ -16,6 +17,7 @@ mod refusal;
 mod request;
 
 pub use append::{AppendError, SendError};
+pub use checkpoints::{CheckpointError, Divergence, ResyncError};
 pub use cursors::{CursorError, CursorRefusal};
 pub use groups::{GroupError, PositionError};
 pub use logs::{AlterLogError, CreateLogError, DeleteLogError, LogError, TrimError, WriterError};

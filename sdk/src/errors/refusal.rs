@@ -15,6 +15,18 @@ pub(crate) enum CallError {
 }
 
 impl CallError {
+    /// Overrides whether the operation may have had an effect.
+    pub(crate) fn with_maybe_done(mut self, value: bool) -> Self {
+        if let Self::Refused { maybe_done, .. }
+        | Self::GivenUp(
+            RequestError::Unavailable { maybe_done, .. } | RequestError::ClusterMismatch { maybe_done, .. },
+        ) = &mut self
+        {
+            *maybe_done = value;
+        }
+        self
+    }
+
     /// Converts to a request error, for operations without refusals of their own.
     pub(crate) fn into_request_error(self) -> RequestError {
         match self {

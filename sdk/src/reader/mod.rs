@@ -102,6 +102,18 @@ impl Reader {
         }
     }
 
+    /// Makes this reader a part of a resync session. Unless it follows its log, its reads are
+    /// background reads, preferably from followers.
+    pub(crate) fn in_session(mut self, report: v1::SessionReport) -> Self {
+        self.opener.iter_mut().for_each(|opener| opener.join_session(report.clone()));
+        self
+    }
+
+    /// Size of the batches whose records were returned, also in part, in bytes.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.decoder.as_ref().map_or(0, RecordDecoder::bytes)
+    }
+
     /// Returns the next record. Returns `None` at the log's end if `follow` is false, and after
     /// `max_records`.
     ///
@@ -216,7 +228,8 @@ impl Reader {
 
     /// Opens a stream at the position, or continues to open one.
     async fn open(&mut self) -> Result<(), ReadError> {
-        if let Some(opener) = self.opener.take() {
+        if let Some(mut opener) = self.opener.take() {
+            opener.set_received(self.bytes());
             let position = self.decoder.as_ref().map(RecordDecoder::position);
             let remaining = self.decoder.as_ref().map_or(self.max_records, RecordDecoder::remaining);
             self.opening = Some(Box::pin(opener.open(position, remaining)));

@@ -30,6 +30,8 @@ pub(super) struct StreamOpener {
     /// True once records were read, or a replica has reported the position. If a node does not have
     /// the next record then, it lags behind, and the requested offset is valid.
     resumed: bool,
+    /// Report of its resync session when the reader was created, and bytes received since.
+    session: Option<(v1::SessionReport, u64)>,
 }
 
 /// An open stream.
@@ -52,7 +54,32 @@ impl StreamOpener {
             (None, Consistency::Linearizable) => (Target::Leader(log.clone()), Consistency::Linearizable),
         };
         let retry = RetryLoop::new(Arc::clone(&cluster), target, Some(cluster.config.retry_timeout));
-        Self { cluster, log, log_id, config, consistency, retry, place: None, least: Offset::ZERO, resumed: false }
+        Self {
+            cluster,
+            log,
+            log_id,
+            config,
+            consistency,
+            retry,
+            place: None,
+            least: Offset::ZERO,
+            resumed: false,
+            session: None,
+        }
+    }
+
+    /// See [`Reader::in_session`](super::Reader::in_session).
+    pub(super) fn join_session(&mut self, report: v1::SessionReport) {
+        self.session = Some((report, 0));
+        if !self.config.follow {
+            let (target, limit) = (Target::Follower(self.log.clone()), self.cluster.config.retry_timeout);
+            self.retry = RetryLoop::new(Arc::clone(&self.cluster), target, Some(limit));
+        }
+    }
+
+    /// Sets the number of bytes that the reader has received, for the reports of its session.
+    pub(super) fn set_received(&mut self, bytes: u64) {
+        self.session.iter_mut().for_each(|(_, received)| *received = bytes);
     }
 
     /// Opens a stream of at most `remaining` records at `position`, or at the configured position
@@ -112,6 +139,11 @@ impl StreamOpener {
             at_least: self.config.after.map_or(0, |barrier| barrier.end.get()),
             wait_ms: if self.config.after.is_some() { milliseconds(self.config.after_wait) } else { 0 },
             max_age_ms: self.config.max_age.map(|age| milliseconds(age).into()),
+            background: self.session.is_some() && !self.config.follow,
+            session: self.session.clone().map(|(first, received)| v1::SessionReport {
+                done_bytes: first.done_bytes.saturating_add(received),
+                ..first
+            }),
         };
         let mut client = RecordsClient::new(connection.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let waits = Duration::from_millis(request.wait_ms.into());

@@ -36,6 +36,8 @@ pub(super) struct RecordDecoder {
     records: Option<CurrentBatch>,
     /// True once a batch of the present stream was started.
     begun: bool,
+    /// Size of the batches that were started, in bytes.
+    bytes: u64,
 }
 
 struct CurrentBatch {
@@ -52,7 +54,7 @@ pub(super) enum DecodeError {
 
 impl RecordDecoder {
     pub(super) fn new(position: Offset, max_records: Option<u64>) -> Self {
-        Self { position, remaining: max_records, batches: VecDeque::new(), records: None, begun: false }
+        Self { position, remaining: max_records, batches: VecDeque::new(), records: None, begun: false, bytes: 0 }
     }
 
     /// Returns the offset of the next record.
@@ -63,6 +65,11 @@ impl RecordDecoder {
     /// Returns the number of records still to be returned; `None` for no bound.
     pub(super) fn remaining(&self) -> Option<u64> {
         self.remaining
+    }
+
+    /// Size of the batches that were started, in bytes. A new stream may start one again.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// True if the maximum number of records was returned.
@@ -120,6 +127,7 @@ impl RecordDecoder {
             return Err(DecodeError::NotContiguous { found: base });
         }
         self.begun = true;
+        self.bytes += batch.len() as u64;
         let records = batch::records(batch, MAX_DECOMPRESSED_BYTES).map_err(DecodeError::Corrupt)?;
         Ok(CurrentBatch { records, end })
     }

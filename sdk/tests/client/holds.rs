@@ -26,7 +26,7 @@ async fn refused_trim_names_the_holding_cursors_and_a_forced_one_the_ended_holds
     let client = cluster.client();
     cursor.hold(Offset::new(2), MINUTE).await.expect("held");
     let refused = client.trim(&log(), Offset::new(3)).await.expect_err("it is held");
-    assert_eq!(refused.to_string(), "trim would delete records held by cursors: replica-7 (from offset 2)");
+    assert_eq!(refused.to_string(), "trim would delete held records: replica-7 (from offset 2)");
     assert!(refused.has_no_side_effects() && !refused.is_retryable());
     let TrimError::RecordsHeld { holds, more: 0 } = refused else { panic!("{refused}") };
 

@@ -159,6 +159,8 @@ settings! {
             "Confirms that this node's former data directory is lost. With an empty one, the node can then rejoin even while another node's lost directory is still being replaced.";
         max_connections = "server.max_connections", Count, 4_096, 8 => 1_000_000,
             "Maximum number of open connections. Further ones are closed at once.";
+        background_read_bytes_per_second = "server.background_read_bytes_per_second", Bytes, 32 * MIB, MIB => 1024 * GIB,
+            "Amount of data per second that the node sends to all resync sessions and downloads of checkpoints together, while it replicates appends. An idle node has no limit.";
         metrics_logs = "server.metrics_logs", Count, 100, 0 => 10_000,
             "Number of logs with their own series in /metrics, the oldest ones first. quipu_logs_not_shown is the number of the others.";
         metrics_cursors = "server.metrics_cursors", Count, 1_000, 0 => 100_000,

@@ -5,6 +5,7 @@
 //! the appends to a log in their order.
 
 mod append;
+mod checkpoints;
 mod cluster;
 mod cursors;
 mod operator;
@@ -12,6 +13,7 @@ mod other_cluster;
 mod reader_groups;
 mod records;
 mod reports;
+mod resync;
 mod writers;
 
 use quipu_protocol::{LogId, LogName, v1};
@@ -20,12 +22,14 @@ use tonic::Status;
 use crate::services::MAX_BATCH_BYTES;
 use crate::services::log::LogRef;
 
+pub(crate) use checkpoints::CheckpointsService;
 pub(crate) use cluster::ClusterService;
 pub(crate) use cursors::CursorsService;
 pub(crate) use operator::OperatorService;
 pub(crate) use other_cluster::ClusterCheck;
 pub(crate) use reader_groups::ReaderGroupsService;
 pub(crate) use records::RecordsService;
+pub(crate) use resync::ResyncService;
 
 /// Size limit of a received message, bytes: the largest batch and the fields around it.
 pub(crate) const MAX_MESSAGE_BYTES: usize = MAX_BATCH_BYTES + MESSAGE_OVERHEAD_BYTES;

@@ -139,6 +139,8 @@ fn parse_read(request: v1::ReadRequest) -> Result<ReadRequest, v1::Error> {
     let conditions =
         ReadConditions::new(consistency, Offset::new(request.at_least), request.wait_ms, request.max_age_ms)?;
     Ok(ReadRequest {
+        is_background: request.background,
+        session: super::resync::report(request.session)?,
         log,
         start,
         max_records: Some(request.max_records).filter(|count| *count != 0),

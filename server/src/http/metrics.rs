@@ -4,6 +4,7 @@
 //! their unit. Counters start at zero with the process. `server.metrics_logs` limits the number of
 //! logs with their own series.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use futures_util::FutureExt as _;
@@ -16,12 +17,14 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use quipu_protocol::LogId;
+use quipu_protocol::v1::session::Phase;
 use quipu_raft::group::{GroupStatus, Role};
-use quipu_raft::node::{CursorLag, FailedReplica, Gauge, ObservedLog};
+use quipu_raft::node::{ChunkCounters, CursorLag, FailedReplica, Gauge, ObservedLog};
 use quipu_raft::{HoldUsage, Skew};
 use quipu_storage::journal::{Counters, EntryId};
 
 use super::HttpState;
+use crate::services::sessions::Session;
 
 pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -65,6 +68,8 @@ struct Snapshot {
     cursors_left_out: usize,
     /// Holds of the logs that are shown and led here.
     holds: Vec<(String, Vec<HoldUsage>)>,
+    chunks: ChunkCounters,
+    sessions: Vec<Session>,
 }
 
 impl Snapshot {
@@ -102,6 +107,11 @@ impl Snapshot {
                 ("quipu_reads", "Read streams started", metrics.reads.get()),
                 ("quipu_read_batches", "Batches sent to readers", metrics.read_batches.get()),
                 ("quipu_read_bytes", "Bytes of batches sent to readers", metrics.read_bytes.get()),
+                (
+                    "quipu_background_read_bytes",
+                    "Bytes of batches and chunks sent by background reads",
+                    metrics.background_bytes.get(),
+                ),
                 ("quipu_leader_changes", "Leader changes of groups with a replica here", node.leader_changes()),
                 ("quipu_wake_ups", "Starts of sleeping replicas", node.wake_ups()),
             ],
@@ -114,6 +124,8 @@ impl Snapshot {
             cursors,
             cursors_left_out,
             holds,
+            chunks: node.chunk_counters(),
+            sessions: shared.sessions.list(shared.environment.clock.monotonic()).into_iter().map(|it| it.0).collect(),
             failed_replicas: node.failed_replicas(),
             shown,
         }
@@ -128,7 +140,8 @@ impl Collector for Snapshot {
         self.services(&mut page)?;
         self.replicas(&mut page)?;
         self.each_log(&mut page)?;
-        self.each_cursor(&mut page)
+        self.each_cursor(&mut page)?;
+        self.resyncs(&mut page)
     }
 }
 
@@ -273,6 +286,35 @@ impl Snapshot {
         page.gauges("quipu_log_held_records", records, of(|holds| holds.iter().map(|it| it.records).max()))?;
         let bytes = "Bytes of the batches with these records";
         page.gauges("quipu_log_held_bytes", bytes, of(|holds| holds.iter().map(|it| it.bytes).max()))
+    }
+
+    fn resyncs(&self, page: &mut Page<'_>) -> fmt::Result {
+        let ChunkCounters { fetched_bytes, removed, missing, .. } = self.chunks;
+        page.counter("quipu_chunks_fetched_bytes", "Bytes of chunks of checkpoints fetched from peers", fetched_bytes)?;
+        page.counter("quipu_chunks_removed", "Chunks removed because no checkpoint names them", removed)?;
+        page.gauge("quipu_chunks_missing", "Chunks of checkpoints that are missing or damaged here", missing)?;
+        let phases = [("checkpoint", Phase::Checkpoint), ("records", Phase::Records), ("live", Phase::Live)];
+        let count = |phase| self.sessions.iter().filter(|session| session.phase == phase).count() as u64;
+        let counts = phases.map(|(name, phase)| ([("phase", name)], count(phase)));
+        page.gauges("quipu_resync_sessions", "Resync sessions that read from this node", counts)?;
+        // Sessions of one name and log share a series, which shows the one that is furthest behind.
+        let of = |value: fn(&Session) -> u64| {
+            let mut series = BTreeMap::new();
+            for session in &self.sessions {
+                let most = series
+                    .entry([("log", session.log.as_str()), ("session", session.report.name.as_str())])
+                    .or_insert(0);
+                *most = value(session).max(*most);
+            }
+            series
+        };
+        let left = "Bytes that a resync session has to receive before it follows its log";
+        page.gauges("quipu_resync_remaining_bytes", left, of(|it| it.report.total_bytes - it.report.done_bytes))?;
+        page.gauges(
+            "quipu_resync_lag_records",
+            "Records from a session's next one to the log's end",
+            of(|it| it.behind.count()),
+        )
     }
 
     fn each_cursor(&self, page: &mut Page<'_>) -> fmt::Result {

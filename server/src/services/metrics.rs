@@ -24,6 +24,8 @@ pub(crate) struct Metrics {
     pub(crate) reads: Count,
     pub(crate) read_batches: Count,
     pub(crate) read_bytes: Count,
+    /// Bytes of batches and chunks that were sent by background reads.
+    pub(crate) background_bytes: Count,
     /// Read streams that were rejected, or ended by an error.
     pub(crate) read_errors: Errors,
 }
@@ -89,7 +91,7 @@ impl Metrics {
 }
 
 impl Count {
-    fn add(&self, more: u64) {
+    pub(super) fn add(&self, more: u64) {
         self.0.fetch_add(more, Ordering::Relaxed);
     }
 
@@ -100,7 +102,7 @@ impl Count {
 }
 
 impl Errors {
-    fn add(&self, error: &v1::Error) {
+    pub(super) fn add(&self, error: &v1::Error) {
         let name = error.kind.as_ref().map(Kind::refusal).map(|refusal| refusal.name);
         let place = NAMES.iter().position(|known| Some(*known) == name).unwrap_or(NAMES.len());
         self.0[place].add(1);

@@ -14,13 +14,17 @@
 //! [`v1::Error`](quipu_protocol::v1::Error) that names the limit or the reason. A refused request
 //! has changed nothing.
 
+pub(crate) mod background;
+pub(crate) mod checkpoints;
 pub(crate) mod cursors;
 mod error_mapping;
 pub(crate) mod log;
 pub(crate) mod logs;
 mod metrics;
 pub(crate) mod read;
+mod read_ahead;
 pub(crate) mod reader_groups;
+pub(crate) mod sessions;
 pub(crate) mod staleness;
 mod traced_append;
 pub(crate) mod trims;
@@ -55,6 +59,8 @@ pub(crate) struct Shared {
     pub(crate) active_requests: TaskTracker,
     /// Appends in flight on all Append streams.
     pub(crate) windows: Arc<windows::Windows>,
+    pub(crate) background: background::BackgroundReads,
+    pub(crate) sessions: sessions::Sessions,
     /// Counters of the services.
     pub(crate) metrics: Arc<Metrics>,
     /// Open connections of clients and peers, and those for HTTP.

@@ -8,7 +8,7 @@
 //!                           the reader's position              done, or follow
 //! ```
 //!
-//! Nothing is read ahead: an answer is created when the connection can send it, so that a slow
+//! Only background reads read ahead. Otherwise an answer is created when the connection can send it, so that a slow
 //! reader needs memory for only one. Answers share the memory of their batches with the journal's
 //! cache.
 
@@ -16,13 +16,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_protocol::batch::PlacedBatch;
+use quipu_protocol::v1::session::Phase;
 use quipu_protocol::{LogId, LogName, Offset, OffsetRange, Timestamp, v1};
 use quipu_raft::{LogHandle, ReadChunk, ReadError, SeekResult, StopReason};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::log::LogRef;
+use super::read_ahead::ReadAhead;
+use super::sessions::{Report, SessionRead};
 use super::staleness::{Consistency, ReadConditions, Staleness};
-use super::{SharedNode, error_mapping, shutting_down};
+use super::{SharedNode, background, error_mapping, shutting_down};
 
 /// Interval at which a linearizable read that waits at the end checks that its replica has the
 /// newest records. At a replica that was cut off, it would wait for ever.
@@ -49,6 +52,9 @@ pub(crate) struct ReadRequest {
     pub(crate) follow: bool,
     pub(crate) consistency: Consistency,
     pub(crate) conditions: ReadConditions,
+    /// True for a [background](super::background) read.
+    pub(crate) is_background: bool,
+    pub(crate) session: Option<Report>,
 }
 
 /// The first offset of a read.
@@ -141,6 +147,11 @@ pub(crate) struct Reader {
     consistency: Consistency,
     conditions: ReadConditions,
     progress: Progress,
+    /// Size limit of the next answer of a background read; `None` for other reads.
+    background_bytes: Option<u64>,
+    /// Used by background reads only.
+    ahead: ReadAhead,
+    session: Option<SessionRead>,
     _busy: TaskTrackerToken,
 }
 
@@ -177,7 +188,8 @@ enum Progress {
 impl Reader {
     /// Checks a request, and determines its first offset.
     pub(crate) async fn open(shared: &SharedNode, request: ReadRequest) -> Result<Self, v1::Error> {
-        let ReadRequest { log, start, max_records, max_bytes, follow, consistency, conditions } = request;
+        let ReadRequest { log, start, max_records, max_bytes, follow, consistency, conditions, is_background, session } =
+            request;
         let (mut replica, _) = settled_range(shared, &log, consistency).await?;
         conditions.wait_until_applied(shared, &log.name, &mut replica).await?;
         conditions.check_age(shared, &mut replica).await?;
@@ -191,7 +203,11 @@ impl Reader {
             return Err(v1::Error::out_of_range(next, range));
         }
         let bound = shared.settings.read_response_bytes;
+        let phase = if follow { Phase::Live } else { Phase::Records };
         Ok(Self {
+            background_bytes: is_background.then_some(background::BUSY_ANSWER_BYTES),
+            ahead: ReadAhead::default(),
+            session: session.and_then(|report| SessionRead::open(shared, report, log.name.clone(), phase)),
             shared: Arc::clone(shared),
             name: log.name,
             replica,
@@ -212,6 +228,17 @@ impl Reader {
             return None;
         }
         let answer = self.read().await;
+        if let Ok(Records { chunk, .. }) = &answer
+            && (self.background_bytes.is_some() || self.session.is_some())
+        {
+            let bytes = chunk.batches.iter().map(|batch| batch.len() as u64).sum();
+            if let Some(limit) = &mut self.background_bytes {
+                *limit = background::admit(&self.shared, bytes).await;
+            }
+            if let Some(session) = &self.session {
+                session.on_answer(bytes, OffsetRange::new(chunk.next, chunk.range.end().max(chunk.next)));
+            }
+        }
         self.shared.metrics.read_answer(&answer);
         self.progress = if answer.is_ok() { Progress::Running } else { Progress::Failed };
         Some(answer)
@@ -224,7 +251,10 @@ impl Reader {
             }
             // Determined before the read, whose data can only be newer then.
             let before = self.conditions.check_age(&self.shared, &mut self.replica).await?;
-            let read = self.replica.read(self.next, self.max_bytes).await;
+            let read = match self.background_bytes {
+                Some(limit) => self.ahead.read(&mut self.replica, self.next, limit.min(self.max_bytes)).await,
+                None => self.replica.read(self.next, self.max_bytes).await,
+            };
             let chunk = read.map_err(|error| refusal(&self.shared, &self.name, &self.replica, self.next, error))?;
             // The first answer contains the reader's position, even at the end.
             if !chunk.batches.is_empty() || self.progress == Progress::NotStarted || self.stop.reached(self.next) {

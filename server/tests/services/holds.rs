@@ -62,7 +62,7 @@ async fn refused_trim_names_the_cursors_and_a_forced_one_ends_their_holds() {
     assert_eq!(trim(&node, 2, false).await.expect("nothing is held there").start, 2);
     let refused = trim(&node, 3, false).await.expect_err("it is refused");
     let Kind::RecordsHeld(held) = kind(&refused) else { panic!("{refused:?}") };
-    assert_eq!(refused.message(), r#"trim would delete records held by cursors: "replica-7" (from offset 2)"#);
+    assert_eq!(refused.message(), r#"trim would delete held records: "replica-7" (from offset 2)"#);
     let forced = trim(&node, 3, true).await.expect("it is forced");
     assert_eq!((forced.start, forced.ended_holds.len(), held.holds.len()), (3, 1, 1));
     assert_eq!(hold_of(&node, "replica-7").await.state(), State::Trimmed);

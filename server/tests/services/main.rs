@@ -3,6 +3,7 @@
 
 mod appends;
 mod batches;
+mod checkpoints;
 mod clock;
 mod cursors;
 mod holds;

@@ -78,6 +78,8 @@ async fn reflection_lists_the_public_services_only() {
     let expected = [
         "grpc.health.v1.Health",
         "grpc.reflection.v1.ServerReflection",
+        "quipu.v1.Checkpoints",
+        "quipu.v1.Resync",
         "quipu.v1.Cluster",
         "quipu.v1.Cursors",
         "quipu.v1.Operator",

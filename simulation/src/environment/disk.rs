@@ -242,6 +242,10 @@ impl Disk for SimulatedDisk {
         self.inner.remove(path)
     }
 
+    fn remove_directory(&self, path: &str) -> io::Result<()> {
+        self.inner.remove_directory(path)
+    }
+
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         self.inner.rename(from, to)
     }

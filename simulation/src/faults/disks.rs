@@ -11,7 +11,7 @@ use crate::environment::kv::{Access, Failing};
 use crate::event::Stop;
 use crate::run::Run;
 use crate::scenario::FaultPlan;
-use crate::segments;
+use crate::{chunk_files, segments};
 
 /// Time after which a replica runs again that stopped because of its key-value store: it is
 /// restarted after 1, 2 and 4 s.
@@ -92,6 +92,7 @@ impl Run<'_> {
                 let details = format!("bit {} of byte {} of {}", place.bit, place.byte, place.path);
                 Some(Strike::on([node], details).undone_by(Undo::CheckScrubbed { node, boot, passes }))
             }
+            Kind::ChunkRot => self.rot_a_chunk(draw),
             Kind::Misread => {
                 let node = draw.one(&up)?;
                 let disk = self.cluster.nodes[&node].disk();
@@ -145,6 +146,18 @@ impl Run<'_> {
             }
             _ => None,
         }
+    }
+
+    /// Damages one copy of a chunk that is intact on three disks.
+    fn rot_a_chunk(&self, draw: &mut Draw) -> Option<Strike> {
+        let node = draw.one(&self.cluster.nodes.keys().copied().collect::<Vec<_>>())?;
+        let disk = self.cluster.nodes[&node].disk();
+        let (log, hash) = draw.one(&chunk_files::all(&disk).into_iter().collect::<Vec<_>>())?;
+        let copies = self.cluster.nodes.values().filter_map(|node| chunk_files::intact(&node.disk(), log, hash));
+        let length = chunk_files::intact(&disk, log, hash).filter(|_| copies.count() >= 3)?.len();
+        let (path, byte) = (chunk_files::path(log, hash), draw.below((chunk_files::HEADER_BYTES + length) as u64));
+        disk.flip_bit(&path, byte, 0);
+        Some(Strike::on([node], format!("byte {byte} of {path}")))
     }
 
     /// Returns true if a copy may be lost: all copies are good, and there are enough.

@@ -82,6 +82,7 @@ kinds! {
     SecondProcess = "second-process", "Processes with empty disks start on other machines under the numbers of nodes.";
     Suspend = "suspend", "Machines are suspended for seconds to hours: nothing runs, but clocks advance.";
     FailingMetadata = "failing-metadata", "Operations of a node's key-value store fail.";
+    ChunkRot = "chunk-rot", "A bit flips in a chunk of a checkpoint: the node has to find the damage and to fetch the chunk again.";
 }
 
 impl Kind {
@@ -143,7 +144,7 @@ impl Kind {
         self.needs_relays()
             || self.needs_scrubs()
             || self.needs_another_cluster()
-            || matches!(self, Self::SecondProcess | Self::Suspend | Self::FailingMetadata)
+            || matches!(self, Self::SecondProcess | Self::Suspend | Self::FailingMetadata | Self::ChunkRot)
     }
 }
 

@@ -10,8 +10,9 @@ use quipu_protocol::environment::Environment;
 use quipu_protocol::peer::peers_client::PeersClient;
 use quipu_protocol::peer::peers_server::Peers;
 use quipu_protocol::peer::{
-    CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchReply, FetchRequest, Frame, HelloReply,
-    HelloRequest, JoinReply, JoinRequest, ProposeReply, ProposeRequest, StatusReply, StatusRequest,
+    CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchChunkReply, FetchChunkRequest, FetchReply,
+    FetchRequest, Frame, HelloReply, HelloRequest, JoinReply, JoinRequest, ProposeReply, ProposeRequest,
+    SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -170,6 +171,19 @@ impl Peers for RelayService {
 
     async fn compare(&self, request: Request<CompareRequest>) -> Result<Response<CompareReply>, Status> {
         let call = |mut node: PeersClient<_>, request| async move { node.compare(request).await };
+        self.call(request.into_inner(), Repeatable::Yes, call).await
+    }
+
+    async fn fetch_chunk(&self, request: Request<FetchChunkRequest>) -> Result<Response<FetchChunkReply>, Status> {
+        let call = |mut node: PeersClient<_>, request| async move { node.fetch_chunk(request).await };
+        self.call(request.into_inner(), Repeatable::Yes, call).await
+    }
+
+    async fn secure_chunks(
+        &self,
+        request: Request<SecureChunksRequest>,
+    ) -> Result<Response<SecureChunksReply>, Status> {
+        let call = |mut node: PeersClient<_>, request| async move { node.secure_chunks(request).await };
         self.call(request.into_inner(), Repeatable::Yes, call).await
     }
 

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use futures_util::Stream;
 use quipu_protocol::peer::peers_server::Peers;
 use quipu_protocol::peer::{
-    CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchReply, FetchRequest, Frame, HelloReply,
-    HelloRequest, Introduction, JoinReply, JoinRequest, Piece, ProposeReply, ProposeRequest, StatusReply,
-    StatusRequest, frame,
+    CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchChunkReply, FetchChunkRequest, FetchReply,
+    FetchRequest, Frame, HelloReply, HelloRequest, Introduction, JoinReply, JoinRequest, Piece, ProposeReply,
+    ProposeRequest, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, frame,
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
@@ -86,6 +86,14 @@ impl Peers for Echo {
     }
 
     async fn confirm_down(&self, _: Request<ConfirmDownRequest>) -> Result<Response<ConfirmDownReply>, Status> {
+        Err(Status::unimplemented("not asked"))
+    }
+
+    async fn fetch_chunk(&self, _: Request<FetchChunkRequest>) -> Result<Response<FetchChunkReply>, Status> {
+        Err(Status::unimplemented("not asked"))
+    }
+
+    async fn secure_chunks(&self, _: Request<SecureChunksRequest>) -> Result<Response<SecureChunksReply>, Status> {
         Err(Status::unimplemented("not asked"))
     }
 

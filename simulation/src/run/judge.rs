@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quipu_protocol::environment::BoxFuture;
 use quipu_sdk::{
-    Consistency, LogConfig, LogName, LogSummary, NodeId, ProducerConfig, ReaderConfig, WriterEpoch, Writers,
+    Checkpoint, Consistency, LogConfig, LogName, LogSummary, NodeId, ProducerConfig, ReaderConfig, WriterEpoch, Writers,
 };
 use tokio::sync::mpsc;
 
@@ -19,7 +19,7 @@ use crate::environment::clock::now;
 use crate::history::{AppendConditions, Call, Copies, Outcome, UNSEEN};
 use crate::scenario::LogPlan;
 use crate::violation::Violation;
-use crate::workloads::{Context, Shared, create, fight, groups, pipeline, read, record};
+use crate::workloads::{Context, Shared, checkpoints, create, fight, groups, pipeline, read, record};
 
 /// Client number of the judge.
 const NUMBER: u64 = 0;
@@ -43,6 +43,8 @@ pub(super) enum JudgeTask {
     ReadTheRest,
     /// Read the contents of every replica of every log.
     Copies,
+    /// End the uploads to this log, and read its checkpoints.
+    Checkpoints(String),
 }
 
 /// Results of tasks.
@@ -52,6 +54,8 @@ pub(super) enum JudgeResult {
     Done,
     /// Contents of every replica.
     Copies(Copies),
+    /// The checkpoints of a log.
+    Checkpoints(Vec<Checkpoint>),
 }
 
 /// The run's handle of the judge.
@@ -131,6 +135,12 @@ async fn execute(context: &Context, question: JudgeTask) -> JudgeResult {
             }
             JudgeResult::Done
         }
+        JudgeTask::Checkpoints(log) => loop {
+            if let Some(kept) = checkpoints::settle(context, &log.parse().expect("a good name")).await {
+                break JudgeResult::Checkpoints(kept);
+            }
+            context.environment.clock.sleep(RETRY_DELAY).await;
+        },
         JudgeTask::Copies => JudgeResult::Copies(all_copies(context).await),
     }
 }

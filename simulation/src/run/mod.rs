@@ -11,6 +11,7 @@
 //! There is one thread and one clock. Each step lets every host run for a tick; between two steps
 //! the run observes all nodes, ends and begins faults, and starts nodes in place of an operator.
 
+mod checkpoints;
 mod ends;
 mod failover;
 mod followers;
@@ -64,6 +65,8 @@ const CALM_LIMIT: Duration = Duration::from_secs(10);
 const OBSERVE_EVERY: Duration = Duration::from_millis(5);
 /// Interval at which committed entries are checked for durability.
 const DURABLE_EVERY: Duration = Duration::from_millis(25);
+/// Interval at which the chunks of checkpoints are counted.
+const CHUNKS_EVERY: Duration = Duration::from_millis(100);
 
 /// Result of a run.
 #[derive(Clone, Debug)]
@@ -109,6 +112,7 @@ pub(crate) struct Run<'a> {
     verdicts: Judge,
     observed_at: Duration,
     durable_at: Duration,
+    chunks_at: Duration,
 }
 
 /// Runs a scenario.
@@ -148,6 +152,8 @@ impl<'a> Run<'a> {
             recreated: Arc::default(),
             steps: Arc::default(),
             groups: Arc::default(),
+            checkpoints: Arc::default(),
+            loses_copies: scenario.loses_copies(),
             contact_first: scenario.has_another_cluster(),
         };
         for (number, plan) in (1..).zip(&scenario.clients) {
@@ -182,6 +188,7 @@ impl<'a> Run<'a> {
             verdicts,
             observed_at: Duration::ZERO,
             durable_at: Duration::ZERO,
+            chunks_at: Duration::ZERO,
         };
         run.listen();
         run
@@ -306,6 +313,7 @@ impl<'a> Run<'a> {
         };
         self.check_equal_states();
         self.judge_copies(&copies);
+        self.check_final_chunks();
         self.check_leaders();
         self.check_idle_logs();
         self.check_leftover_tasks();
@@ -383,6 +391,10 @@ impl<'a> Run<'a> {
             for violation in self.always.committed_is_durable(self.copy_status.node()) {
                 self.recorder.violated(now, violation, None);
             }
+        }
+        if now.saturating_sub(self.chunks_at) >= CHUNKS_EVERY {
+            self.chunks_at = now;
+            self.check_chunks_on_a_majority();
         }
     }
 

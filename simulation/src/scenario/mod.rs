@@ -153,6 +153,22 @@ pub enum Job {
         /// Longest pause between two questions, in milliseconds.
         pause_ms: u64,
     },
+    /// Uploads, lists and deletes checkpoints.
+    Checkpoints {
+        /// Position of the log.
+        log: usize,
+        /// Number of checkpoints that the log keeps.
+        keep: u32,
+        /// Longest pause between two uploads, in milliseconds.
+        pause_ms: u64,
+    },
+    /// Brings a state up to date with resync sessions.
+    Resync {
+        /// Position of the log.
+        log: usize,
+        /// Longest pause between two sessions, in milliseconds.
+        pause_ms: u64,
+    },
     /// Holds records with a cursor, and reads them.
     Hold {
         /// Index of the log in the scenario.
@@ -320,6 +336,12 @@ impl Scenario {
             .with_failing_metadata()
             .with_a_lone_fault()
             .with_sleep()
+            .with_checkpoints()
+    }
+
+    /// Returns true if a fault may destroy the copies of a node.
+    pub(crate) fn loses_copies(&self) -> bool {
+        self.faults.iter().any(|fault| fault.kind.spoils())
     }
 
     /// Returns true if logs never sleep.

@@ -30,6 +30,8 @@ const ONE_IN_GROUPED: u32 = 4;
 /// One run in this many cuts off leaders that have entries which others lack.
 const ONE_IN_BRANCHING: u32 = 8;
 
+/// One run in this many has checkpoints and resync sessions.
+const ONE_IN_CHECKPOINTED: u32 = 4;
 /// One run in this many of those with trims or retention has holds.
 const ONE_IN_HELD: u32 = 2;
 /// One run in this many has clients that request barriers.
@@ -81,6 +83,8 @@ const OF_READER_GROUPS: u64 = 1 << 57;
 /// Same for cursors.
 const OF_CURSORS: u64 = 1 << 58;
 
+/// Same for checkpoints.
+const OF_CHECKPOINTS: u64 = 0xc4ec;
 /// Same for holds.
 const OF_HOLDS: u64 = 0x1ea5;
 /// Same for addresses that pass to another cluster.
@@ -381,6 +385,36 @@ impl Scenario {
         for client in &mut self.clients {
             let pause_ms = *[20, 100, 300].choose(&mut chance).expect("not empty");
             client.jobs.push(Job::Hold { log: chance.random_range(0..logs), pause_ms });
+        }
+        self
+    }
+
+    /// Adds checkpoints and resync sessions to some scenarios, on a log that is trimmed if there is one.
+    /// In a quarter of them, chunks rot instead of any other loss of a copy.
+    pub(super) fn with_checkpoints(mut self) -> Self {
+        let mut chance = StdRng::seed_from_u64(self.seed ^ OF_CHECKPOINTS);
+        if chance.random_range(0..ONE_IN_CHECKPOINTED) > 0 {
+            return self;
+        }
+        let mut jobs = self.clients.iter().flat_map(|client| &client.jobs);
+        let trimmed = jobs.find_map(|job| if let Job::Trim { log, .. } = job { Some(*log) } else { None });
+        let log = trimmed.or(self.logs.iter().position(LogPlan::has_retention)).unwrap_or(0);
+        let keep = chance.random_range(1..=3);
+        for client in self.clients.iter_mut().take(3) {
+            let pause_ms = *[100, 500, 2_000].choose(&mut chance).expect("not empty");
+            client.jobs.extend([Job::Checkpoints { log, keep, pause_ms }, Job::Resync { log, pause_ms }]);
+        }
+        self.settings.insert("server.background_read_bytes_per_second".to_owned(), 1 << 20);
+        if self.logs[log].replicas >= 3 && chance.random_range(0..4) == 0 {
+            let first = self.faults.iter().map(|fault| fault.number + 1).max().unwrap_or(0);
+            self.faults.retain(|fault| !fault.kind.spoils());
+            self.settings.insert("storage.scrub_interval_ms".to_owned(), 3_000);
+            for number in first..first + 3 {
+                let (at_ms, draw) =
+                    (chance.random_range(self.timing.chaos_ms / 4..self.timing.chaos_ms), chance.random());
+                self.faults.push(FaultPlan { number, at_ms, kind: Kind::ChunkRot, lasts_ms: 1, draw });
+            }
+            self.faults.sort_by_key(|fault| fault.at_ms);
         }
         self
     }

@@ -5,6 +5,7 @@
 
 mod append;
 mod barrier;
+pub(crate) mod checkpoints;
 mod contested;
 pub(crate) mod create;
 mod cursors;
@@ -17,6 +18,7 @@ pub(crate) mod read;
 pub(crate) mod recreate;
 mod remember;
 mod repeat;
+mod resync;
 pub(crate) mod trim;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,6 +80,10 @@ pub(crate) struct Shared {
     pub(crate) steps: Arc<Mutex<Steps>>,
     /// Deliveries and commits of reader groups.
     pub(crate) groups: Arc<Mutex<Groups>>,
+    /// The newest checkpoints.
+    pub(crate) checkpoints: Arc<Mutex<checkpoints::Newest>>,
+    /// True if faults may destroy the copies of a node.
+    pub(crate) loses_copies: bool,
     /// True if clients have to reach their cluster before anything strikes: where addresses pass to
     /// another one, the first contact decides.
     pub(crate) contact_first: bool,
@@ -248,6 +254,8 @@ async fn do_job(context: Context, job: Job) {
         Job::Tail { log, local } => read::tail(context, log, local).await,
         Job::End { log, pause_ms } => read::end(context, log, pause_ms).await,
         Job::Hold { log, pause_ms } => hold::run(context, log, pause_ms).await,
+        Job::Checkpoints { log, keep, pause_ms } => checkpoints::run(context, log, keep, pause_ms).await,
+        Job::Resync { log, pause_ms } => resync::run(context, log, pause_ms).await,
         Job::Barrier { log, pause_ms } => barrier::run(context, log, pause_ms).await,
         Job::Late { log, pause_ms } => late::run(context, log, pause_ms).await,
         Job::Trim { log, keep, pause_ms } => trim::run(context, log, keep, pause_ms).await,

@@ -24,7 +24,7 @@ use std::io;
 
 pub use buffer::{ALIGNMENT, AlignedBuffer};
 pub use memory::MemoryDisk;
-pub(crate) use request::is_unreadable;
+pub(crate) use request::{is_unopened, is_unreadable};
 pub use system::{OpenDiskError, SystemDisk};
 pub use whole_file::{MAX_WHOLE_FILE_BYTES, read_whole_file, write_whole_file};
 
@@ -96,6 +96,9 @@ pub trait Disk: Send + Sync + 'static {
     /// Removes the file at `path`; durable once its directory was synced.
     fn remove(&self, path: &str) -> io::Result<()>;
 
+    /// Removes the empty directory at `path`; durable once its parent was synced.
+    fn remove_directory(&self, path: &str) -> io::Result<()>;
+
     /// Renames a file, replacing any file at `to`; both are in the same
     /// directory. Atomic, and durable once that directory was synced.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
@@ -127,18 +130,20 @@ pub enum Lane {
     Read,
     /// Work that no request waits for: one at a time, in order.
     Background,
+    /// Work on the chunks of checkpoints: one at a time, in order.
+    Chunks,
 }
 
 impl Lane {
     /// All lanes.
-    pub const ALL: [Self; 3] = [Self::Commit, Self::Read, Self::Background];
+    pub const ALL: [Self; 4] = [Self::Commit, Self::Read, Self::Background, Self::Chunks];
 
     /// Maximum number of waiting operations in this lane. Further ones are refused.
     pub const fn queue_bound(self) -> usize {
         match self {
             Self::Commit => 256,
             Self::Read => 4096,
-            Self::Background => 1024,
+            Self::Background | Self::Chunks => 1024,
         }
     }
 }
@@ -149,6 +154,7 @@ impl fmt::Display for Lane {
             Self::Commit => "commit",
             Self::Read => "read",
             Self::Background => "background",
+            Self::Chunks => "chunks",
         })
     }
 }

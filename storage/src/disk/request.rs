@@ -86,11 +86,19 @@ pub(super) fn failed(operation: &'static str, path: &str, source: io::Error) -> 
 /// Returns whether a read failed because of the medium. Other bytes of the file may still
 /// be readable.
 pub(crate) fn is_unreadable(error: &io::Error) -> bool {
-    let source = error.get_ref().and_then(|inner| inner.downcast_ref::<Failed>()).map(|failed| &failed.source);
-    let errno = Errno::from_io_error(source.unwrap_or(error));
     // Errors that file systems and drives report for a bad sector or a wrong checksum.
     let known = [Errno::IO, Errno::REMOTEIO, Errno::NODATA, Errno::BADMSG, Errno::UCLEAN, Errno::ILSEQ];
-    errno.is_some_and(|errno| known.contains(&errno))
+    errno(error).is_some_and(|errno| known.contains(&errno))
+}
+
+/// Returns whether an operation failed before it began, because its file could not be opened.
+pub(crate) fn is_unopened(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound || matches!(errno(error), Some(Errno::MFILE | Errno::NFILE | Errno::ACCESS))
+}
+
+fn errno(error: &io::Error) -> Option<Errno> {
+    let source = error.get_ref().and_then(|inner| inner.downcast_ref::<Failed>()).map(|failed| &failed.source);
+    Errno::from_io_error(source.unwrap_or(error))
 }
 
 #[derive(Debug, thiserror::Error)]

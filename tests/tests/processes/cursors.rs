@@ -72,7 +72,7 @@ async fn hold_from_the_command_line_stops_trims_after_a_kill_and_until_its_relea
     let _killed = cluster.leader_of("orders").await.kill();
 
     let trim = || cluster.quipu(["log", "trim", "orders", "--to", "2"]);
-    trim().is_refused().await.complains_of("held by cursors: replica-7 (from offset 1)");
+    trim().is_refused().await.complains_of("held records: replica-7 (from offset 1)");
     cluster
         .quipu(["cursor", "delete", "orders", "replica-7"])
         .is_refused()

@@ -7,6 +7,8 @@
 mod administration;
 mod appending;
 mod benchmarks;
+mod cache;
+mod checkpoints;
 mod command_line;
 mod configuration;
 mod cursors;
@@ -21,6 +23,7 @@ mod moved_address;
 mod network;
 mod power;
 mod refusals;
+mod resync;
 mod shutdown;
 mod space;
 mod trimming;

@@ -45,7 +45,7 @@ impl Cursors {
     /// The hold of a cursor, if it is active.
     pub(crate) fn hold_of(&self, name: &str) -> Option<Hold> {
         let cursor = self.get(name)?;
-        Some(Hold { until: expiry(cursor)?, offset: cursor.position?, cursor: name.to_owned() })
+        Some(Hold { until: expiry(cursor)?, offset: cursor.position?, cursor: name.to_owned(), is_checkpoint: false })
     }
 
     /// Ends the holds that have expired by the log time `now`.

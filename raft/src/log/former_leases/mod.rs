@@ -109,7 +109,12 @@ impl Leases {
 
     /// All leases by holder, in the form of holds.
     pub(super) fn holds(&self) -> impl Iterator<Item = Hold> {
-        self.held.iter().map(|(holder, held)| Hold { cursor: holder.clone(), offset: held.offset, until: held.until })
+        self.held.iter().map(|(holder, held)| Hold {
+            cursor: holder.clone(),
+            offset: held.offset,
+            until: held.until,
+            is_checkpoint: false,
+        })
     }
 
     /// Writes the leases into a snapshot.

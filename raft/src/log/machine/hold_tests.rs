@@ -16,21 +16,21 @@ pub(in crate::log) fn hold(cursor: &str, position: u64, hold_ms: u64) -> stored:
 }
 
 /// A log with ten records, and the rules and the time of its next entries.
-struct Story {
-    log: LogMachine,
+pub(super) struct Story {
+    pub(super) log: LogMachine,
     index: u64,
     rules: u32,
     now: i64,
 }
 
 impl Story {
-    fn new(rules: u32) -> Self {
+    pub(super) fn new(rules: u32) -> Self {
         let mut story = Self { log: LogMachine::new(), index: 0, rules, now: NOW };
         story.run(Command::Append(stored::AppendBatches { batches: vec![batch(10, None)], ..Default::default() }));
         story
     }
 
-    fn run(&mut self, command: Command) -> Reply {
+    pub(super) fn run(&mut self, command: Command) -> Reply {
         let (stamp, rules, command) = (self.now, self.rules, Some(command));
         let command = stored::LogCommand { stamp, rules, command, steady_ms: u64::MAX, ..Default::default() };
         self.index += 1;
@@ -38,11 +38,12 @@ impl Story {
         let mut copy = LogMachine::new();
         copy.install(&self.log.snapshot()).unwrap();
         assert_eq!((&copy.cursors, &copy.leases), (&self.log.cursors, &self.log.leases), "a snapshot has all of it");
+        assert_eq!(copy.checkpoints, self.log.checkpoints);
         reply
     }
 
     /// Returns the refusal of a command, if there is one.
-    fn send(&mut self, command: stored::WaitingCommand) -> Option<CursorRefusal> {
+    pub(super) fn send(&mut self, command: stored::WaitingCommand) -> Option<CursorRefusal> {
         let entry = stored::AppendBatches { commands: vec![command], cursor_expiry_ms: 5_000, ..Default::default() };
         match self.run(Command::Append(entry)) {
             Reply::AppendAndCommands(_, mut outcomes) => outcomes.remove(0).err(),
@@ -51,7 +52,7 @@ impl Story {
     }
 
     /// Returns the new start and the cursors whose holds have ended, or the cursors that refuse.
-    fn trim(&mut self, to: u64, on_holds: OnHolds, past_before: u64) -> Result<(u64, String), String> {
+    pub(super) fn trim(&mut self, to: u64, on_holds: OnHolds, past_before: u64) -> Result<(u64, String), String> {
         let names = |holds: Vec<Hold>| holds.into_iter().map(|hold| hold.cursor).collect::<Vec<_>>().join(" ");
         match self.run(Command::Trim(stored::Trim { to, on_holds: on_holds.into(), past_before })) {
             Reply::Trim(Trimmed { range, ended }) => Ok((range.start().get(), names(ended))),
@@ -65,7 +66,7 @@ impl Story {
             == Reply::Released(true)
     }
 
-    fn pass(&mut self, ms: i64) {
+    pub(super) fn pass(&mut self, ms: i64) {
         self.now += ms;
         self.run(Command::Append(stored::AppendBatches { cursor_expiry_ms: 5_000, ..Default::default() }));
     }
@@ -193,6 +194,7 @@ fn leases_of_old_entries_stop_their_trims_and_then_become_holds() {
     story.rules = RULES_WITH_HOLDS;
     story.pass(100);
     let held = |cursor: &str, offset| Hold {
+        is_checkpoint: false,
         cursor: cursor.to_owned(),
         offset: Offset::new(offset),
         until: Timestamp::new(NOW + 900),

@@ -27,6 +27,7 @@ use quipu_protocol::{Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence, T
 use quipu_storage::Kv;
 use quipu_storage::journal::{EntryId, ReplicaKey};
 
+use super::checkpoints::Checkpoints;
 use super::commands::{
     RULES, RULES_IGNORING_CLOCK_JUMPS, RULES_REFUSING_UNISSUED_IDS, RULES_WITH_HOLDS, RULES_WITH_ISSUED_IDS,
 };
@@ -50,6 +51,7 @@ pub struct LogMachine {
     writer: Writer,
     cursors: Cursors,
     leases: Leases,
+    checkpoints: Checkpoints,
     /// True if appends require a writer epoch. Set when the log is created, and therefore equal on
     /// all replicas.
     exclusive: bool,
@@ -99,6 +101,11 @@ impl LogMachine {
         &self.cursors
     }
 
+    /// Checkpoints and uploads of the log.
+    pub(crate) fn checkpoints(&self) -> &Checkpoints {
+        &self.checkpoints
+    }
+
     /// Readable range on this replica. It begins after the log's start only while this replica
     /// applies the entries after its snapshot.
     pub fn range(&self) -> OffsetRange {
@@ -121,7 +128,8 @@ impl LogMachine {
     fn trim(&mut self, trim: &stored::Trim) -> Reply {
         let (mut to, past_before) = (Offset::new(trim.to).min(self.end), Offset::new(trim.past_before));
         let mut holds = self.holds();
-        let in_the_way: Vec<Hold> = holds.iter().filter(|it| (past_before..to).contains(&it.offset)).cloned().collect();
+        let is_in_the_way = |hold: &&Hold| hold.offset < to && (hold.is_checkpoint || hold.offset >= past_before);
+        let in_the_way: Vec<Hold> = holds.iter().filter(is_in_the_way).cloned().collect();
         match trim.on_holds() {
             stored::OnHolds::Refuse if !in_the_way.is_empty() => return Reply::Held(in_the_way),
             stored::OnHolds::Stop => to = in_the_way.iter().map(|hold| hold.offset).fold(to, Offset::min),
@@ -130,12 +138,28 @@ impl LogMachine {
         self.start = self.start.max(to);
         self.times.trim(self.start, self.end);
         self.leases.trim(self.start);
+        self.checkpoints.trim(self.start);
         holds.retain(|hold| hold.offset < self.start);
-        for Hold { cursor, offset, .. } in &holds {
+        for Hold { cursor, offset, .. } in holds.iter().filter(|hold| !hold.is_checkpoint) {
             let state = if *offset < past_before { HoldState::TooManyBytes } else { HoldState::Trimmed };
             self.cursors.end_hold(cursor, state);
         }
         Reply::Trim(Trimmed { range: self.full_range(), ended: holds })
+    }
+
+    fn run_checkpoint_command(&mut self, command: stored::CheckpointCommand) -> Result<Reply, MachineError> {
+        let action = command.action.ok_or_else(|| unknown("a command to a checkpoint"))?;
+        let answer = self.checkpoints.run(&action, self.full_range(), self.time)?;
+        if let (stored::checkpoint_command::Action::Commit(commit), Ok(_)) = (action, answer)
+            && let Some(oldest) = self.checkpoints.kept().first().filter(|_| commit.trim)
+        {
+            self.trim(&stored::Trim {
+                to: oldest.offset.get(),
+                on_holds: stored::OnHolds::Stop.into(),
+                past_before: 0,
+            });
+        }
+        Ok(Reply::Checkpoint(answer))
     }
 
     /// Range from the log's start to its end, even if this replica does not have all of it.
@@ -145,7 +169,8 @@ impl LogMachine {
 
     /// Holds that are active at the current log time, by cursor.
     pub fn holds(&self) -> Vec<Hold> {
-        let mut holds: Vec<Hold> = self.cursors.holds().chain(self.leases.holds()).collect();
+        let mut holds: Vec<Hold> =
+            self.cursors.holds().chain(self.checkpoints.holds()).chain(self.leases.holds()).collect();
         holds.sort_by(|one, other| one.cursor.cmp(&other.cursor));
         holds
     }
@@ -200,6 +225,7 @@ impl LogMachine {
         self.producers.expire(self.time.now());
         self.producers.keep_active(command.rules >= RULES_KEEPING_ACTIVE_PRODUCERS);
         self.cursors.expire_holds(self.time.now());
+        self.checkpoints.expire(self.time.now());
         self.leases.expire(self.time.now());
         if command.rules >= RULES_WITH_HOLDS {
             std::mem::take(&mut self.leases).holds().for_each(|lease| self.cursors.adopt(lease, self.time.now()));
@@ -380,6 +406,7 @@ impl Machine for LogMachine {
                 })
             }
             Some(Command::Trim(trim)) => Ok(self.trim(&trim)),
+            Some(Command::Checkpoint(command)) => self.run_checkpoint_command(command),
             Some(Command::ReleaseHold(release)) => {
                 self.cursors.count(release.encoded_len());
                 Ok(Reply::Released(self.cursors.release(&release.cursor, release.number)))
@@ -417,6 +444,7 @@ impl Machine for LogMachine {
             forgotten_producer: self.producers.forgotten().get(),
             bytes: self.bytes,
             times: Some(self.times.snapshot()),
+            checkpoints: self.checkpoints.snapshot(),
             ..stored::LogState::default()
         };
         snapshot.next_producer = self.producers.next().get();
@@ -438,6 +466,7 @@ impl Machine for LogMachine {
             return Err(refuse(format!("{} bytes are more than there can be", state.bytes)));
         }
         let cursors = Cursors::from_snapshot(&mut state)?;
+        let checkpoints = Checkpoints::from_snapshot(&mut state)?;
         let leases = Leases::from_snapshot(&mut state)?;
         *self = Self {
             start: Offset::new(state.start),
@@ -447,6 +476,7 @@ impl Machine for LogMachine {
             writer: Writer::from_snapshot(state.writer, Offset::new(state.end))?,
             cursors,
             leases,
+            checkpoints,
             exclusive: self.exclusive,
             bytes: state.bytes,
             times: TimeIndex::from_snapshot(state.times, Offset::new(state.end))?,
@@ -504,6 +534,8 @@ impl Machine for LogMachine {
     }
 }
 
+#[cfg(test)]
+mod checkpoint_tests;
 #[cfg(test)]
 mod cursor_tests;
 #[cfg(test)]

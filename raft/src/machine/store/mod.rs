@@ -37,7 +37,7 @@ use crate::traces::Traces;
 use crate::types::{self, RaftLogId, Reply, StoredMembership, TypeConfig};
 
 /// Cost of applying an entry again, in addition to its bytes. It limits the number of small
-/// entries, and of rows in memory, between two checkpoints.
+/// entries, and of rows in memory, between two saves of the state.
 const ENTRY_COST: u64 = 512;
 
 /// A replica's machine, shared by openraft's worker and the readers of its state.
@@ -172,7 +172,7 @@ impl<M: Machine> Shared<M> {
 
     /// Saves the state in Kv as far as stable storage allows. A state that has to wait is written
     /// by a later call.
-    pub(crate) fn checkpoint(&self) -> Result<(), KvError> {
+    pub(crate) fn save_state(&self) -> Result<(), KvError> {
         let mut saving = self.saving.lock().expect(POISONED);
         // Twice: first a state that has waited, then the current one.
         for _ in 0..2 {
@@ -254,7 +254,7 @@ impl<M: Machine> Shared<M> {
             if let Err(error) = &*durable.borrow_and_update() {
                 return Err(io::Error::other(error.clone()));
             }
-            self.checkpoint().map_err(io::Error::other)?;
+            self.save_state().map_err(io::Error::other)?;
             if self.saving.lock().expect(POISONED).pending.is_none() {
                 return Ok(());
             }
@@ -265,9 +265,9 @@ impl<M: Machine> Shared<M> {
     }
 
     /// Saves the state if enough was applied since the last time, or if a state waits.
-    fn checkpoint_if_due(&self) -> Result<(), KvError> {
+    fn save_state_if_due(&self) -> Result<(), KvError> {
         let due = self.state.read().expect(POISONED).unsaved >= self.checkpoint_bytes;
-        if due || self.saving.lock().expect(POISONED).pending.is_some() { self.checkpoint() } else { Ok(()) }
+        if due || self.saving.lock().expect(POISONED).pending.is_some() { self.save_state() } else { Ok(()) }
     }
 
     fn apply(&self, entry: types::Entry) -> io::Result<Reply> {
@@ -402,7 +402,7 @@ impl<M: Machine> ErasedMachine for Shared<M> {
         if applied.is_some() {
             self.applied.send_replace(applied);
         }
-        if let Err(error) = self.checkpoint_if_due() {
+        if let Err(error) = self.save_state_if_due() {
             tracing::warn!(key = %self.key, %error, "a state is not saved; the next start may have to apply more");
         }
     }

@@ -58,16 +58,21 @@ fn change_next(node: &Arc<Inner>, catalog: &Group<Catalog>, busy: &Arc<Mutex<BTr
     let Some(wanted) = wanted else { return false };
     let Some(step) = next_change(&wanted, &status) else { return !is_settled(&wanted, &status) };
     busy.lock().expect(POISONED).insert(group);
-    tracing::info!(group = group.get(), ?step, "changing a membership");
-    let (busy, nudge) = (Arc::clone(busy), Arc::clone(node.nudge()));
-    let clock = Arc::clone(&node.environment().clock);
+    let (busy, of_task) = (Arc::clone(busy), Arc::clone(node));
     node.spawn("membership-step", async move {
-        quipu_protocol::point!("membership-step");
-        let taken = clock.timeout(STEP_TIMEOUT, local.endpoint.change_membership(step)).await;
+        let node = of_task;
+        let take = async {
+            let Ok(_lock) = node.admit_voters(group, &step).await else { return Ok(false) };
+            tracing::info!(group = group.get(), ?step, "changing a membership");
+            quipu_protocol::point!("membership-step");
+            local.endpoint.change_membership(step).await.map(|()| true)
+        };
+        let taken = node.environment().clock.timeout(STEP_TIMEOUT, take).await;
         busy.lock().expect(POISONED).remove(&group);
         match taken {
-            Ok(Ok(())) => nudge.notify_one(),
+            Ok(Ok(true)) => node.nudge().notify_one(),
             // Retried with the next pass, not at once: the cause may still exist.
+            Ok(Ok(false)) => tracing::debug!(group = group.get(), "a new voter lacks chunks of checkpoints"),
             Ok(Err(why)) => tracing::warn!(group = group.get(), why, "changing a membership failed"),
             Err(_) => tracing::warn!(group = group.get(), "changing a membership takes long"),
         }

@@ -53,6 +53,7 @@ impl Inner {
         let Some(log) = self.catalog_log(key.group) else { return };
         let view = self.load_view(key, &log).await;
         let work = view.as_ref().map_or(Work::Replicate, |view| self.work_of(view, &log));
+        view.iter().for_each(|view| self.chunks.follow(view));
         let usage = view.as_ref().and_then(|view| view.disk_usage().ok());
         let reports_cursors = self.last_leader(key, &log).is_some_and(|place| place.replica == key.replica)
             && view.as_ref().is_some_and(|view| view.local_cursors(|cursors| cursors.totals().count > 0));

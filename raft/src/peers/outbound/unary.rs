@@ -1,6 +1,6 @@
-//! Unary calls to a peer: hello, join, propose, status, fetch, confirm down, compare.
+//! Unary calls to a peer: hello, join, propose, status, fetch, confirm down, compare, and those for chunks.
 //!
-//! They are rare and small, and work before either side has a cluster. Therefore each call
+//! Most are rare and small, and work before either side has a cluster. Therefore each call
 //! contains an introduction, and the calls share a connection apart from the streams.
 
 use std::ops::Range;
@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use quipu_protocol::peer::peers_client::PeersClient;
 use quipu_protocol::peer::{
-    CompareReply, CompareRequest, ConfirmDownRequest, ElectionState, FetchRequest, FetchedEntry, HelloRequest,
-    Introduction, JoinReply, JoinRequest, LastEntry, NodeReport, ProposeReply, ProposeRequest, StatusRequest,
-    fetch_reply, status_reply,
+    CompareReply, CompareRequest, ConfirmDownRequest, ElectionState, FetchChunkRequest, FetchRequest, FetchedEntry,
+    HelloRequest, Introduction, JoinReply, JoinRequest, LastEntry, NodeReport, ProposeReply, ProposeRequest,
+    SecureChunksRequest, StatusRequest, fetch_reply, secure_chunks_request, status_reply,
 };
 use quipu_protocol::transport::{self, ChannelOptions};
-use quipu_protocol::{ClusterId, Index, LogId, NodeId, Term};
-use quipu_storage::journal::{Entry, EntryId};
+use quipu_protocol::{ClusterId, Digest, Index, LogId, NodeId, Term};
+use quipu_storage::journal::{Entry, EntryId, ReplicaKey};
 use tonic::transport::Channel;
 
 use crate::peers::bounds::MAX_MESSAGE_BYTES;
@@ -134,6 +134,44 @@ impl Peers {
         let mut reply = self.within(&address, deadline, client.compare(request)).await?;
         self.resume_links(node);
         reply.refusal.take().map_or(Ok(reply), |refusal| Err(UnaryError::Refused(refusal.message)))
+    }
+
+    /// The chunk `hash` of the log `group`, if `node` has an intact copy.
+    pub(crate) async fn fetch_chunk(
+        &self,
+        node: NodeId,
+        group: LogId,
+        hash: Digest,
+        deadline: Duration,
+    ) -> Result<Option<bytes::Bytes>, UnaryError> {
+        let address = self.address_of(node)?;
+        let mut client = self.client(&address)?;
+        let request =
+            FetchChunkRequest { from: Some(self.me()), to: node.get(), group: group.get(), hash: hash.to_bytes() };
+        let reply = self.within(&address, deadline, client.fetch_chunk(request)).await?;
+        match reply.refusal {
+            Some(refusal) => Err(UnaryError::Refused(refusal.message)),
+            None if reply.data.is_empty() => Ok(None),
+            None if Digest::of(&reply.data) == hash => Ok(Some(reply.data)),
+            None => Err(UnaryError::Unreachable(format!("node {node} has sent other data than those of chunk {hash}"))),
+        }
+    }
+
+    /// Makes the replica `key` on `node` fetch and fsync `chunks`. Returns true if it has them all.
+    pub(crate) async fn secure_chunks(
+        &self,
+        node: NodeId,
+        key: ReplicaKey,
+        chunks: secure_chunks_request::Chunks,
+        deadline: Duration,
+    ) -> Result<bool, UnaryError> {
+        let address = self.address_of(node)?;
+        let mut client = self.client(&address)?;
+        let (group, replica) = (key.group.get(), key.replica.get());
+        let request =
+            SecureChunksRequest { from: Some(self.me()), to: node.get(), group, replica, chunks: Some(chunks) };
+        let reply = self.within(&address, deadline, client.secure_chunks(request)).await?;
+        reply.refusal.map_or(Ok(reply.is_complete), |refusal| Err(UnaryError::Refused(refusal.message)))
     }
 
     /// Ends the pauses of the links to `node`, which has just sent a message. Requests for votes

@@ -2,11 +2,14 @@
 
 use std::io::Write as _;
 use std::num::NonZeroU64;
+use std::time::Duration;
 
 use clap::Args;
 use owo_colors::OwoColorize as _;
 use quipu_output::{self as output, counted};
-use quipu_sdk::{Client, Consistency, Environment, NodeId, ReaderConfig};
+use quipu_sdk::{
+    Client, Consistency, Environment, NodeId, ReadRecord, ReaderConfig, ResyncConfig, ResyncEvent, ResyncSession,
+};
 use serde_json::json;
 
 use super::{per_second, rounded};
@@ -22,7 +25,8 @@ use crate::read::Position;
 #[command(after_help = "\
 Examples:
   quipu bench read
-  quipu bench read --log orders --replica 2 --json")]
+  quipu bench read --log orders --replica 2 --json
+  quipu bench read --resync")]
 pub struct ReadArguments {
     /// Name of the log.
     #[arg(long, value_name = "NAME", default_value = "bench")]
@@ -36,6 +40,10 @@ pub struct ReadArguments {
     /// Read the replica on this node. Default: read all acknowledged records.
     #[arg(long, value_name = "NODE")]
     replica: Option<u64>,
+    /// Read in a resync session from an empty state, and compare the remaining time that it estimates
+    /// after a tenth of the bytes with the real one.
+    #[arg(long, conflicts_with_all = ["from", "max", "replica"])]
+    resync: bool,
     /// Print one line of JSON.
     #[arg(long)]
     json: bool,
@@ -43,22 +51,15 @@ pub struct ReadArguments {
 
 pub(crate) async fn run(arguments: &ReadArguments, client: &Client, environment: &Environment) -> Result<(), Failure> {
     let log: LogArgument = arguments.log.parse()?;
-    let node = arguments.replica.map(NodeId::new);
-    let config = ReaderConfig {
-        from: arguments.from.0,
-        max_records: arguments.max.map(NonZeroU64::get),
-        consistency: if node.is_some() { Consistency::Local } else { Consistency::Linearizable },
-        node,
-        ..ReaderConfig::default()
+    let (mut counts, started) = (Counts::default(), environment.clock.monotonic());
+    let elapsed = || environment.clock.monotonic().saturating_sub(started);
+    let estimate = if arguments.resync {
+        resync(client, &log, &mut counts, elapsed).await?
+    } else {
+        read(arguments, client, &log, &mut counts).await.map(|()| None)?
     };
-    let mut reader = client.reader(&log, config)?;
-    let started = environment.clock.monotonic();
-    let (mut records, mut bytes) = (0_u64, 0_u64);
-    while let Some(record) = reader.next().await? {
-        records += 1;
-        bytes += [&record.key, &record.value].into_iter().flatten().map(|part| part.len() as u64).sum::<u64>();
-    }
-    let elapsed = environment.clock.monotonic().saturating_sub(started);
+    let (Counts { records, bytes }, elapsed) = (counts, elapsed());
+    let remaining = estimate.map(|(at, estimated)| [estimated, elapsed.saturating_sub(at)].map(|it| it.as_secs_f64()));
 
     let (rate, megabytes) = (per_second(records, elapsed), per_second(bytes, elapsed) / 1e6);
     if arguments.json {
@@ -70,11 +71,81 @@ pub(crate) async fn run(arguments: &ReadArguments, client: &Client, environment:
             "seconds": rounded(elapsed.as_secs_f64()),
             "records_per_second": rounded(rate),
             "megabytes_per_second": rounded(megabytes),
+            "estimated_seconds": remaining.map(|[estimated, _]| rounded(estimated)),
+            "remaining_seconds": remaining.map(|[_, real]| rounded(real)),
         }))?;
         return Ok(());
     }
     let mut output = output::for_people();
     writeln!(output, "{} of {log} in {:.2} s", counted(records, "record", "records"), elapsed.as_secs_f64())?;
     writeln!(output, "  read   {} records/s  {megabytes:.1} MB/s", format!("{rate:.0}").bold())?;
+    if let Some([estimated, real]) = remaining {
+        writeln!(output, "  after a tenth, {estimated:.2} s were estimated and {real:.2} s remained")?;
+    }
     Ok(())
+}
+
+#[derive(Default)]
+struct Counts {
+    records: u64,
+    bytes: u64,
+}
+
+impl Counts {
+    fn add(&mut self, record: &ReadRecord) {
+        self.records += 1;
+        self.bytes += [&record.key, &record.value].into_iter().flatten().map(|part| part.len() as u64).sum::<u64>();
+    }
+}
+
+async fn read(
+    arguments: &ReadArguments,
+    client: &Client,
+    log: &LogArgument,
+    counts: &mut Counts,
+) -> Result<(), Failure> {
+    let node = arguments.replica.map(NodeId::new);
+    let config = ReaderConfig {
+        from: arguments.from.0,
+        max_records: arguments.max.map(NonZeroU64::get),
+        consistency: if node.is_some() { Consistency::Local } else { Consistency::Linearizable },
+        node,
+        ..ReaderConfig::default()
+    };
+    let mut reader = client.reader(log, config)?;
+    while let Some(record) = reader.next().await? {
+        counts.add(&record);
+    }
+    Ok(())
+}
+
+/// Returns the time at which a tenth was done, and the estimate of that moment.
+async fn resync(
+    client: &Client,
+    log: &LogArgument,
+    counts: &mut Counts,
+    elapsed: impl Fn() -> Duration,
+) -> Result<Option<(Duration, Duration)>, Failure> {
+    let mut session = client.resync(log, None, ResyncConfig { name: "bench".parse()?, follow: false }).await?;
+    let mut estimate = None;
+    let mut observe = |session: &mut ResyncSession| {
+        let progress = estimate.is_none().then(|| session.progress());
+        if let Some(progress) = progress.filter(|progress| progress.done_bytes >= progress.total_bytes / 10) {
+            estimate = Some((elapsed(), progress.remaining_time));
+        }
+    };
+    while let Some(event) = session.next().await? {
+        match event {
+            ResyncEvent::Checkpoint(mut download) => {
+                while let Some(chunk) = download.next().await? {
+                    counts.bytes += chunk.len() as u64;
+                    observe(&mut session);
+                }
+            }
+            ResyncEvent::Record(record) => counts.add(&record),
+            ResyncEvent::CaughtUp => {}
+        }
+        observe(&mut session);
+    }
+    Ok(estimate)
 }

@@ -41,6 +41,7 @@ impl Serialize for JsonConfig {
         for (setting, value) in self.0.settings() {
             match setting.unit {
                 LogUnit::Codecs | LogUnit::Writers => map.serialize_entry(setting.name, &setting.text(value))?,
+                LogUnit::Switch => map.serialize_entry(setting.name, &(value != 0))?,
                 LogUnit::Count | LogUnit::Bytes | LogUnit::Milliseconds => map.serialize_entry(setting.name, &value)?,
             }
         }

@@ -129,6 +129,7 @@ fn flag(setting: &'static LogSetting) -> Arg {
         LogUnit::Milliseconds => "MS",
         LogUnit::Codecs => "any|CODECS",
         LogUnit::Writers => "shared|exclusive",
+        LogUnit::Switch => "on|off",
     };
     let flag = Arg::new(setting.name)
         .long(setting.name.replace('_', "-"))

@@ -19,10 +19,12 @@ use anyhow::{Context as _, bail};
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
 
-const PROTOS: [&str; 9] = [
+const PROTOS: [&str; 11] = [
     "quipu/v1/log_config.proto",
     "quipu/v1/error.proto",
     "quipu/v1/cursors.proto",
+    "quipu/v1/resync.proto",
+    "quipu/v1/checkpoints.proto",
     "quipu/v1/records.proto",
     "quipu/v1/cluster.proto",
     "quipu/v1/operator.proto",

@@ -708,6 +708,83 @@ pub mod replica_report {
         }
     }
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FetchChunkRequest {
+    #[prost(message, optional, tag = "1")]
+    pub from: ::core::option::Option<Introduction>,
+    #[prost(uint64, tag = "2")]
+    pub to: u64,
+    #[prost(uint64, tag = "3")]
+    pub group: u64,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub hash: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FetchChunkReply {
+    /// Empty if the node has no intact copy.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub data: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub refusal: ::core::option::Option<Refusal>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SecureChunksRequest {
+    #[prost(message, optional, tag = "1")]
+    pub from: ::core::option::Option<Introduction>,
+    #[prost(uint64, tag = "2")]
+    pub to: u64,
+    #[prost(uint64, tag = "3")]
+    pub group: u64,
+    /// The replica that has to be on the node.
+    #[prost(uint64, tag = "4")]
+    pub replica: u64,
+    #[prost(oneof = "secure_chunks_request::Chunks", tags = "5, 6, 7")]
+    pub chunks: ::core::option::Option<secure_chunks_request::Chunks>,
+}
+/// Nested message and enum types in `SecureChunksRequest`.
+pub mod secure_chunks_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Part {
+        #[prost(uint64, tag = "1")]
+        pub upload: u64,
+        #[prost(bytes = "bytes", repeated, tag = "2")]
+        pub hashes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Whole {
+        #[prost(uint64, tag = "1")]
+        pub upload: u64,
+        #[prost(bytes = "bytes", tag = "2")]
+        pub root: ::prost::bytes::Bytes,
+        #[prost(uint64, tag = "3")]
+        pub bytes: u64,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Kept {
+        #[prost(uint64, repeated, tag = "1")]
+        pub checkpoints: ::prost::alloc::vec::Vec<u64>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Chunks {
+        /// Some chunks of an upload. The replica pins them until the upload ends.
+        #[prost(message, tag = "5")]
+        Part(Part),
+        /// All chunks of an upload, likewise.
+        #[prost(message, tag = "6")]
+        Whole(Whole),
+        /// All chunks of these checkpoints. The replica fetches them in the background.
+        #[prost(message, tag = "7")]
+        Kept(Kept),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SecureChunksReply {
+    /// False if the replica needs more time.
+    #[prost(bool, tag = "1")]
+    pub is_complete: bool,
+    #[prost(message, optional, tag = "2")]
+    pub refusal: ::core::option::Option<Refusal>,
+}
 /// See quipu.v1.HoldUsage.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HoldUsage {
@@ -1278,6 +1355,56 @@ pub mod peers_client {
                 .insert(GrpcMethod::new("quipu.peer.v1.Peers", "Compare"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns a chunk of a log's checkpoints, if the node has an intact copy.
+        pub async fn fetch_chunk(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FetchChunkRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FetchChunkReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.peer.v1.Peers/FetchChunk",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.peer.v1.Peers", "FetchChunk"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Makes a replica fetch and fsync chunks, and reports if it has them all.
+        pub async fn secure_chunks(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SecureChunksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SecureChunksReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.peer.v1.Peers/SecureChunks",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.peer.v1.Peers", "SecureChunks"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Small and urgent messages of all groups: votes, pre-votes, heartbeats and leadership
         /// transfers. Both streams begin with an Introduction in each direction. Requests then
         /// go one way and replies the other, in any order.
@@ -1385,6 +1512,19 @@ pub mod peers_server {
             &self,
             request: tonic::Request<super::CompareRequest>,
         ) -> std::result::Result<tonic::Response<super::CompareReply>, tonic::Status>;
+        /// Returns a chunk of a log's checkpoints, if the node has an intact copy.
+        async fn fetch_chunk(
+            &self,
+            request: tonic::Request<super::FetchChunkRequest>,
+        ) -> std::result::Result<tonic::Response<super::FetchChunkReply>, tonic::Status>;
+        /// Makes a replica fetch and fsync chunks, and reports if it has them all.
+        async fn secure_chunks(
+            &self,
+            request: tonic::Request<super::SecureChunksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SecureChunksReply>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the Control method.
         type ControlStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::Frame, tonic::Status>,
@@ -1772,6 +1912,94 @@ pub mod peers_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CompareSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.peer.v1.Peers/FetchChunk" => {
+                    #[allow(non_camel_case_types)]
+                    struct FetchChunkSvc<T: Peers>(pub Arc<T>);
+                    impl<T: Peers> tonic::server::UnaryService<super::FetchChunkRequest>
+                    for FetchChunkSvc<T> {
+                        type Response = super::FetchChunkReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FetchChunkRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peers>::fetch_chunk(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FetchChunkSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.peer.v1.Peers/SecureChunks" => {
+                    #[allow(non_camel_case_types)]
+                    struct SecureChunksSvc<T: Peers>(pub Arc<T>);
+                    impl<
+                        T: Peers,
+                    > tonic::server::UnaryService<super::SecureChunksRequest>
+                    for SecureChunksSvc<T> {
+                        type Response = super::SecureChunksReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SecureChunksRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peers>::secure_chunks(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SecureChunksSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -68,7 +68,7 @@ pub struct LogCommand {
     /// leader's copy of the catalog; 0 if unknown.
     #[prost(int64, tag = "101")]
     pub next_producer: i64,
-    #[prost(oneof = "log_command::Command", tags = "2, 3, 4, 5, 51, 52")]
+    #[prost(oneof = "log_command::Command", tags = "2, 3, 4, 5, 51, 52, 53")]
     pub command: ::core::option::Option<log_command::Command>,
 }
 /// Nested message and enum types in `LogCommand`.
@@ -88,6 +88,8 @@ pub mod log_command {
         ReleaseLease(super::ReleaseLease),
         #[prost(message, tag = "52")]
         ReleaseHold(super::ReleaseHold),
+        #[prost(message, tag = "53")]
+        Checkpoint(super::CheckpointCommand),
     }
 }
 /// Part of a LogCommand, to decode only its trace.
@@ -116,6 +118,90 @@ pub struct ReleaseHold {
     /// Changes nothing either if the hold has another number; 0 for any.
     #[prost(uint64, tag = "2")]
     pub number: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckpointCommand {
+    #[prost(oneof = "checkpoint_command::Action", tags = "1, 2, 3, 4")]
+    pub action: ::core::option::Option<checkpoint_command::Action>,
+}
+/// Nested message and enum types in `CheckpointCommand`.
+pub mod checkpoint_command {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Action {
+        #[prost(message, tag = "1")]
+        Begin(super::BeginUpload),
+        /// Id of an upload whose time begins again.
+        #[prost(uint64, tag = "2")]
+        Renew(u64),
+        #[prost(message, tag = "3")]
+        Commit(super::CommitCheckpoint),
+        /// Id of a checkpoint or upload.
+        #[prost(uint64, tag = "4")]
+        Delete(u64),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BeginUpload {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    /// Identifies repetitions while the upload lasts; 0 for none.
+    #[prost(uint64, tag = "2")]
+    pub request_id: u64,
+}
+/// Turns an upload into a checkpoint. A majority has fsynced its chunks before this is proposed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommitCheckpoint {
+    #[prost(uint64, tag = "1")]
+    pub upload: u64,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// Hash of its root chunk.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub root: ::prost::bytes::Bytes,
+    /// The log's keep_checkpoints and trim_to_checkpoint, as its leader knew them.
+    #[prost(uint32, tag = "4")]
+    pub keep: u32,
+    #[prost(bool, tag = "5")]
+    pub trim: bool,
+}
+/// Checkpoints and uploads in a log's state.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Checkpoints {
+    /// Id of the last upload.
+    #[prost(uint64, tag = "1")]
+    pub last_id: u64,
+    /// Sorted by offset, and then by id.
+    #[prost(message, repeated, tag = "2")]
+    pub kept: ::prost::alloc::vec::Vec<Checkpoint>,
+    /// Sorted by id.
+    #[prost(message, repeated, tag = "3")]
+    pub uploads: ::prost::alloc::vec::Vec<Upload>,
+}
+/// See quipu.v1.Checkpoint.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Checkpoint {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub root: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "5")]
+    pub created_at: i64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Upload {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    #[prost(uint64, tag = "3")]
+    pub request_id: u64,
+    /// Log time at which it ends, ms.
+    #[prost(int64, tag = "4")]
+    pub until: i64,
 }
 /// Hold of a cursor, in a log's state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -521,6 +607,9 @@ pub struct LogState {
     /// Unset until the first acquisition.
     #[prost(message, optional, tag = "5")]
     pub writer: ::core::option::Option<Writer>,
+    /// Unset until the first upload.
+    #[prost(message, optional, tag = "6")]
+    pub checkpoints: ::core::option::Option<Checkpoints>,
     /// Largest producer id whose state was dropped. An unknown producer with an id up to
     /// this one may have appended before.
     #[prost(int64, tag = "16")]

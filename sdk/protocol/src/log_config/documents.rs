@@ -49,6 +49,7 @@ fn proto() -> String {
 fn proto_type(setting: &LogSetting) -> &'static str {
     match setting.unit {
         LogUnit::Writers => "Writers",
+        LogUnit::Switch => "bool",
         _ if u32::try_from(setting.most).is_ok() => "uint32",
         _ => "uint64",
     }

@@ -18,6 +18,11 @@ use crate::batch::Codecs;
 /// Time to keep a cursor after its last commit, ms: 7 days.
 pub const CURSOR_EXPIRY_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 
+/// Number of checkpoints that a log keeps by default.
+pub const KEPT_CHECKPOINTS: u32 = 2;
+/// Maximum number of checkpoints of a log.
+pub const MAX_KEPT_CHECKPOINTS: u32 = 100;
+
 /// Derives everything from the rows.
 ///
 /// `number` is that of the field in `LogConfig`, and `in alterations` that in `LogAlteration`. A
@@ -162,6 +167,18 @@ log_settings! {
         default: 0, "log.cursor_commit_interval_ms of the leader's node";
         help: "Longest time for which a cursor commit waits to share an entry with others, in milliseconds.";
     }
+    keep_checkpoints: Option<u32> {
+        number: 53, in alterations 53;
+        range: 1 => MAX_KEPT_CHECKPOINTS as u64, Count;
+        default: KEPT_CHECKPOINTS as u64, "2";
+        help: "Number of checkpoints to keep. A new checkpoint deletes those with the lowest offsets beyond it.";
+    }
+    trim_to_checkpoint: bool {
+        number: 54, in alterations 54;
+        range: 1 => 1, Switch;
+        default: 0, "off";
+        help: "Each new checkpoint trims the log up to the oldest kept one, as far as holds allow.";
+    }
 }
 
 /// Clients that may append to a log.
@@ -189,6 +206,8 @@ pub enum LogUnit {
     Codecs,
     /// [`Writers`].
     Writers,
+    /// On or off.
+    Switch,
 }
 
 /// A setting of a log. Its values are numbers here, as on the wire.
@@ -251,6 +270,16 @@ impl Value for Option<u32> {
 
     fn of(number: Option<u64>) -> Self {
         number.map(saturated)
+    }
+}
+
+impl Value for bool {
+    fn number(self) -> Option<u64> {
+        Some(self.into())
+    }
+
+    fn of(number: Option<u64>) -> Self {
+        number.is_some_and(|number| number != 0)
     }
 }
 
@@ -342,6 +371,7 @@ impl LogSetting {
         match self.unit {
             LogUnit::Codecs => Codecs::of(Some(value)).to_string(),
             LogUnit::Writers => Writers::of(Some(value)).to_string(),
+            LogUnit::Switch => if value == 0 { "off" } else { "on" }.to_owned(),
             LogUnit::Count | LogUnit::Bytes | LogUnit::Milliseconds => value.to_string(),
         }
     }
@@ -362,6 +392,11 @@ impl LogSetting {
                 "exclusive" => Ok(1),
                 _ => Err("expected shared or exclusive".to_owned()),
             },
+            LogUnit::Switch => match text {
+                "off" => Ok(0),
+                "on" => Ok(1),
+                _ => Err("expected on or off".to_owned()),
+            },
             _ if self.is_limit() && text == "none" => Ok(0),
             _ if self.is_limit() => number.ok_or_else(|| "expected a number from 1, or none".to_owned()),
             _ => number.ok_or_else(|| format!("expected a number from {least}")),
@@ -376,7 +411,7 @@ impl LogSetting {
     /// ` From 1 to 10.`, or nothing if any number is allowed.
     fn range(&self) -> String {
         match (self.unit, self.most) {
-            (LogUnit::Codecs | LogUnit::Writers, _) | (_, u64::MAX) => String::new(),
+            (LogUnit::Codecs | LogUnit::Writers | LogUnit::Switch, _) | (_, u64::MAX) => String::new(),
             (_, most) => format!(" From {} to {most}.", self.least),
         }
     }
@@ -388,7 +423,7 @@ impl LogSetting {
         let reason = match self.unit {
             LogUnit::Codecs => format!("{value:#x} contains an unknown codec: expected {}", self.text(self.most)),
             LogUnit::Writers => format!("{value} is neither shared (0) nor exclusive (1)"),
-            LogUnit::Count | LogUnit::Bytes | LogUnit::Milliseconds => {
+            LogUnit::Count | LogUnit::Bytes | LogUnit::Milliseconds | LogUnit::Switch => {
                 format!("{value} is not from {} to {}", self.least, self.most)
             }
         };

@@ -130,6 +130,15 @@ impl Image {
         Ok(())
     }
 
+    /// Removes an empty directory, durably.
+    pub(super) fn remove_directory(&mut self, path: &str) -> io::Result<()> {
+        if !self.list(path)?.is_empty() {
+            return Err(ErrorKind::DirectoryNotEmpty.into());
+        }
+        self.directories.remove(path);
+        Ok(())
+    }
+
     pub(super) fn sync_directory(&mut self, path: &str) -> io::Result<()> {
         let directory = self.directory_mut(path)?;
         directory.durable.clone_from(&directory.live);

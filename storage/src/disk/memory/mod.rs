@@ -521,6 +521,14 @@ impl Disk for MemoryDisk {
         removed.map_err(|error| failed("remove", path, error))
     }
 
+    fn remove_directory(&self, path: &str) -> io::Result<()> {
+        check_file_path(path)?;
+        let mut state = self.state();
+        let removed = state.change(|image| image.remove_directory(path));
+        state.drop_unnamed();
+        removed.map_err(|error| failed("remove the directory", path, error))
+    }
+
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         check_rename(from, to)?;
         let renamed = self.state().change(|image| image.rename(from, to));

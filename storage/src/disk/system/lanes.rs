@@ -69,6 +69,7 @@ pub(super) struct Lanes {
     commit: Arc<Queue>,
     read: Arc<Queue>,
     background: Arc<Queue>,
+    chunks: Arc<Queue>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -78,9 +79,10 @@ impl Lanes {
             commit: Queue::of(Lane::Commit),
             read: Queue::of(Lane::Read),
             background: Queue::of(Lane::Background),
+            chunks: Queue::of(Lane::Chunks),
             threads: Vec::new(),
         };
-        for (lane, count) in [(Lane::Commit, 1), (Lane::Read, READ_THREADS), (Lane::Background, 1)] {
+        for (lane, count) in [(Lane::Commit, 1), (Lane::Read, READ_THREADS), (Lane::Background, 1), (Lane::Chunks, 1)] {
             for _ in 0..count {
                 lanes.threads.push(start_thread(Arc::clone(lanes.queue(lane)))?);
             }
@@ -97,6 +99,7 @@ impl Lanes {
             Lane::Commit => &self.commit,
             Lane::Read => &self.read,
             Lane::Background => &self.background,
+            Lane::Chunks => &self.chunks,
         }
     }
 }

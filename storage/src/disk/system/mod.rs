@@ -4,6 +4,7 @@
 //!   commit      ──► 1 thread    in order, woken at once: appends wait for it
 //!   read        ──► 2 threads   in no order
 //!   background  ──► 1 thread    in order
+//!   chunks      ──► 1 thread    in order
 //! ```
 //!
 //! Owns the data directory: a lock file excludes other processes during the value's
@@ -197,6 +198,11 @@ impl Disk for SystemDisk {
     fn remove(&self, path: &str) -> io::Result<()> {
         check_file_path(path)?;
         fs::remove_file(self.absolute(path)).map_err(|error| failed("remove", path, error))
+    }
+
+    fn remove_directory(&self, path: &str) -> io::Result<()> {
+        check_file_path(path)?;
+        fs::remove_dir(self.absolute(path)).map_err(|error| failed("remove the directory", path, error))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {

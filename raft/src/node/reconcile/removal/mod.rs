@@ -61,6 +61,7 @@ impl Removals {
         if !self.keys.lock().expect(POISONED).under_way.insert(key) {
             return;
         }
+        node.chunks.check_soon(key.group);
         let (keys, peers) = (Arc::clone(&self.keys), Arc::clone(node.peers()));
         let (journal, kv, catalog) = (node.journal().clone(), Arc::clone(node.kv()), catalog.clone());
         node.spawn("log-stop", async move {

@@ -1,0 +1,221 @@
+//! Checkpoints and uploads in a log's state. Their chunks are [files](quipu_storage::chunks).
+//!
+//! ```text
+//!   begin ─▶ upload ─┬▶ commit ─▶ checkpoint ─┬▶ deleted
+//!             ▲  │   ├▶ deleted               ├▶ beyond keep_checkpoints
+//!       renew └──┘   ├▶ expired, or displaced └▶ a forced trim passes it
+//!                    └▶ a forced trim passes it
+//! ```
+//!
+//! # Invariant
+//! `start <= offset <= end` for each of them: a state is of no use without the records after it.
+
+use std::collections::BTreeSet;
+
+use quipu_protocol::stored::checkpoint_command::Action;
+use quipu_protocol::{
+    Checkpoint, CheckpointId, Digest, MAX_KEPT_CHECKPOINTS, Offset, OffsetRange, Timestamp, point, stored,
+};
+
+use crate::machine::{GroupTime, MachineError};
+use crate::types::{CheckpointAnswer, CheckpointRefusal, Hold};
+
+/// Maximum number of running uploads of a log. A further one ends the one that expires first.
+const MAX_UPLOADS: usize = 8;
+/// Log time after which an upload ends unless it is renewed, in ms.
+pub(crate) const UPLOAD_MS: i64 = 10 * 60 * 1_000;
+/// Upper bound of an id. Larger values are corrupt.
+const MAX_ID: u64 = 1 << 62;
+
+/// The checkpoints and uploads of one log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Checkpoints {
+    last_id: CheckpointId,
+    /// Sorted by offset, and then by id.
+    kept: Vec<Checkpoint>,
+    /// Sorted by id.
+    uploads: Vec<Upload>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Upload {
+    id: CheckpointId,
+    offset: Offset,
+    request_id: u64,
+    until: Timestamp,
+}
+
+impl Checkpoints {
+    /// Id of the last upload; 0 if the log never had one.
+    pub(crate) fn last_id(&self) -> CheckpointId {
+        self.last_id
+    }
+
+    /// The checkpoints, from the lowest offset to the highest.
+    pub(crate) fn kept(&self) -> &[Checkpoint] {
+        &self.kept
+    }
+
+    pub(crate) fn get(&self, id: CheckpointId) -> Option<Checkpoint> {
+        self.kept.iter().copied().find(|checkpoint| checkpoint.id == id)
+    }
+
+    /// Ids of the running uploads.
+    pub(crate) fn running(&self) -> Vec<CheckpointId> {
+        self.uploads.iter().map(|upload| upload.id).collect()
+    }
+
+    /// Log time at which the upload `id` ends, if it is running.
+    pub(crate) fn expiry(&self, id: CheckpointId) -> Option<Timestamp> {
+        self.uploads.iter().find(|upload| upload.id == id).map(|upload| upload.until)
+    }
+
+    /// True if the upload `id` has begun and is not running any more.
+    pub(crate) fn has_ended(&self, id: CheckpointId) -> bool {
+        id <= self.last_id && self.expiry(id).is_none()
+    }
+
+    pub(super) fn holds(&self) -> impl Iterator<Item = Hold> {
+        let hold =
+            |kind, id, offset, until| Hold { cursor: format!("{kind} {id}"), is_checkpoint: true, offset, until };
+        let kept = self.kept.iter().map(move |it| hold("checkpoint", it.id, it.offset, Timestamp::new(i64::MAX)));
+        kept.chain(self.uploads.iter().map(move |it| hold("upload", it.id, it.offset, it.until)))
+    }
+
+    /// Ends the uploads that have expired by the log time `now`.
+    pub(super) fn expire(&mut self, now: Timestamp) {
+        self.uploads.retain(|upload| upload.until > now);
+    }
+
+    /// Removes everything before the log's new `start`.
+    pub(super) fn trim(&mut self, start: Offset) {
+        self.kept.retain(|checkpoint| checkpoint.offset >= start);
+        self.uploads.retain(|upload| upload.offset >= start);
+    }
+
+    /// Executes a command while the log has `range`.
+    ///
+    /// # Errors
+    /// If no leader of this version proposes such a command.
+    pub(super) fn run(
+        &mut self,
+        action: &Action,
+        range: OffsetRange,
+        time: GroupTime,
+    ) -> Result<Result<CheckpointAnswer, CheckpointRefusal>, MachineError> {
+        let until = Timestamp::new(time.now().get().saturating_add(UPLOAD_MS));
+        Ok(match action {
+            Action::Begin(begin) => self.begin(*begin, range, until).map(CheckpointAnswer::Running),
+            Action::Renew(id) => {
+                let upload = self.uploads.iter_mut().find(|upload| upload.id.get() == *id);
+                upload.ok_or(CheckpointRefusal::Gone).map(|upload| {
+                    upload.until = until;
+                    CheckpointAnswer::Running(upload.id)
+                })
+            }
+            Action::Commit(commit) => {
+                let root = Digest::try_from(&commit.root[..]);
+                let root = root.map_err(|error| MachineError::new("the commit of a checkpoint", error.to_string()))?;
+                self.commit(commit, root, time.by_clock(time.now())).map(CheckpointAnswer::Committed)
+            }
+            Action::Delete(id) => {
+                let before = self.kept.len() + self.uploads.len();
+                self.kept.retain(|checkpoint| checkpoint.id.get() != *id);
+                self.uploads.retain(|upload| upload.id.get() != *id);
+                Ok(CheckpointAnswer::Deleted(self.kept.len() + self.uploads.len() < before))
+            }
+        })
+    }
+
+    fn begin(
+        &mut self,
+        stored::BeginUpload { offset, request_id }: stored::BeginUpload,
+        range: OffsetRange,
+        until: Timestamp,
+    ) -> Result<CheckpointId, CheckpointRefusal> {
+        let offset = Offset::new(offset);
+        let is_repeated =
+            |upload: &&Upload| request_id != 0 && (upload.request_id, upload.offset) == (request_id, offset);
+        if let Some(upload) = self.uploads.iter().find(is_repeated) {
+            return Ok(upload.id);
+        }
+        if !(range.start()..=range.end()).contains(&offset) {
+            return Err(CheckpointRefusal::OutOfRange(range));
+        }
+        if self.uploads.len() >= MAX_UPLOADS {
+            point!("upload-displaced");
+            let idlest = self.uploads.iter().min_by_key(|upload| upload.until).map(|upload| upload.id);
+            self.uploads.retain(|upload| Some(upload.id) != idlest);
+        }
+        self.last_id = CheckpointId::new(self.last_id.get() + 1);
+        self.uploads.push(Upload { id: self.last_id, offset, request_id, until });
+        Ok(self.last_id)
+    }
+
+    fn commit(
+        &mut self,
+        commit: &stored::CommitCheckpoint,
+        root: Digest,
+        created_at: Timestamp,
+    ) -> Result<Checkpoint, CheckpointRefusal> {
+        let (id, keep) = (CheckpointId::new(commit.upload), commit.keep.clamp(1, MAX_KEPT_CHECKPOINTS));
+        let Some(upload) = self.uploads.iter().position(|upload| upload.id == id) else {
+            return self.get(id).filter(|repeated| repeated.root == root).ok_or(CheckpointRefusal::Gone);
+        };
+        let checkpoint =
+            Checkpoint { id, offset: self.uploads.remove(upload).offset, bytes: commit.bytes, root, created_at };
+        let place = self.kept.partition_point(|other| (other.offset, other.id) < (checkpoint.offset, id));
+        if self.kept.len() - place >= keep as usize {
+            return Err(CheckpointRefusal::Superseded { keep });
+        }
+        self.kept.insert(place, checkpoint);
+        self.kept.drain(..self.kept.len().saturating_sub(keep as usize));
+        Ok(checkpoint)
+    }
+
+    /// Encodes them for a snapshot; `None` if the log never had an upload.
+    pub(super) fn snapshot(&self) -> Option<stored::Checkpoints> {
+        let upload = |it: &Upload| stored::Upload {
+            id: it.id.get(),
+            offset: it.offset.get(),
+            request_id: it.request_id,
+            until: it.until.get(),
+        };
+        (self.last_id.get() > 0).then(|| stored::Checkpoints {
+            last_id: self.last_id.get(),
+            kept: self.kept.iter().copied().map(Into::into).collect(),
+            uploads: self.uploads.iter().map(upload).collect(),
+        })
+    }
+
+    /// Takes them out of a snapshot that contains the log's start and end.
+    pub(super) fn from_snapshot(state: &mut stored::LogState) -> Result<Self, MachineError> {
+        let refuse = |reason: String| MachineError::new("the checkpoints of a log's snapshot", reason);
+        let stored::Checkpoints { last_id, kept, uploads } = state.checkpoints.take().unwrap_or_default();
+        if last_id > MAX_ID || kept.len() > MAX_KEPT_CHECKPOINTS as usize || uploads.len() > MAX_UPLOADS {
+            return Err(refuse(format!("{} checkpoints and {} uploads up to {last_id}", kept.len(), uploads.len())));
+        }
+        let mut ids = BTreeSet::new();
+        for (id, offset) in kept.iter().map(|it| (it.id, it.offset)).chain(uploads.iter().map(|it| (it.id, it.offset)))
+        {
+            if !(1..=last_id).contains(&id) || !ids.insert(id) || !(state.start..=state.end).contains(&offset) {
+                return Err(refuse(format!("there cannot be one with the id {id} at offset {offset}")));
+            }
+        }
+        if !kept.is_sorted_by_key(|it| (it.offset, it.id)) || !uploads.is_sorted_by_key(|it| it.id) {
+            return Err(refuse("they are not sorted".to_owned()));
+        }
+        let kept: Result<_, _> = kept.into_iter().map(Checkpoint::try_from).collect();
+        let upload = |it: stored::Upload| Upload {
+            id: CheckpointId::new(it.id),
+            offset: Offset::new(it.offset),
+            request_id: it.request_id,
+            until: Timestamp::new(it.until),
+        };
+        Ok(Self {
+            last_id: CheckpointId::new(last_id),
+            kept: kept.map_err(|error| refuse(error.to_string()))?,
+            uploads: uploads.into_iter().map(upload).collect(),
+        })
+    }
+}

@@ -1,0 +1,323 @@
+//! Keeps the chunks of this node equal to those that its checkpoints name.
+//!
+//! ```text
+//!   the checkpoints of a log have changed ─┐          ┌▶ read the roots and lists
+//!   a chunk was found damaged ─────────────┼▶ pass ───┼▶ remove chunks that they do not name
+//!   the log was deleted; the node starts ──┘ (one log)└▶ fetch missing and damaged ones
+//! ```
+//!
+//! A pass wakes no log, and only logs with checkpoints get one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quipu_protocol::chunk_list::{ChunkList, ChunkRef, Level};
+use quipu_protocol::{CheckpointId, Digest, LogId, point};
+
+use super::fetch::Fetcher;
+use super::{CheckpointError, Chunks};
+use crate::log::{Checkpoints, LogView};
+use crate::node::Inner;
+
+const POISONED: &str = "a holder of this lock panicked";
+
+/// Interval at which the running replicas are checked for changes of their checkpoints.
+const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+/// Pause before a failed pass is repeated. It doubles with each failure, up to the second value.
+const RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
+/// Time for which a pass fetches chunks. Then other logs have their turn, and the next pass has a newer state.
+const FETCH_TIME: Duration = Duration::from_secs(10);
+/// Number of chunks that one operation of the disk removes.
+const REMOVALS_AT_ONCE: usize = 256;
+
+/// Logs with checkpoints or chunks, and the order of their passes.
+#[derive(Default)]
+pub(super) struct Schedule {
+    logs: BTreeMap<LogId, Tracked>,
+    /// Times and logs of the passes that are due.
+    due: BTreeSet<(Duration, LogId)>,
+    /// The log whose pass is running.
+    current: Option<LogId>,
+    /// Time at which the last pass began. New passes come after those that were due by then.
+    now: Duration,
+}
+
+#[derive(Default)]
+struct Tracked {
+    /// The state as this node last saw it.
+    state: Checkpoints,
+    /// Checkpoints of which this node has fsynced every chunk that any replica has.
+    checked: Vec<CheckpointId>,
+    /// Number of chunks that the last pass has found missing, and has not fetched yet.
+    missing: usize,
+    due_at: Option<Duration>,
+    retry_delay: Duration,
+}
+
+impl Schedule {
+    /// Schedules a pass for a known log, unless it has an earlier one.
+    fn add(&mut self, log: LogId, at: Duration) {
+        let Some(tracked) = self.logs.get_mut(&log).filter(|it| it.due_at.is_none_or(|due| at < due)) else { return };
+        if let Some(later) = tracked.due_at.replace(at) {
+            self.due.remove(&(later, log));
+        }
+        self.due.insert((at, log));
+    }
+
+    /// Begins the next pass, or returns the time until one is due.
+    fn take(&mut self, now: Duration) -> Result<(LogId, Checkpoints), Option<Duration>> {
+        (self.now, self.current) = (now, None);
+        let (at, log) = self.due.first().copied().ok_or(None)?;
+        if at > now {
+            return Err(at.checked_sub(now));
+        }
+        self.due.pop_first();
+        let tracked = self.logs.entry(log).or_default();
+        (tracked.due_at, self.current) = (None, Some(log));
+        Ok((log, tracked.state.clone()))
+    }
+}
+
+/// Schedules a pass when it is dropped, if its upload has ended by then. The pass drops the pin.
+pub(super) struct Pinning<'a> {
+    chunks: &'a Chunks,
+    log: LogId,
+    upload: CheckpointId,
+}
+
+impl Drop for Pinning<'_> {
+    fn drop(&mut self) {
+        // An unknown log may have been deleted.
+        let is_late = self.chunks.schedule().logs.get(&self.log).is_none_or(|it| it.state.has_ended(self.upload));
+        if is_late {
+            self.chunks.track(self.log);
+        }
+    }
+}
+
+impl Chunks {
+    /// Schedules a pass if the checkpoints or uploads of `view` have changed.
+    pub(in crate::node) fn follow(&self, view: &LogView) {
+        let (log, state) = (view.key().group, view.local_checkpoints());
+        if state.last_id().get() == 0 {
+            return;
+        }
+        let before = std::mem::replace(&mut self.schedule().logs.entry(log).or_default().state, state.clone());
+        if (before.last_id(), before.kept(), before.running()) != (state.last_id(), state.kept(), state.running()) {
+            self.check_soon(log);
+        }
+    }
+
+    /// Schedules a pass if `log` has checkpoints or chunks.
+    pub(in crate::node) fn check_soon(&self, log: LogId) {
+        let mut schedule = self.schedule();
+        if schedule.logs.contains_key(&log) {
+            let now = schedule.now;
+            schedule.add(log, now);
+            self.is_due.notify_one();
+        }
+    }
+
+    /// True if this node has fsynced the chunks of these checkpoints, apart from any that no replica has.
+    pub(super) fn has_checked(&self, log: LogId, checkpoints: &[u64]) -> bool {
+        let is_checked = |tracked: &Tracked, id: &u64| tracked.checked.contains(&CheckpointId::new(*id));
+        self.schedule().logs.get(&log).is_some_and(|tracked| checkpoints.iter().all(|id| is_checked(tracked, id)))
+    }
+
+    pub(super) fn begin_pin(&self, log: LogId, upload: CheckpointId) -> Pinning<'_> {
+        Pinning { chunks: self, log, upload }
+    }
+
+    /// Numbers of missing chunks, and of logs whose passes are due or running.
+    pub(super) fn backlog(&self) -> (u64, u64) {
+        let schedule = self.schedule();
+        let logs: BTreeSet<LogId> = schedule.due.iter().map(|(_, log)| *log).chain(schedule.current).collect();
+        let missing: usize = logs.iter().filter_map(|log| schedule.logs.get(log)).map(|it| it.missing).sum();
+        (missing as u64, logs.len() as u64)
+    }
+
+    fn track(&self, log: LogId) {
+        self.schedule().logs.entry(log).or_default();
+        self.check_soon(log);
+    }
+
+    fn update(&self, log: LogId, change: impl FnOnce(&mut Tracked)) {
+        self.schedule().logs.entry(log).and_modify(change);
+    }
+
+    fn schedule(&self) -> MutexGuard<'_, Schedule> {
+        self.schedule.lock().expect(POISONED)
+    }
+}
+
+/// Follows the checkpoints of the running replicas. Those of sleeping ones come from their checks.
+pub(super) async fn watch(node: Arc<Inner>) {
+    loop {
+        node.environment.clock.sleep(WATCH_INTERVAL).await;
+        let running: Vec<_> = node.logs.lock().active().values().filter_map(|it| it.state.log().cloned()).collect();
+        running.into_iter().for_each(|replica| node.chunks.follow(&replica));
+    }
+}
+
+/// Makes the passes that are due, one at a time.
+pub(super) async fn run(node: Arc<Inner>) {
+    let (chunks, clock) = (&node.chunks, &node.environment.clock);
+    match chunks.on_disk(|store| store.logs()).await {
+        Ok(logs) => logs.into_iter().for_each(|log| chunks.track(log)),
+        Err(error) => tracing::warn!(%error, "cannot list the directories of chunks"),
+    }
+    loop {
+        let next = chunks.schedule().take(clock.monotonic());
+        match next {
+            Ok((log, state)) => match pass(&node, log, &state).await {
+                Ok(()) => chunks.update(log, |tracked| tracked.retry_delay = Duration::ZERO),
+                Err(error) => {
+                    let mut delay = Duration::ZERO;
+                    chunks.update(log, |tracked| {
+                        delay = (tracked.retry_delay * 2).clamp(RETRY_DELAY.0, RETRY_DELAY.1);
+                        tracked.retry_delay = delay;
+                    });
+                    // At first, the usual reason is a state that is behind.
+                    if delay == RETRY_DELAY.1 {
+                        tracing::warn!(log = node.log_name(log), %error, "cannot complete the checkpoints of a log");
+                    }
+                    chunks.schedule().add(log, clock.monotonic() + delay);
+                }
+            },
+            Err(Some(left)) => drop(clock.timeout(left, chunks.is_due.notified()).await),
+            Err(None) => chunks.is_due.notified().await,
+        }
+    }
+}
+
+async fn pass(node: &Inner, log: LogId, state: &Checkpoints) -> Result<(), CheckpointError> {
+    let chunks = &node.chunks;
+    if node.view(|catalog| catalog.is_deleted(log)) == Some(true) {
+        while !chunks.on_disk(move |store| store.remove_log(log)).await? {}
+        let mut schedule = chunks.schedule();
+        if schedule.logs.get(&log).is_some_and(|tracked| tracked.due_at.is_none()) {
+            schedule.logs.remove(&log);
+        }
+        return Ok(());
+    }
+    let (last, running) = (state.last_id(), state.running());
+    let ids: Vec<CheckpointId> = state.kept().iter().map(|checkpoint| checkpoint.id).collect();
+    let newest = ids.iter().copied().max().unwrap_or_default();
+    let may_remove = chunks.on_disk(move |store| store.begin_collection(log, last, &running, newest)).await?;
+    let mut pass = Pass { fetcher: Fetcher { node, log, source: None }, named: BTreeSet::new(), lost: Vec::new() };
+    pass.read_lists(state).await?;
+    let (stored, damaged) = chunks.on_disk(move |store| Ok((store.list(log)?, store.damaged(log)))).await?;
+    // A list that is lost may name any chunk.
+    if may_remove && pass.lost.is_empty() {
+        pass.remove_others(&stored).await?;
+    }
+    let is_missing = |hash: &&Digest| stored.binary_search(hash).is_err() || damaged.contains(hash);
+    let missing: Vec<Digest> = pass.named.iter().filter(is_missing).copied().collect();
+    let deadline = node.environment.clock.monotonic() + FETCH_TIME;
+    for (done, hash) in missing.iter().enumerate() {
+        chunks.update(log, |tracked| tracked.missing = missing.len() - done + pass.lost.len());
+        let now = node.environment.clock.monotonic();
+        if now >= deadline {
+            chunks.schedule().add(log, now);
+            return Ok(());
+        }
+        pass.restore(*hash).await?;
+    }
+    chunks.on_disk(move |store| store.sync(log)).await?;
+    chunks.update(log, |tracked| (tracked.checked, tracked.missing) = (ids, pass.lost.len()));
+    pass.lost.first().map_or(Ok(()), |hash| Err(CheckpointError::ChunkMissing(*hash)))
+}
+
+/// The work of one pass.
+struct Pass<'a> {
+    fetcher: Fetcher<'a>,
+    /// Chunks that the checkpoints name, as far as their lists were read.
+    named: BTreeSet<Digest>,
+    /// Chunks that no replica has.
+    lost: Vec<Digest>,
+}
+
+impl Pass<'_> {
+    async fn read_lists(&mut self, state: &Checkpoints) -> Result<(), CheckpointError> {
+        let mut lists = BTreeSet::new();
+        for checkpoint in state.kept() {
+            lists.extend(self.entries(ChunkRef { hash: checkpoint.root, bytes: checkpoint.bytes }, Level::Root).await?);
+        }
+        for list in lists {
+            let entries = self.entries(list, Level::List).await?;
+            self.named.extend(entries.iter().map(|entry| entry.hash));
+        }
+        Ok(())
+    }
+
+    /// The entries of a list; none if it is lost.
+    async fn entries(&mut self, list: ChunkRef, level: Level) -> Result<Vec<ChunkRef>, CheckpointError> {
+        let chunk = match self.fetcher.read_quietly(list.hash).await? {
+            // Not stored yet: a full disk needs the lists to find the chunks that it may remove.
+            None => self.fetch(list.hash).await?,
+            found => found,
+        };
+        let Some(chunk) = chunk else { return Ok(Vec::new()) };
+        self.named.insert(list.hash);
+        Ok(ChunkList::decode(&chunk, level, list.bytes)?.entries)
+    }
+
+    /// Fetches a chunk; `None` if it is lost.
+    async fn fetch(&mut self, hash: Digest) -> Result<Option<Bytes>, CheckpointError> {
+        let data = match self.fetcher.fetch(hash).await {
+            // The only copy may be this one, and its last read may have been wrong.
+            Err(CheckpointError::ChunkMissing(_)) => self.fetcher.read_quietly(hash).await?,
+            fetched => Some(fetched?),
+        };
+        self.lost.extend(data.is_none().then_some(hash));
+        Ok(data)
+    }
+
+    /// Fetches and stores a chunk, unless it is lost.
+    async fn restore(&mut self, hash: Digest) -> Result<(), CheckpointError> {
+        let Fetcher { node, log, .. } = self.fetcher;
+        self.fetcher.check_space()?;
+        if let Some(data) = self.fetch(hash).await? {
+            node.chunks.on_disk(move |store| store.restore(log, hash, &data)).await?;
+            point!("chunk-restored");
+        }
+        Ok(())
+    }
+
+    async fn remove_others(&self, stored: &[Digest]) -> Result<(), CheckpointError> {
+        let Fetcher { node, log, .. } = self.fetcher;
+        let others: Vec<Digest> = stored.iter().copied().filter(|hash| !self.named.contains(hash)).collect();
+        for some in others.chunks(REMOVALS_AT_ONCE).map(<[Digest]>::to_vec) {
+            let removed = node.chunks.on_disk(move |store| store.remove(log, &some)).await?;
+            if removed > 0 {
+                point!("chunks-removed");
+            }
+            node.chunks.removed.fetch_add(removed as u64, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+}
+
+/// Reads all chunks again and again, at the rate and the interval of the journal's scrub.
+pub(super) async fn scrub(node: Arc<Inner>) {
+    let (rate, clock) = (node.config.scrub_bytes_per_second, &node.environment.clock);
+    if rate == 0 {
+        return;
+    }
+    loop {
+        let due = clock.monotonic() + node.config.scrub_interval.max(super::super::scrub::MIN_PASS_INTERVAL);
+        for log in node.chunks.on_disk(|store| store.logs()).await.unwrap_or_default() {
+            let fetcher = Fetcher { node: &node, log, source: None };
+            for hash in node.chunks.on_disk(move |store| store.list(log)).await.unwrap_or_default() {
+                let bytes = fetcher.read_here(hash).await.ok().flatten().map_or(0, |data| data.len() as u64);
+                clock.sleep(Duration::from_micros(bytes * 1_000_000 / rate)).await;
+            }
+            // Finds chunks whose files have disappeared, and a directory that a late request has left.
+            node.chunks.track(log);
+        }
+        clock.sleep(due.saturating_sub(clock.monotonic())).await;
+    }
+}

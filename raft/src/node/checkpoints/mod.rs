@@ -1,0 +1,196 @@
+//! Replication of the chunks of checkpoints.
+//!
+//! ```text
+//!   client ─ chunks ─▶ leader ─ hashes ─▶ follower      `upload`, `secure`
+//!                        ▲                   │
+//!                        └───── fetch ───────┘          `fetch`
+//!
+//!   commit:  root ─▶ a majority pins and fsyncs all chunks ─▶ command in the log
+//!   each replica, after each change of its checkpoints:  fetch what is missing, remove the rest
+//! ```
+//!
+//! Chunks travel beside the log, and only by their hash: any copy that matches it is the right one.
+//! The [state](crate::log::Checkpoints) of the log decides which chunks are needed, and the
+//! [store](quipu_storage::chunks) keeps that safe while a replica's state is behind.
+//!
+//! # Invariant
+//! A majority of the voters had fsynced all chunks of a checkpoint when its command was proposed.
+//! A replica that has become a voter since has fsynced all of them that still existed.
+
+mod fetch;
+mod maintenance;
+mod secure;
+mod upload;
+
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use quipu_protocol::chunk_list::{ChunkListError, MAX_CHUNK_BYTES};
+use quipu_protocol::peer::refusal::Reason;
+use quipu_protocol::{CheckpointId, Digest, DigestError, LogId, peer};
+use quipu_storage::chunks::ChunkStore;
+use quipu_storage::{Disk, Lane, Operation};
+use tokio::sync::{Notify, Semaphore, oneshot};
+
+use super::{Inner, RaftNode};
+use crate::group::{BarrierError, ProposeError};
+use crate::log::CommandError;
+use crate::peers::refusal;
+use crate::types::CheckpointRefusal;
+
+/// Maximum number of operations that wait on the disk's lane. Further callers wait for their turn.
+const MAX_SUBMITTED: usize = 16;
+
+/// Error of an operation on a checkpoint or an upload.
+#[derive(Debug, thiserror::Error)]
+pub enum CheckpointError {
+    /// The log's state does not allow it.
+    #[error(transparent)]
+    Refused(#[from] CheckpointRefusal),
+    /// A hash, a chunk or a list is not what the caller says.
+    #[error("{0}")]
+    Invalid(String),
+    /// Every replica has answered, and none has an intact copy of this chunk.
+    #[error("no replica has an intact copy of chunk {0}")]
+    ChunkMissing(Digest),
+    /// A disk has failed, or too few replicas have answered. A repetition may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// This replica has failed to confirm that it leads.
+    #[error(transparent)]
+    Barrier(#[from] BarrierError),
+    /// A command has failed, and its outcome may be unknown.
+    #[error(transparent)]
+    Command(#[from] CommandError),
+}
+
+/// Counts of chunks since the start of a node, and its present state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ChunkCounters {
+    /// Bytes of the chunks that it has fetched from peers.
+    pub fetched_bytes: u64,
+    /// Number of chunks that it has removed.
+    pub removed: u64,
+    /// Number of chunks of checkpoints that it lacks or has found damaged, and will fetch.
+    pub missing: u64,
+    /// Number of logs whose chunks have to be checked.
+    pub unchecked_logs: u64,
+}
+
+/// The chunks of a node.
+pub(super) struct Chunks {
+    disk: Arc<dyn Disk>,
+    /// Locked on the disk's lane only.
+    store: Arc<Mutex<ChunkStore>>,
+    turns: Arc<Semaphore>,
+    schedule: Mutex<maintenance::Schedule>,
+    is_due: Notify,
+    fetched_bytes: AtomicU64,
+    removed: AtomicU64,
+}
+
+impl Chunks {
+    pub(super) fn new(disk: Arc<dyn Disk>) -> Self {
+        Self {
+            store: Arc::new(Mutex::new(ChunkStore::new(Arc::clone(&disk)))),
+            disk,
+            turns: Arc::new(Semaphore::new(MAX_SUBMITTED)),
+            schedule: Mutex::default(),
+            is_due: Notify::new(),
+            fetched_bytes: AtomicU64::new(0),
+            removed: AtomicU64::new(0),
+        }
+    }
+
+    /// Runs `work` on the disk's lane. Once submitted, it runs even if the caller stops waiting.
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut ChunkStore) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let turn = Arc::clone(&self.turns).acquire_owned().await;
+        let (store, (done, result)) = (Arc::clone(&self.store), oneshot::channel());
+        let task = move || {
+            // After a panic, pins and marks still err on the side of keeping chunks.
+            drop(done.send(work(&mut store.lock().unwrap_or_else(PoisonError::into_inner))));
+            drop(turn);
+        };
+        self.disk.submit(Lane::Chunks, Operation::Task(Box::new(task)), Box::new(drop));
+        result.await.unwrap_or_else(|_| Err(io::Error::other("the disk did not run an operation on chunks")))
+    }
+
+    /// Pins a chunk for `upload` and returns its size. If it is missing or damaged, stores `data`, or
+    /// returns `None` without them.
+    async fn pin(
+        &self,
+        log: LogId,
+        upload: CheckpointId,
+        hash: Digest,
+        data: Option<Bytes>,
+    ) -> Result<Option<u64>, CheckpointError> {
+        let pinned = self.on_disk(move |store| match data {
+            Some(data) if data.is_empty() || data.len() > MAX_CHUNK_BYTES || Digest::of(&data) != hash => {
+                let expected = format!("1 to {MAX_CHUNK_BYTES} bytes with that BLAKE3 hash");
+                Ok(Err(CheckpointError::Invalid(format!(
+                    "the {} bytes of chunk {hash} are not {expected}",
+                    data.len()
+                ))))
+            }
+            Some(data) => store.store(log, upload, hash, &data).map(|()| Ok(Some(data.len() as u64))),
+            None => store.pin(log, upload, hash).map(Ok),
+        });
+        // Also if the caller stops waiting.
+        let _pinning = self.begin_pin(log, upload);
+        pinned.await?
+    }
+}
+
+/// Starts the tasks that keep the chunks of this node complete and intact.
+pub(super) fn spawn_tasks(node: &Arc<Inner>) {
+    node.spawn("checkpoint-watch", maintenance::watch(Arc::clone(node)));
+    node.spawn("chunk-maintenance", maintenance::run(Arc::clone(node)));
+    node.spawn("chunk-scrub", maintenance::scrub(Arc::clone(node)));
+}
+
+impl RaftNode {
+    /// Counts of the chunks of checkpoints.
+    pub fn chunk_counters(&self) -> ChunkCounters {
+        let chunks = &self.inner().chunks;
+        let (missing, unchecked_logs) = chunks.backlog();
+        let [fetched_bytes, removed] = [&chunks.fetched_bytes, &chunks.removed].map(|it| it.load(Ordering::Relaxed));
+        ChunkCounters { fetched_bytes, removed, missing, unchecked_logs }
+    }
+}
+
+impl From<io::Error> for CheckpointError {
+    fn from(error: io::Error) -> Self {
+        tracing::warn!(%error, "an operation on the chunks of checkpoints has failed");
+        Self::Unavailable(error.to_string())
+    }
+}
+
+impl From<DigestError> for CheckpointError {
+    fn from(error: DigestError) -> Self {
+        Self::Invalid(error.to_string())
+    }
+}
+
+impl From<ChunkListError> for CheckpointError {
+    fn from(error: ChunkListError) -> Self {
+        Self::Invalid(error.to_string())
+    }
+}
+
+impl From<ProposeError> for CheckpointError {
+    fn from(error: ProposeError) -> Self {
+        Self::Command(error.into())
+    }
+}
+
+impl From<CheckpointError> for peer::Refusal {
+    fn from(error: CheckpointError) -> Self {
+        let is_malformed = matches!(error, CheckpointError::Invalid(_));
+        refusal(if is_malformed { Reason::Malformed } else { Reason::NotNow }, error.to_string())
+    }
+}

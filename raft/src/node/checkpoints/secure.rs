@@ -1,0 +1,135 @@
+//! Makes one replica pin, fetch and fsync the chunks of an upload.
+//!
+//! One call works for a limited time. The pins are its progress: the next call continues there.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quipu_protocol::chunk_list::{ChunkList, ChunkRef, Level, MAX_CHUNKS_PER_CALL};
+use quipu_protocol::peer::secure_chunks_request::{Chunks, Part, Whole};
+use quipu_protocol::{CheckpointId, Digest, NodeId};
+use quipu_storage::journal::ReplicaKey;
+
+use super::CheckpointError;
+use super::fetch::Fetcher;
+use crate::node::Inner;
+
+/// Time after which a call begins no work on another chunk.
+const WORK_TIME: Duration = Duration::from_millis(500);
+
+impl Inner {
+    /// Returns true if the replica `key` has fsynced all `chunks`, and false if it needs another
+    /// call. `source` is a node that probably has them.
+    pub(in crate::node) async fn secure_chunks(
+        self: &Arc<Self>,
+        key: ReplicaKey,
+        chunks: &Chunks,
+        source: Option<NodeId>,
+    ) -> Result<bool, CheckpointError> {
+        let Some(state) = self.logs.state(key) else {
+            return Err(CheckpointError::Unavailable(format!("this node does not have the replica {key}")));
+        };
+        let (log, deadline) = (key.group, self.environment.clock.monotonic() + WORK_TIME);
+        let work =
+            |upload| Work { fetcher: Fetcher { node: self, log, source }, upload: CheckpointId::new(upload), deadline };
+        let is_complete = match chunks {
+            Chunks::Part(part) => work(part.upload).pin_part(part).await?,
+            Chunks::Whole(whole) => work(whole.upload).pin_whole(whole).await?,
+            Chunks::Kept(kept) => {
+                state.log().into_iter().for_each(|replica| self.chunks.follow(replica));
+                return Ok(self.chunks.has_checked(log, &kept.checkpoints));
+            }
+        };
+        if is_complete {
+            self.chunks.on_disk(move |store| store.sync(log)).await?;
+        }
+        Ok(is_complete)
+    }
+}
+
+/// One call for one upload.
+struct Work<'a> {
+    fetcher: Fetcher<'a>,
+    upload: CheckpointId,
+    deadline: Duration,
+}
+
+impl Work<'_> {
+    async fn pin_part(mut self, part: &Part) -> Result<bool, CheckpointError> {
+        if part.hashes.len() > MAX_CHUNKS_PER_CALL {
+            let count = part.hashes.len();
+            return Err(CheckpointError::Invalid(format!("{count} chunks: the limit is {MAX_CHUNKS_PER_CALL}")));
+        }
+        let hashes = part.hashes.iter().map(|hash| Ok((hash[..].try_into()?, None)));
+        self.pin_all(hashes.collect::<Result<_, CheckpointError>>()?).await
+    }
+
+    async fn pin_whole(mut self, whole: &Whole) -> Result<bool, CheckpointError> {
+        let (chunks, log, upload) = (&self.fetcher.node.chunks, self.fetcher.log, self.upload);
+        let root =
+            self.pin_list(ChunkRef { hash: whole.root[..].try_into()?, bytes: whole.bytes }, Level::Root).await?;
+        let done = chunks.on_disk(move |store| store.pinned_lists(log, upload).cloned()).await?;
+        for (count, list) in root.entries.into_iter().filter(|list| !done.contains(list)).enumerate() {
+            if count > 0 && self.is_late() {
+                return Ok(false);
+            }
+            let entries = self.pin_list(list, Level::List).await?.entries;
+            if !self.pin_all(entries.into_iter().map(|entry| (entry.hash, Some(entry.bytes))).collect()).await? {
+                return Ok(false);
+            }
+            chunks.on_disk(move |store| Ok(store.pinned_lists(log, upload)?.insert(list))).await?;
+        }
+        Ok(true)
+    }
+
+    async fn pin_list(&mut self, list: ChunkRef, level: Level) -> Result<ChunkList, CheckpointError> {
+        self.pin(list.hash).await?;
+        let unreadable = || CheckpointError::Unavailable(format!("chunk {} has become unreadable", list.hash));
+        let chunk = self.fetcher.read_here(list.hash).await?.ok_or_else(unreadable)?;
+        Ok(ChunkList::decode(&chunk, level, list.bytes)?)
+    }
+
+    /// Pins chunks, and checks their sizes where these are given. Returns false if the time is over.
+    async fn pin_all(&mut self, mut wanted: VecDeque<(Digest, Option<u64>)>) -> Result<bool, CheckpointError> {
+        let (chunks, log, upload) = (&self.fetcher.node.chunks, self.fetcher.log, self.upload);
+        // One operation skips all that earlier calls have pinned.
+        wanted = chunks
+            .on_disk(move |store| {
+                wanted.retain(|(hash, size)| {
+                    store.pinned(log, upload, *hash).is_none_or(|it| size.is_some_and(|size| size != it))
+                });
+                Ok(wanted)
+            })
+            .await?;
+        while let Some((hash, expected)) = wanted.pop_front() {
+            let size = self.pin(hash).await?;
+            if let Some(expected) = expected.filter(|expected| *expected != size) {
+                return Err(CheckpointError::Invalid(format!(
+                    "chunk {hash} has {size} bytes: its list says {expected}"
+                )));
+            }
+            if self.is_late() && !wanted.is_empty() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Pins a chunk, and fetches it if needed. Returns its size.
+    async fn pin(&mut self, hash: Digest) -> Result<u64, CheckpointError> {
+        let (chunks, log, upload) = (&self.fetcher.node.chunks, self.fetcher.log, self.upload);
+        if let Some(size) = chunks.pin(log, upload, hash, None).await? {
+            return Ok(size);
+        }
+        self.fetcher.check_space()?;
+        let data = self.fetcher.fetch(hash).await?;
+        let size = data.len() as u64;
+        chunks.pin(log, upload, hash, Some(data)).await?;
+        Ok(size)
+    }
+
+    fn is_late(&self) -> bool {
+        self.fetcher.node.environment.clock.monotonic() >= self.deadline
+    }
+}

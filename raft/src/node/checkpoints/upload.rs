@@ -1,0 +1,220 @@
+//! The leader's part: uploads, commits, and the admission of new voters.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quipu_protocol::peer::secure_chunks_request::{Chunks, Kept, Part, Whole};
+use quipu_protocol::stored::checkpoint_command::Action;
+use quipu_protocol::{Checkpoint, CheckpointId, Digest, KEPT_CHECKPOINTS, LogId, Offset, ReplicaId, point, stored};
+use quipu_storage::journal::ReplicaKey;
+use tokio::sync::{OwnedRwLockWriteGuard, mpsc};
+
+use super::CheckpointError;
+use crate::group::{Membership, MembershipChange, Role};
+use crate::log::{CommandError, LogReplica};
+use crate::node::{Inner, RaftNode};
+use crate::types::{CheckpointAnswer, CheckpointRefusal};
+
+/// Longest wait for the answer of one replica: its time to work, and one fetch.
+const SECURE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Longest wait for a majority. The calls to the replicas continue beyond it.
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A new voter does not have all chunks yet.
+pub(in crate::node) struct NotReady;
+
+impl RaftNode {
+    /// Begins an upload of the state before `offset`. A repeated `request_id` gets the same upload.
+    ///
+    /// # Errors
+    /// If the offset is out of range, or the disk is nearly full.
+    pub async fn begin_upload(
+        &self,
+        log: &LogReplica,
+        offset: Offset,
+        request_id: u64,
+    ) -> Result<CheckpointId, CheckpointError> {
+        check_space(log)?;
+        match log.run_checkpoint(Action::Begin(stored::BeginUpload { offset: offset.get(), request_id })).await?? {
+            CheckpointAnswer::Running(id) => Ok(id),
+            answer => unreachable!("the begin of an upload was answered by {answer:?}"),
+        }
+    }
+
+    /// Stores chunks of `upload` on a majority, and pins them. Returns the positions of those that
+    /// have no data and are missing here.
+    ///
+    /// # Errors
+    /// The call may be repeated.
+    pub async fn put_chunks(
+        &self,
+        log: &LogReplica,
+        upload: CheckpointId,
+        chunks: Vec<(Digest, Option<Bytes>)>,
+    ) -> Result<Vec<u32>, CheckpointError> {
+        check_space(log)?;
+        renew(log, upload).await?;
+        let (mut missing, mut hashes) = (Vec::new(), Vec::new());
+        for (position, (hash, data)) in (0..).zip(chunks) {
+            match self.inner().chunks.pin(log.key().group, upload, hash, data).await? {
+                Some(_) => hashes.push(hash.to_bytes()),
+                None => missing.push(position),
+            }
+        }
+        let (is_empty, part) = (hashes.is_empty(), Chunks::Part(Part { upload: upload.get(), hashes }));
+        if is_empty || self.inner().secure_on_majority(log, &log.group().status().membership, part).await? {
+            return Ok(missing);
+        }
+        Err(CheckpointError::Unavailable("a majority of the replicas has not stored the chunks yet".to_owned()))
+    }
+
+    /// Turns `upload` into a checkpoint with this `root` and so many `bytes`. Returns `None` while
+    /// replicas are still copying or checking chunks: the caller repeats the call.
+    ///
+    /// # Errors
+    /// The call may be repeated, whatever the outcome of the first attempt.
+    pub async fn commit_checkpoint(
+        &self,
+        log: &LogReplica,
+        upload: CheckpointId,
+        (root, bytes): (Digest, u64),
+    ) -> Result<Option<Checkpoint>, CheckpointError> {
+        // Without a majority, the caller gets an error instead of waiting for chunks.
+        log.linearizable_range().await?;
+        if let Err(error) = renew(log, upload).await {
+            let repeated = log.local_checkpoints().get(upload).filter(|it| (it.root, it.bytes) == (root, bytes));
+            return repeated.map(Some).ok_or(error);
+        }
+        let _same_voters = log.voters_lock().read_owned().await;
+        let before = log.group().status();
+        let whole = Chunks::Whole(Whole { upload: upload.get(), root: root.to_bytes(), bytes });
+        let is_secured = self.inner().secure_on_majority(log, &before.membership, whole).await?;
+        // The leader of another term may have changed the voters.
+        if !is_secured || log.group().status().term != before.term {
+            point!("checkpoint-commit-postponed");
+            return Ok(None);
+        }
+        let config = log.settings();
+        let (keep, trim) = (config.keep_checkpoints.unwrap_or(KEPT_CHECKPOINTS), config.trim_to_checkpoint);
+        let commit = stored::CommitCheckpoint { upload: upload.get(), bytes, root: root.to_bytes(), keep, trim };
+        match log.run_checkpoint(Action::Commit(commit)).await?? {
+            CheckpointAnswer::Committed(checkpoint) => Ok(Some(checkpoint)),
+            answer => unreachable!("the commit of a checkpoint was answered by {answer:?}"),
+        }
+    }
+
+    /// Deletes a checkpoint, or ends an upload. Returns true if it existed.
+    ///
+    /// # Errors
+    /// The call may be repeated, whatever the outcome of the first attempt.
+    pub async fn delete_checkpoint(&self, log: &LogReplica, id: CheckpointId) -> Result<bool, CheckpointError> {
+        Ok(log.run_checkpoint(Action::Delete(id.get())).await?? == CheckpointAnswer::Deleted(true))
+    }
+}
+
+fn check_space(log: &LogReplica) -> Result<(), CommandError> {
+    log.space_shortage().map_or(Ok(()), |low| Err(low.into()))
+}
+
+/// Checks that this replica leads and that `upload` is running. Renews it now and then.
+async fn renew(log: &LogReplica, upload: CheckpointId) -> Result<(), CheckpointError> {
+    if log.local_checkpoints().has_ended(upload) {
+        return Err(CheckpointRefusal::Gone.into());
+    }
+    if log.group().status().role != Role::Leader || !log.is_upload_fresh(upload) {
+        log.run_checkpoint(Action::Renew(upload.get())).await??;
+    }
+    Ok(())
+}
+
+impl Inner {
+    /// Makes this replica and then the other voters secure `chunks`. Returns true once a majority of
+    /// each set of voters has them.
+    async fn secure_on_majority(
+        self: &Arc<Self>,
+        log: &LogReplica,
+        membership: &Membership,
+        chunks: Chunks,
+    ) -> Result<bool, CheckpointError> {
+        let here = log.key();
+        if !self.secure_chunks(here, &chunks, None).await? {
+            return Ok(false);
+        }
+        let (answer, mut answers) = mpsc::channel(membership.replicas.len().max(1));
+        // Learners are asked too: they will need the chunks.
+        for (replica, node) in membership.replicas.clone().into_iter().filter(|(replica, _)| *replica != here.replica) {
+            let (peers, answer, chunks) = (Arc::clone(&self.peers), answer.clone(), chunks.clone());
+            self.spawn("secure-chunks", async move {
+                let secured = peers.secure_chunks(node, ReplicaKey { replica, ..here }, chunks, SECURE_TIMEOUT).await;
+                let _ = answer.try_send((replica, node, secured));
+            });
+        }
+        drop(answer);
+        let gather = async {
+            let (mut complete, mut working) = (BTreeSet::from([here.replica]), BTreeSet::from([here.replica]));
+            let mut failure = String::new();
+            while !has_majority(membership, &complete) {
+                match answers.recv().await {
+                    Some((replica, _, Ok(is_complete))) => {
+                        working.insert(replica);
+                        complete.extend(is_complete.then_some(replica));
+                    }
+                    Some((_, node, Err(error))) => failure = format!("node {node}: {error}"),
+                    None if has_majority(membership, &working) => return Ok(false),
+                    None => {
+                        return Err(CheckpointError::Unavailable(format!(
+                            "no majority can store the chunks: {failure}"
+                        )));
+                    }
+                }
+            }
+            Ok(true)
+        };
+        self.environment.clock.timeout(MAJORITY_TIMEOUT, gather).await.unwrap_or(Ok(false))
+    }
+
+    /// Checks that the voters which `step` adds to `group` have the chunks of all its checkpoints. No
+    /// checkpoint is committed while the caller has the result.
+    pub(in crate::node) async fn admit_voters(
+        &self,
+        group: LogId,
+        step: &MembershipChange,
+    ) -> Result<Option<OwnedRwLockWriteGuard<()>>, NotReady> {
+        let local = self.logs.lock().get(group);
+        let (MembershipChange::SetVoters { voters }, Some(log)) = (step, local.as_ref().and_then(|it| it.state.log()))
+        else {
+            return Ok(None);
+        };
+        let lock = log.voters_lock().write_owned().await;
+        let status = log.group().status();
+        let added: Vec<ReplicaId> = voters.iter().copied().filter(|it| !status.membership.is_voter(*it)).collect();
+        if added.is_empty() {
+            return Ok(Some(lock));
+        }
+        // The caller of a commit may have stopped waiting, or a former leader may have proposed one.
+        let index = |entry: &Option<_>| entry.map(|entry: quipu_storage::journal::EntryId| entry.index);
+        log.group()
+            .applied()
+            .wait_for(|applied| index(applied) >= index(&status.last))
+            .await
+            .map(drop)
+            .map_err(|_| NotReady)?;
+        let checkpoints: Vec<u64> = log.local_checkpoints().kept().iter().map(|it| it.id.get()).collect();
+        for replica in added.into_iter().filter(|_| !checkpoints.is_empty()) {
+            let node = *status.membership.replicas.get(&replica).ok_or(NotReady)?;
+            let kept = Chunks::Kept(Kept { checkpoints: checkpoints.clone() });
+            if self.peers.secure_chunks(node, ReplicaKey { group, replica }, kept, MAJORITY_TIMEOUT).await != Ok(true) {
+                point!("voter-waits-for-chunks");
+                return Err(NotReady);
+            }
+        }
+        Ok(Some(lock))
+    }
+}
+
+fn has_majority(membership: &Membership, replicas: &BTreeSet<ReplicaId>) -> bool {
+    let is_majority = |voters: &BTreeSet<ReplicaId>| voters.intersection(replicas).count() > voters.len() / 2;
+    !membership.voters.is_empty() && membership.voters.iter().all(is_majority)
+}

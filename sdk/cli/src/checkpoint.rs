@@ -1,0 +1,247 @@
+//! `quipu checkpoint`: puts, gets, lists and deletes the checkpoints of a log.
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use quipu_output::{self as output, Table};
+use quipu_sdk::{ByteCount, Checkpoint, CheckpointError, CheckpointId, CheckpointUpload, Client, Digest, Offset};
+use serde::Serialize;
+use tokio::fs::File;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+
+use crate::failure::Failure;
+use crate::log_argument::{self, LogArgument};
+use crate::state_file::Partial;
+use crate::{hold, report, transfer_bar};
+
+/// Put, get, list and delete checkpoints: your state as of an offset, kept beside the log.
+#[derive(Debug, Subcommand)]
+pub(crate) enum CheckpointCommand {
+    Put(PutArguments),
+    Get(GetArguments),
+    List(ListArguments),
+    Delete(DeleteArguments),
+}
+
+/// Store a file as a checkpoint.
+///
+/// Sends only the parts that the log's other checkpoints do not have. An interrupted put continues
+/// if it is repeated within 10 minutes. The checkpoint exists once a majority of the replicas has
+/// fsynced all of it. The log keeps the records from its offset on, and deletes the checkpoints
+/// beyond its --keep-checkpoints.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quipu checkpoint put orders --offset 1200 state.db
+  tar -c data | quipu checkpoint put orders --offset 1200")]
+pub(crate) struct PutArguments {
+    #[arg(help = log_argument::HELP)]
+    log: String,
+    /// The file. Default: standard input, up to its end, even if its writer has failed.
+    file: Option<PathBuf>,
+    /// Offset of the first record that the state does not include.
+    #[arg(long)]
+    offset: u64,
+    /// Print one line of JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Read a checkpoint.
+///
+/// If the file exists, only the parts that it lacks are received. The file is replaced once it is
+/// complete. An interrupted get leaves FILE.partial, and the next one continues there.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quipu checkpoint get orders state.db
+  quipu checkpoint get orders --id 7 | tar -x")]
+pub(crate) struct GetArguments {
+    #[arg(help = log_argument::HELP)]
+    log: String,
+    /// The file to write. Default: standard output.
+    file: Option<PathBuf>,
+    /// Id of the checkpoint. Default: the one with the highest offset.
+    #[arg(long)]
+    id: Option<u64>,
+    /// Describe the checkpoint in one line of JSON.
+    #[arg(long, requires = "file")]
+    json: bool,
+}
+
+/// List the checkpoints of a log, from the lowest offset to the highest.
+#[derive(Debug, Args)]
+pub(crate) struct ListArguments {
+    #[arg(help = log_argument::HELP)]
+    log: String,
+    /// Print one line of JSON for each checkpoint.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Delete a checkpoint, or end an upload. Succeeds if it does not exist.
+#[derive(Debug, Args)]
+pub(crate) struct DeleteArguments {
+    #[arg(help = log_argument::HELP)]
+    log: String,
+    /// Id of the checkpoint, or of an upload as quipu log describe shows it.
+    id: u64,
+}
+
+#[derive(Serialize)]
+struct JsonCheckpoint {
+    id: u64,
+    offset: u64,
+    bytes: u64,
+    root: Digest,
+    created_at_ms: i64,
+    /// Bytes that a put has sent, or a get has received.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    transferred_bytes: Option<u64>,
+}
+
+impl JsonCheckpoint {
+    fn new(Checkpoint { id, offset, bytes, root, created_at }: Checkpoint, transferred_bytes: Option<u64>) -> Self {
+        Self { id: id.get(), offset: offset.get(), bytes, root, created_at_ms: created_at.get(), transferred_bytes }
+    }
+}
+
+impl CheckpointCommand {
+    pub(crate) async fn run(self, client: &Client) -> Result<(), Failure> {
+        match self {
+            Self::Put(arguments) => put(arguments, client).await,
+            Self::Get(arguments) => get(arguments, client).await,
+            Self::List(arguments) => list(&arguments, client).await,
+            Self::Delete(arguments) => delete(&arguments, client).await,
+        }
+    }
+}
+
+async fn put(arguments: PutArguments, client: &Client) -> Result<(), Failure> {
+    let log: LogArgument = arguments.log.parse()?;
+    let name = arguments.file.as_deref().unwrap_or(Path::new("standard input"));
+    let unreadable = |error: &std::io::Error| Failure::system(format_args!("read {}", name.display()), error);
+    let (input, total): (Box<dyn AsyncRead + Unpin>, _) = match &arguments.file {
+        None => (Box::new(tokio::io::stdin()), None),
+        Some(path) => {
+            let file = File::open(path).await.map_err(|error| unreadable(&error))?;
+            let total = file.metadata().await.ok().filter(std::fs::Metadata::is_file).map(|it| it.len());
+            (Box::new(file), total)
+        }
+    };
+    let mut upload = client.checkpoints(&log).upload(Offset::new(arguments.offset)).await?;
+    match copy(input, total, &mut upload).await {
+        Err(CheckpointError::Io(error)) => {
+            // Otherwise it expires.
+            let _ = upload.abort().await;
+            return Err(unreadable(&error));
+        }
+        copied => copied?,
+    }
+    let uploaded = upload.finish().await?;
+    if arguments.json {
+        return Ok(output::print_json(&JsonCheckpoint::new(uploaded.checkpoint, Some(uploaded.sent_bytes)))?);
+    }
+    Ok(writeln!(
+        std::io::stdout(),
+        "stored {}; sent {}",
+        describe(&uploaded.checkpoint),
+        ByteCount(uploaded.sent_bytes)
+    )?)
+}
+
+async fn copy(
+    mut input: impl AsyncRead + Unpin,
+    total: Option<u64>,
+    upload: &mut CheckpointUpload,
+) -> Result<(), CheckpointError> {
+    let (bar, mut buffer) = (transfer_bar::measuring("checkpoint", total), vec![0; 1 << 20]);
+    while let length @ 1.. = input.read(&mut buffer).await? {
+        upload.write(&buffer[..length]).await?;
+        bar.inc(length as u64);
+    }
+    Ok(())
+}
+
+async fn get(arguments: GetArguments, client: &Client) -> Result<(), Failure> {
+    let log: LogArgument = arguments.log.parse()?;
+    let checkpoints = client.checkpoints(&log);
+    let found = checkpoints.list().await?.into_iter().rfind(|it| arguments.id.is_none_or(|id| id == it.id.get()));
+    let checkpoint = found.ok_or_else(|| {
+        let which = arguments.id.map(|id| format!(" {id}: see quipu checkpoint list")).unwrap_or_default();
+        Failure::Refused(format!("{log} has no checkpoint{which}"))
+    })?;
+    let (mut download, bar) =
+        (checkpoints.download(checkpoint), transfer_bar::measuring("checkpoint", Some(checkpoint.bytes)));
+    let Some(path) = &arguments.file else {
+        while let Some(chunk) = download.next().await? {
+            std::io::stdout().write_all(&chunk)?;
+            bar.inc(chunk.len() as u64);
+        }
+        drop(bar);
+        std::io::stdout().flush()?;
+        report(&format!("printed {}", describe(&checkpoint)));
+        return Ok(());
+    };
+    let written = async {
+        let partial = Partial::download(path, &mut download, |download| {
+            bar.set_length(download.received_bytes() + download.remaining_bytes());
+            bar.set_position(download.received_bytes());
+        });
+        Ok(partial.await?.commit().await?)
+    };
+    written.await.map_err(|error| of_file(path, error))?;
+    drop(bar);
+    if arguments.json {
+        return Ok(output::print_json(&JsonCheckpoint::new(checkpoint, Some(download.received_bytes())))?);
+    }
+    Ok(writeln!(
+        std::io::stdout(),
+        "wrote {}; received {}",
+        describe(&checkpoint),
+        ByteCount(download.received_bytes())
+    )?)
+}
+
+async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure> {
+    let log: LogArgument = arguments.log.parse()?;
+    let checkpoints = client.checkpoints(&log).list().await?;
+    if arguments.json {
+        return Ok(checkpoints.into_iter().try_for_each(|it| output::print_json(&JsonCheckpoint::new(it, None)))?);
+    }
+    if checkpoints.is_empty() {
+        report(&format!("{log} has no checkpoint"));
+        return Ok(());
+    }
+    let mut table = Table::new([" id", " offset", " size", "created", "root"]);
+    for Checkpoint { id, offset, bytes, root, created_at } in checkpoints {
+        table.row([
+            &id,
+            &offset,
+            &ByteCount(bytes),
+            &hold::utc(created_at).unwrap_or_default(),
+            &format!("{root:.16}"),
+        ]);
+    }
+    Ok(table.write(&mut output::for_people(), "")?)
+}
+
+async fn delete(arguments: &DeleteArguments, client: &Client) -> Result<(), Failure> {
+    let (log, id) = (arguments.log.parse::<LogArgument>()?, CheckpointId::new(arguments.id));
+    let what = if client.checkpoints(&log).delete(id).await? { "deleted" } else { "there is no" };
+    Ok(writeln!(std::io::stdout(), "{what} checkpoint {id} of {log}")?)
+}
+
+/// `checkpoint 3 at offset 1200, 500 MB`.
+pub(crate) fn describe(checkpoint: &Checkpoint) -> String {
+    format!("checkpoint {} at offset {}, {}", checkpoint.id, checkpoint.offset, ByteCount(checkpoint.bytes))
+}
+
+/// Converts the error of a download to `path`.
+pub(crate) fn of_file(path: &Path, error: CheckpointError) -> Failure {
+    match error {
+        CheckpointError::Io(error) => Failure::system(format_args!("write {}", path.display()), &*error),
+        error => error.into(),
+    }
+}

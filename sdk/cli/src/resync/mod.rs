@@ -1,0 +1,227 @@
+//! `quipu resync`: brings the state of any program up to date, through a directory and standard output.
+
+mod directory;
+mod list;
+
+use std::io::{BufWriter, StdoutLock, Write as _};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use futures_util::FutureExt as _;
+use indicatif::ProgressBar;
+use quipu_output::counted;
+use quipu_sdk::{
+    ByteCount, CheckpointDownload, CheckpointError, Client, Environment, Position, ResyncConfig, ResyncError,
+    ResyncEvent, ResyncPlan, ResyncSession,
+};
+
+use self::directory::Directory;
+use crate::failure::Failure;
+use crate::log_argument::{self, LogArgument};
+use crate::record::Format;
+use crate::signals::Signals;
+use crate::{checkpoint, report, stdout, transfer_bar};
+
+/// Longest time between two saves of the position, while records are printed.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between two updates of the progress bar.
+const DRAW_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Bring a program's state up to date: a checkpoint if it needs one, then the records after it.
+///
+/// DIR/position is the position of the state; without it, the state is empty. If a checkpoint is
+/// needed, it replaces DIR/checkpoint before the first record is printed, and DIR/position then has its
+/// checkpoint_offset. Only the parts that the former file lacks are received. Records are printed as
+/// by quipu read --format json, without a gap.
+///
+/// The position is saved once a second, and at the end. After a kill, the next run may print records
+/// again: skip those below your own offset. Fails at once if the state cannot catch up, or is not made
+/// of this log.
+#[derive(Debug, Args)]
+#[command(
+    subcommand_negates_reqs = true,
+    after_help = "\
+Examples:
+  quipu resync orders --state /var/lib/cache --follow | my-cache
+  quipu resync list"
+)]
+pub(crate) struct ResyncArguments {
+    #[command(subcommand)]
+    command: Option<ResyncCommand>,
+    #[arg(required = true, help = log_argument::HELP)]
+    log: Option<String>,
+    /// Directory with the files position and checkpoint. It is created if it does not exist.
+    #[arg(long, required = true, value_name = "DIR")]
+    state: Option<PathBuf>,
+    /// Follow the log until Ctrl-C, instead of ending at its present end.
+    #[arg(long)]
+    follow: bool,
+    /// Do not save the position after records: your program writes DIR/position when it has applied
+    /// them, as {"log":7,"next":42}. The position after a checkpoint is saved.
+    #[arg(long)]
+    own_position: bool,
+    /// Name for quipu resync list and metrics. Default: DIR.
+    #[arg(long)]
+    name: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+enum ResyncCommand {
+    List(list::ListArguments),
+}
+
+pub(crate) async fn run(arguments: ResyncArguments, client: &Client, environment: &Environment) -> Result<(), Failure> {
+    let (log, path) = match (&arguments.command, &arguments.log, &arguments.state) {
+        (Some(ResyncCommand::List(arguments)), None, None) => return list::run(arguments, client).await,
+        (None, Some(log), Some(path)) => (log.parse::<LogArgument>()?, path),
+        _ => {
+            return Err(Failure::Usage(
+                "expected LOG --state DIR, or list; write a log named list as list@ID".to_owned(),
+            ));
+        }
+    };
+    let name = arguments.name.unwrap_or_else(|| path.display().to_string()).parse()?;
+    let (config, mut directory) = (ResyncConfig { name, follow: arguments.follow }, Directory::open(path)?);
+    let source = Source { client, log, config };
+    let session = source.begin(&mut directory).await?;
+    let mut signals = Signals::listen().map_err(|error| Failure::system("handle signals", &error))?;
+    let output = BufWriter::with_capacity(1 << 16, std::io::stdout().lock());
+    let (bar, saves) = (transfer_bar::of_session(), !arguments.own_position);
+    let mut run = Run { source, session, directory, output, bar, saves, has_printed: false };
+    let ended = tokio::select! {
+        biased;
+        _ = signals.next() => Ok(()),
+        ended = stdout::unless_closed(run.print_all(environment)) => ended,
+    };
+    // The reader of a closed pipe may have missed records.
+    if !matches!(ended, Err(Failure::OutputClosed)) {
+        run.save()?;
+    }
+    ended
+}
+
+/// The origin of sessions.
+struct Source<'a> {
+    client: &'a Client,
+    log: LogArgument,
+    config: ResyncConfig,
+}
+
+impl Source<'_> {
+    /// Begins a session at the position of `directory`.
+    async fn begin(&self, directory: &mut Directory) -> Result<ResyncSession, Failure> {
+        let session = self.client.resync(&self.log, directory.saved(), self.config.clone()).await;
+        let session = session.map_err(|error| failure(error, directory))?;
+        let plan = session.plan();
+        report(&describe(plan));
+        if plan.checkpoint.is_none() && directory.saved().is_none() {
+            // A program that writes the position itself needs the log's id.
+            directory.save(Some(Position { log: plan.log, next: plan.records.start() }.into()))?;
+        }
+        Ok(session)
+    }
+}
+
+struct Run<'a> {
+    source: Source<'a>,
+    session: ResyncSession,
+    directory: Directory,
+    output: BufWriter<StdoutLock<'static>>,
+    bar: ProgressBar,
+    /// True if the position after records is saved.
+    saves: bool,
+    has_printed: bool,
+}
+
+impl Run<'_> {
+    async fn print_all(&mut self, environment: &Environment) -> Result<(), Failure> {
+        let clock = &environment.clock;
+        let (mut drawn, mut saved) = (Duration::ZERO, clock.monotonic());
+        loop {
+            let event = match self.session.next().now_or_never() {
+                Some(event) => Some(event),
+                None => {
+                    self.output.flush()?;
+                    clock
+                        .timeout(
+                            if self.bar.is_finished() { SAVE_INTERVAL } else { DRAW_INTERVAL },
+                            self.session.next(),
+                        )
+                        .await
+                        .ok()
+                }
+            };
+            match event.transpose().map_err(|error| failure(error, &self.directory))? {
+                None => {}
+                Some(None) => return Ok(()),
+                Some(Some(ResyncEvent::Checkpoint(mut download))) => self.restore(&mut download).await?,
+                Some(Some(ResyncEvent::Record(record))) => {
+                    self.has_printed = true;
+                    let written = Format::Json.write(&mut self.output, &record);
+                    // The session has passed a record that was not printed.
+                    written.inspect_err(|_| self.saves = false)?;
+                }
+                Some(Some(ResyncEvent::CaughtUp)) => {
+                    self.save()?;
+                    self.bar.finish_and_clear();
+                    let (next, received) = (self.session.plan().records.end(), self.session.progress().done_bytes);
+                    report(&format!("caught up at offset {next}; received {}", ByteCount(received)));
+                }
+            }
+            let now = clock.monotonic();
+            if now >= drawn + DRAW_INTERVAL && !self.bar.is_finished() {
+                drawn = now;
+                transfer_bar::show(&self.bar, &self.session.progress());
+            }
+            if now >= saved + SAVE_INTERVAL {
+                saved = now;
+                self.save()?;
+            }
+        }
+    }
+
+    async fn restore(&mut self, download: &mut CheckpointDownload) -> Result<(), Failure> {
+        if self.has_printed {
+            let what = checkpoint::describe(download.checkpoint());
+            return Err(Failure::Unavailable(format!(
+                "the next records were trimmed: run again to continue from {what}"
+            )));
+        }
+        let Self { session, directory, bar, .. } = self;
+        match directory.restore(download, |_| transfer_bar::show(bar, &session.progress())).await {
+            Ok(()) => directory.save(session.position()),
+            // The former state is intact, which the session does not know.
+            Err(CheckpointError::Gone { .. }) => self.source.begin(directory).await.map(|new| *session = new),
+            Err(error) => Err(checkpoint::of_file(&directory.checkpoint, error)),
+        }
+    }
+
+    /// Saves the position after the printed records.
+    fn save(&mut self) -> Result<(), Failure> {
+        self.output.flush()?;
+        if self.saves && self.has_printed { self.directory.save(self.session.position()) } else { Ok(()) }
+    }
+}
+
+fn describe(plan: &ResyncPlan) -> String {
+    let checkpoint = plan.checkpoint.map(|it| format!("{}, then ", checkpoint::describe(&it))).unwrap_or_default();
+    let (records, from) = (counted(plan.records.count(), "record", "records"), plan.records.start());
+    let time = humantime::format_duration(Duration::from_secs(plan.estimated_time().as_secs().saturating_add(1)));
+    format!(
+        "plan: {checkpoint}{records} from offset {from}, {}; about {time} on a busy cluster",
+        ByteCount(plan.record_bytes)
+    )
+}
+
+fn failure(error: ResyncError, directory: &Directory) -> Failure {
+    match error {
+        ResyncError::Diverged(_) | ResyncError::CheckpointGone => {
+            Failure::Refused(format!("{error}. Discard the state, and remove {}", directory.position.display()))
+        }
+        ResyncError::CannotCatchUp { .. } => {
+            Failure::Refused(format!("{error}. Store the state of another node with quipu checkpoint put"))
+        }
+        ResyncError::Read(_) => error.into(),
+    }
+}

@@ -1,0 +1,150 @@
+//! Checkpoints: a user's state as of an offset, kept beside its log.
+//!
+//! ```text
+//!   state ─▶ Chunker ─▶ hashes ─▶ the leader names the missing ones ─▶ their data ─▶ commit
+//!   state ◀─ chunks of an older copy, and the others from any replica ◀─ lists ◀─ root
+//! ```
+
+mod chunker;
+mod download;
+mod upload;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use quipu_protocol::chunk_list::ChunkSize;
+use quipu_protocol::v1::checkpoints_client::CheckpointsClient;
+use quipu_protocol::{Checkpoint, CheckpointId, LogId, LogName, Offset, OffsetRange, v1};
+
+use crate::cluster::{CallError, Cluster, NodeResponse, Target};
+use crate::{CheckpointError, Client, LogRef, RequestError};
+
+pub use download::CheckpointDownload;
+pub(crate) use download::Transfer;
+pub use upload::{CheckpointUpload, UploadedCheckpoint};
+
+/// The checkpoints of a log.
+///
+/// The first use binds it to the log that has the name then. Cheap to clone.
+///
+/// ```no_run
+/// # use quipu_sdk::{CheckpointError, Client, LogName, Offset};
+/// # async fn example(client: &Client, log: &LogName, state: &[u8], next: Offset) -> Result<(), CheckpointError> {
+/// let checkpoints = client.checkpoints(log);
+/// checkpoints.put(next, state).await?;
+/// if let Some(newest) = checkpoints.list().await?.pop() {
+///     let mut copy = Vec::new();
+///     checkpoints.download(newest).write_to(&mut copy).await?;
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct Checkpoints {
+    cluster: Arc<Cluster>,
+    log: LogName,
+    /// Id of the log; 0 before it is known. Shared by all clones.
+    log_id: Arc<AtomicU64>,
+    chunk_size: ChunkSize,
+}
+
+/// A log's checkpoints and its readable offsets, at one moment.
+pub(crate) struct Listed {
+    pub(crate) log: LogId,
+    pub(crate) checkpoints: Vec<Checkpoint>,
+    pub(crate) range: OffsetRange,
+}
+
+impl Client {
+    /// Returns a handle to the checkpoints of a log. Sends no request.
+    pub fn checkpoints<'a>(&self, log: impl Into<LogRef<'a>>) -> Checkpoints {
+        let log: LogRef<'_> = log.into();
+        let (cluster, log_id) = (Arc::clone(self.cluster()), Arc::new(log.id_on_wire().into()));
+        Checkpoints { cluster, log: log.name().clone(), log_id, chunk_size: ChunkSize::default() }
+    }
+}
+
+impl Checkpoints {
+    /// Sets the average size of the chunks of uploads. Default: 256 KiB. Smaller chunks share more of
+    /// a state with scattered changes, but each is a file with its own fsync. Checkpoints of
+    /// different chunk sizes share almost nothing.
+    #[must_use]
+    pub fn with_chunk_size(self, chunk_size: ChunkSize) -> Self {
+        Self { chunk_size, ..self }
+    }
+
+    /// Returns the checkpoints from the lowest offset to the highest. Includes every checkpoint that
+    /// was acknowledged before.
+    pub async fn list(&self) -> Result<Vec<Checkpoint>, CheckpointError> {
+        Ok(self.listed().await.map_err(|error| CheckpointError::of_harmless(&self.log, error))?.checkpoints)
+    }
+
+    /// Stores `state`, which includes the records before `offset`, as a checkpoint. See
+    /// [`upload`](Self::upload) for a state that is not in memory.
+    pub async fn put(&self, offset: Offset, state: &[u8]) -> Result<UploadedCheckpoint, CheckpointError> {
+        let mut upload = self.upload(offset).await?;
+        upload.write(state).await?;
+        upload.finish().await
+    }
+
+    /// Begins the upload of a state that includes the records before `offset`. The log keeps its
+    /// records from there on, as long as the upload and then the checkpoint exist.
+    pub async fn upload(&self, offset: Offset) -> Result<CheckpointUpload, CheckpointError> {
+        let (log_id, request_id) = (self.log_id().await?, self.cluster.environment.random.next().max(1));
+        let request = || v1::BeginUploadRequest { log: self.log.to_string(), log_id, offset: offset.get(), request_id };
+        let call = |channel| async { CheckpointsClient::new(channel).begin_upload(request()).await };
+        let answer = self.cluster.call(self.leader(), call).await;
+        let answer = answer.map_err(|error| CheckpointError::of_harmless(&self.log, error))?;
+        Ok(CheckpointUpload::new(self.clone(), CheckpointId::new(answer.value.upload)))
+    }
+
+    /// Returns a reader of the state of `checkpoint`. Sends no request yet.
+    pub fn download(&self, checkpoint: Checkpoint) -> CheckpointDownload {
+        CheckpointDownload::new(self.clone(), checkpoint, None)
+    }
+
+    /// Deletes a checkpoint, or ends an upload. Returns true if this attempt found it. Works while the
+    /// disk is full too. May be repeated.
+    pub async fn delete(&self, id: CheckpointId) -> Result<bool, CheckpointError> {
+        let log_id = self.log_id().await?;
+        let request = || v1::DeleteCheckpointRequest { log: self.log.to_string(), log_id, id: id.get() };
+        let call = |channel| async { CheckpointsClient::new(channel).delete_checkpoint(request()).await };
+        Ok(self
+            .cluster
+            .call(self.leader(), call)
+            .await
+            .map_err(|error| CheckpointError::of(&self.log, error))?
+            .value
+            .deleted)
+    }
+
+    pub(crate) async fn listed(&self) -> Result<Listed, CallError> {
+        let log_id = self.log_id.load(Ordering::Relaxed);
+        let request = || v1::ListCheckpointsRequest { log: self.log.to_string(), log_id };
+        let call = |channel| async { CheckpointsClient::new(channel).list_checkpoints(request()).await };
+        let NodeResponse { address, value } = self.cluster.call(self.leader(), call).await?;
+        let v1::ListCheckpointsResponse { checkpoints, log_id, start, end } = value;
+        let is_inside = |checkpoint: &Checkpoint| (start..=end).contains(&checkpoint.offset.get());
+        let checkpoints: Option<_> = checkpoints.into_iter().map(|it| it.try_into().ok().filter(is_inside)).collect();
+        let Some(checkpoints) = checkpoints.filter(|_| start <= end) else {
+            let violation = format!("a checkpoint has no hash, or is outside of the offsets {start} to {end}");
+            return Err(CallError::GivenUp(RequestError::Protocol { address, violation }));
+        };
+        // Keeps the first id.
+        let _ = self.log_id.compare_exchange(0, log_id, Ordering::Relaxed, Ordering::Relaxed);
+        let range = OffsetRange::new(Offset::new(start), Offset::new(end));
+        Ok(Listed { log: LogId::new(log_id), checkpoints, range })
+    }
+
+    /// Returns the log's id. All calls name it, so that none can reach a later log of the same name.
+    async fn log_id(&self) -> Result<u64, CheckpointError> {
+        if self.log_id.load(Ordering::Relaxed) == 0 {
+            self.list().await?;
+        }
+        Ok(self.log_id.load(Ordering::Relaxed))
+    }
+
+    fn leader(&self) -> Target {
+        Target::Leader(self.log.clone())
+    }
+}

@@ -1,0 +1,195 @@
+//! Writes a checkpoint.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quipu_protocol::chunk_list::{ChunkList, ChunkRef, Level, MAX_CHUNK_BYTES, MAX_CHUNKS_PER_CALL, MAX_LISTS};
+use quipu_protocol::v1::checkpoints_client::CheckpointsClient;
+use quipu_protocol::{Checkpoint, CheckpointId, Digest, v1};
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+
+use super::Checkpoints;
+use super::chunker::Chunker;
+use crate::{CheckpointError, RequestError};
+
+/// Chunks are sent once they have so many bytes. With one more chunk, a request has at most 3 MiB.
+const BATCH_BYTES: usize = 2 << 20;
+/// Slowest rate at which replicas are expected to copy a checkpoint before its commit, bytes per ms.
+const SLOWEST_COPY: u64 = 1_000;
+
+/// A checkpoint that is being written; see [`Checkpoints::upload`]. Holds about 4 MiB in memory.
+///
+/// Sends only chunks that the log does not have. Continues after failures of nodes. If it is dropped,
+/// the log keeps its chunks for 10 minutes: another upload of the same state does not send them again.
+pub struct CheckpointUpload {
+    checkpoints: Checkpoints,
+    id: CheckpointId,
+    chunker: Chunker,
+    list: ChunkList,
+    root: ChunkList,
+    /// Chunks that were not sent yet.
+    batch: Vec<(Digest, Bytes)>,
+    bytes: u64,
+    sent_bytes: u64,
+    /// True during a write, and after one that did not finish.
+    is_interrupted: bool,
+}
+
+/// Result of an upload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UploadedCheckpoint {
+    /// The checkpoint. A majority of the log's replicas has fsynced all of it.
+    pub checkpoint: Checkpoint,
+    /// Size of the chunks that the log did not have, lists included, in bytes.
+    pub sent_bytes: u64,
+}
+
+impl CheckpointUpload {
+    pub(super) fn new(checkpoints: Checkpoints, id: CheckpointId) -> Self {
+        let size = checkpoints.chunk_size;
+        let (chunker, list, root) =
+            (Chunker::new(size), ChunkList::new(Level::List, size), ChunkList::new(Level::Root, size));
+        Self { checkpoints, id, chunker, list, root, batch: Vec::new(), bytes: 0, sent_bytes: 0, is_interrupted: false }
+    }
+
+    /// Id of the upload, and of its checkpoint.
+    pub const fn id(&self) -> CheckpointId {
+        self.id
+    }
+
+    /// Appends `data` to the state.
+    ///
+    /// # Errors
+    /// After an error, or if the future is dropped, the upload cannot be finished.
+    pub async fn write(&mut self, mut data: &[u8]) -> Result<(), CheckpointError> {
+        if std::mem::replace(&mut self.is_interrupted, true) {
+            return Err(CheckpointError::Interrupted);
+        }
+        while let Some(chunk) = self.chunker.next(&mut data) {
+            self.add_data(chunk).await?;
+        }
+        self.is_interrupted = false;
+        Ok(())
+    }
+
+    /// Appends everything that `input` has to the state.
+    ///
+    /// # Errors
+    /// See [`write`](Self::write).
+    pub async fn write_from(&mut self, mut input: impl AsyncRead + Unpin) -> Result<(), CheckpointError> {
+        let mut buffer = vec![0; MAX_CHUNK_BYTES];
+        loop {
+            let was_interrupted = std::mem::replace(&mut self.is_interrupted, true);
+            let length = input.read(&mut buffer).await?;
+            self.is_interrupted = was_interrupted;
+            self.write(&buffer[..length]).await?;
+            if length == 0 {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Makes the state a checkpoint. It exists once a majority has fsynced all of it, and never in part.
+    /// Deletes the checkpoints beyond the log's `keep_checkpoints`.
+    pub async fn finish(mut self) -> Result<UploadedCheckpoint, CheckpointError> {
+        self.write(&[]).await?;
+        while let Some(chunk) = self.chunker.rest() {
+            self.add_data(chunk).await?;
+        }
+        if !self.list.entries.is_empty() {
+            self.end_list().await?;
+        }
+        let root = self.add(self.root.encode()).await?;
+        self.send_batch().await?;
+        Ok(UploadedCheckpoint { checkpoint: self.commit(root).await?, sent_bytes: self.sent_bytes })
+    }
+
+    /// Ends the upload at once, and with it its hold and its chunks.
+    pub async fn abort(self) -> Result<(), CheckpointError> {
+        self.checkpoints.delete(self.id).await.map(drop)
+    }
+
+    async fn add_data(&mut self, chunk: Bytes) -> Result<(), CheckpointError> {
+        let bytes = chunk.len() as u64;
+        let hash = self.add(chunk).await?;
+        self.bytes += bytes;
+        self.list.entries.push(ChunkRef { hash, bytes });
+        if self.list.is_at_boundary() { self.end_list().await } else { Ok(()) }
+    }
+
+    async fn end_list(&mut self) -> Result<(), CheckpointError> {
+        if self.root.entries.len() == MAX_LISTS {
+            return Err(CheckpointError::TooLarge { bytes: self.bytes });
+        }
+        let hash = self.add(self.list.encode()).await?;
+        self.root.entries.push(ChunkRef { hash, bytes: self.list.bytes() });
+        self.list.entries.clear();
+        Ok(())
+    }
+
+    async fn add(&mut self, chunk: Bytes) -> Result<Digest, CheckpointError> {
+        let hash = Digest::of(&chunk);
+        if self.batch.iter().all(|(other, _)| *other != hash) {
+            self.batch.push((hash, chunk));
+        }
+        let bytes: usize = self.batch.iter().map(|(_, chunk)| chunk.len()).sum();
+        // Small chunks fill a request with fewer bytes, since each costs an fsync.
+        if self.batch.len() >= MAX_CHUNKS_PER_CALL / 8 || bytes >= BATCH_BYTES {
+            self.send_batch().await?;
+        }
+        Ok(hash)
+    }
+
+    /// Offers the hashes of the batch, and then sends the chunks that are missing.
+    async fn send_batch(&mut self) -> Result<(), CheckpointError> {
+        let batch = std::mem::take(&mut self.batch);
+        let missing = self.put(batch.iter().map(|(hash, _)| (*hash, Bytes::new()))).await?;
+        let chunks =
+            || (0..).zip(&batch).filter(|(position, _)| missing.contains(position)).map(|(_, chunk)| chunk.clone());
+        self.put(chunks()).await?;
+        self.sent_bytes += chunks().map(|(_, chunk)| chunk.len() as u64).sum::<u64>();
+        Ok(())
+    }
+
+    async fn put(&self, chunks: impl Iterator<Item = (Digest, Bytes)>) -> Result<Vec<u32>, CheckpointError> {
+        let chunks: Vec<v1::Chunk> = chunks.map(|(hash, data)| v1::Chunk { hash: hash.to_bytes(), data }).collect();
+        if chunks.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (Checkpoints { cluster, log, .. }, log_id) = (&self.checkpoints, self.checkpoints.log_id().await?);
+        let request =
+            || v1::PutChunksRequest { log: log.to_string(), log_id, upload: self.id.get(), chunks: chunks.clone() };
+        let call = |channel| async { CheckpointsClient::new(channel).put_chunks(request()).await };
+        let answer = cluster.call(self.checkpoints.leader(), call).await;
+        Ok(answer.map_err(|error| CheckpointError::of_harmless(log, error))?.value.missing)
+    }
+
+    async fn commit(&self, root: Digest) -> Result<Checkpoint, CheckpointError> {
+        let (Checkpoints { cluster, log, .. }, log_id) = (&self.checkpoints, self.checkpoints.log_id().await?);
+        let (upload, bytes, root) = (self.id.get(), self.bytes, root.to_bytes());
+        let request =
+            || v1::CommitCheckpointRequest { log: log.to_string(), log_id, upload, bytes, root: root.clone() };
+        let call = |channel| async { CheckpointsClient::new(channel).commit_checkpoint(request()).await };
+        let began = cluster.now();
+        let limit = cluster.config.retry_timeout.saturating_add(Duration::from_millis(bytes / SLOWEST_COPY));
+        let mut attempts = 0;
+        loop {
+            let answer = match cluster.call(self.checkpoints.leader(), call).await {
+                Ok(answer) => answer,
+                // A lost attempt of an earlier call may have committed it.
+                Err(error) if attempts > 0 => return Err(CheckpointError::of(log, error.with_maybe_done(true))),
+                Err(error) => return Err(CheckpointError::of(log, error)),
+            };
+            if let Some(checkpoint) = answer.value.checkpoint {
+                let malformed =
+                    |error| RequestError::Protocol { address: answer.address, violation: format!("{error}") };
+                return Ok(checkpoint.try_into().map_err(malformed)?);
+            }
+            attempts += 1;
+            let waited = cluster.now().saturating_sub(began);
+            if waited >= limit {
+                return Err(RequestError::Unavailable { waited, attempts, maybe_done: true, last: None }.into());
+            }
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Errors of checkpoints and of resync sessions.
+
+use std::io;
+use std::sync::Arc;
+
+use quipu_protocol::v1::checkpoint_refused::Reason;
+use quipu_protocol::v1::error::Kind;
+use quipu_protocol::{CheckpointId, LogId, LogName, Offset};
+
+use super::operation::operation_error;
+use super::{CallError, ReadError};
+
+operation_error! {
+    /// Error of an operation on a checkpoint. After an unknown outcome, list the checkpoints.
+    CheckpointError on a log {
+        /// The log does not have the records from the checkpoint's offset on.
+        #[error("the offset of a checkpoint must be from {start} to {end}, which are the log's start and end")]
+        OutOfRange {
+            /// The log's start.
+            start: Offset,
+            /// The log's end.
+            end: Offset,
+        },
+        /// The checkpoint was deleted, or its upload has ended: it was idle for 10 minutes, eight
+        /// newer ones have begun, or a forced trim has passed it.
+        #[error("checkpoint {id} was deleted, or its upload has ended")]
+        Gone {
+            /// Its id.
+            id: CheckpointId,
+        },
+        /// The log has as many checkpoints with higher offsets as it keeps.
+        #[error("the log keeps only checkpoints with higher offsets: see its keep_checkpoints")]
+        Superseded,
+        /// No replica has an intact copy of one of its chunks. Upload it again.
+        #[error("no replica has an intact copy of a chunk of checkpoint {id}")]
+        ChunkMissing {
+            /// Its id.
+            id: CheckpointId,
+        },
+        /// The state has more chunks than a checkpoint may have. With chunks of the default size, it
+        /// has more than 512 GiB.
+        #[error("the checkpoint has too many chunks after {bytes} bytes")]
+        TooLarge {
+            /// Size of the state so far.
+            bytes: u64,
+        },
+        /// An earlier write of this upload or download has failed or was dropped. Begin another one.
+        #[error("an earlier write did not finish: begin another upload or download")]
+        Interrupted,
+        /// A reader or writer of the caller has failed.
+        #[error("cannot read or write the state")]
+        Io(#[source] Arc<io::Error>),
+    }
+}
+
+impl CheckpointError {
+    fn refused(_: &LogName, kind: &Kind) -> Option<Self> {
+        match kind {
+            Kind::OutOfRange(range) => {
+                Some(Self::OutOfRange { start: Offset::new(range.start), end: Offset::new(range.end) })
+            }
+            Kind::CheckpointRefused(refused) => match (refused.reason(), CheckpointId::new(refused.id)) {
+                (Reason::Gone, id) => Some(Self::Gone { id }),
+                (Reason::ChunkMissing, id) => Some(Self::ChunkMissing { id }),
+                (Reason::Superseded, _) => Some(Self::Superseded),
+                (Reason::Unspecified, _) => None,
+            },
+            _ => None,
+        }
+    }
+
+    /// Converts the error of a call that neither creates nor deletes a checkpoint.
+    pub(crate) fn of_harmless(log: &LogName, error: CallError) -> Self {
+        Self::of(log, error.with_maybe_done(false))
+    }
+}
+
+impl From<io::Error> for CheckpointError {
+    fn from(error: io::Error) -> Self {
+        Self::Io(Arc::new(error))
+    }
+}
+
+/// Error of a resync session.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ResyncError {
+    /// The records that the state needs were trimmed, and no checkpoint replaces them.
+    #[error("cannot catch up: offset {next} is needed, the log starts at {start}, and it has no checkpoint")]
+    CannotCatchUp {
+        /// Offset of the next record that the state needs.
+        next: Offset,
+        /// The log's start.
+        start: Offset,
+    },
+    /// The state is not made of this log's records. Discard it, and begin without a position.
+    #[error("the state has diverged from the log: {0}")]
+    Diverged(Divergence),
+    /// The session has returned a checkpoint, which was not read to its end, and the log has no
+    /// checkpoint any more. Discard the state, and begin without a position.
+    #[error("the checkpoint was deleted while it was read, and the log has no other one")]
+    CheckpointGone,
+    /// A read has failed.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+}
+
+/// Difference between a state and a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Divergence {
+    /// The state belongs to a log that was deleted. It shares no record with this one.
+    #[error("it belongs to the log with the id {saved}, and the log of that name has the id {present}")]
+    OtherLog {
+        /// Id in the state's position.
+        saved: LogId,
+        /// Id of the log that has the name now.
+        present: LogId,
+    },
+    /// The state has records that the log does not have. It differs from `end` on, or earlier.
+    #[error("it is at offset {next}, and the log ends at {end}")]
+    BeyondEnd {
+        /// Offset of the next record that the state needs.
+        next: Offset,
+        /// The log's end.
+        end: Offset,
+    },
+    /// The last record of the state is not the log's. It differs from there on, or earlier.
+    #[error("its record at offset {offset} has another hash than the log's")]
+    OtherRecord {
+        /// Offset of that record.
+        offset: Offset,
+    },
+}
+
+impl ResyncError {
+    /// True if the same call may succeed later. A session then continues where it was.
+    pub const fn is_retryable(&self) -> bool {
+        matches!(self, Self::Read(error) if error.is_retryable())
+    }
+
+    /// Always true: a session changes nothing in the cluster.
+    pub const fn has_no_side_effects(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,65 @@
+//! The resync sessions of a cluster, for operators.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use quipu_protocol::v1::resync_client::ResyncClient;
+use quipu_protocol::v1::session::Phase;
+use quipu_protocol::{NodeId, Offset, v1};
+
+use super::ResyncPhase;
+use crate::cluster::{CallError, Target};
+use crate::{Client, NodeState, RequestError};
+
+/// A resync session, as the node that it last read from sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SessionDescription {
+    /// Name of its client.
+    pub name: String,
+    /// Name of its log.
+    pub log: String,
+    /// That node.
+    pub node: NodeId,
+    /// Its phase.
+    pub phase: ResyncPhase,
+    /// Bytes of its plan that were sent to it.
+    pub done_bytes: u64,
+    /// Bytes of its plan that it needs.
+    pub total_bytes: u64,
+    /// Next offset to send; `None` while it reads a checkpoint.
+    pub next: Option<Offset>,
+    /// Records from there to the log's end on that node.
+    pub lag: Option<u64>,
+}
+
+impl Client {
+    /// Returns the resync sessions that read now, or have within the last 3 s, by log and name. Asks
+    /// all nodes that are up.
+    pub async fn resync_sessions(&self) -> Result<Vec<SessionDescription>, RequestError> {
+        let nodes = self.status().await?.nodes.into_iter().filter(|node| node.state == NodeState::Up);
+        let ask = |node: NodeId| async move {
+            let call = |channel| async { ResyncClient::new(channel).list_sessions(v1::ListSessionsRequest {}).await };
+            let answer = self.cluster().call(Target::Node(node), call).await.map_err(CallError::into_request_error)?;
+            Ok::<_, RequestError>(answer.value.sessions.into_iter().map(move |session| (node, session)))
+        };
+        let answers: Result<Vec<_>, _> = join_all(nodes.map(|node| ask(node.id))).await.into_iter().collect();
+        let mut all: Vec<(NodeId, v1::Session)> = answers?.into_iter().flatten().collect();
+        // The newest report of each session comes last, and replaces the others.
+        all.sort_by_key(|(_, session)| (std::cmp::Reverse(session.idle_ms), session.phase));
+        let sessions: BTreeMap<_, _> = all.into_iter().map(|(node, session)| describe(node, session)).collect();
+        Ok(sessions.into_values().collect())
+    }
+}
+
+fn describe(node: NodeId, session: v1::Session) -> ((String, String, u64), SessionDescription) {
+    let phase = match session.phase() {
+        Phase::Checkpoint => ResyncPhase::Checkpoint,
+        Phase::Records | Phase::Unspecified => ResyncPhase::Records,
+        Phase::Live => ResyncPhase::Live,
+    };
+    let v1::Session { report, log, next, end, .. } = session;
+    let v1::SessionReport { id, name, done_bytes, total_bytes } = report.unwrap_or_default();
+    let (next, lag) =
+        (phase != ResyncPhase::Checkpoint).then_some((Offset::new(next), end.saturating_sub(next))).unzip();
+    ((log.clone(), name.clone(), id), SessionDescription { name, log, node, phase, done_bytes, total_bytes, next, lag })
+}

@@ -1,0 +1,308 @@
+//! Resync sessions: bring a state from any position to the end of its log, and keep it there.
+//!
+//! ```text
+//!   position, or none ─▶ plan ─▶ checkpoint, if needed ─▶ records to the planned end ─▶ live
+//!                         ▲            │ not read to its end      │ trimmed meanwhile    │
+//!                         └────────────┴──────────────────────────┴──────────────────────┘
+//! ```
+//!
+//! The client has all state of a session. Up to the planned end, it makes background reads from
+//! followers. Then it follows the leader like any reader, so that it catches up with any rate of appends.
+
+mod listing;
+mod plan;
+mod position;
+mod speed;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use quipu_protocol::{LogName, Offset, SessionName, point, v1};
+
+use crate::checkpoints::Transfer;
+use crate::{
+    Barrier, CheckpointDownload, Client, Consistency, LogRef, ReadError, ReadFrom, ReadRecord, Reader, ReaderConfig,
+    ResyncError,
+};
+use plan::Origin;
+use speed::Speed;
+
+pub use listing::SessionDescription;
+pub use plan::ResyncPlan;
+pub use position::ResyncPosition;
+
+/// Configuration of a resync session.
+#[derive(Clone, Debug)]
+pub struct ResyncConfig {
+    /// Name of the client, which operators see in `quipu resync list` and in metrics.
+    pub name: SessionName,
+    /// Follows the log after the planned end, instead of ending there. Default: true.
+    pub follow: bool,
+}
+
+impl ResyncConfig {
+    /// The defaults, for a client with this name.
+    pub const fn new(name: SessionName) -> Self {
+        Self { name, follow: true }
+    }
+}
+
+/// The next step of a state.
+pub enum ResyncEvent {
+    /// Replace the state by this checkpoint. If the download is dropped before its end, the next event
+    /// is a checkpoint again.
+    Checkpoint(Box<CheckpointDownload>),
+    /// Apply this record. It follows the last one, or the checkpoint, without a gap.
+    Record(ReadRecord),
+    /// The state includes everything that was acknowledged before the plan was made.
+    CaughtUp,
+}
+
+/// Phase of a resync session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ResyncPhase {
+    /// It reads a checkpoint.
+    Checkpoint,
+    /// It reads the records up to the planned end.
+    Records,
+    /// It has caught up.
+    Live,
+}
+
+/// Progress of a session in its present plan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ResyncProgress {
+    /// Its phase.
+    pub phase: ResyncPhase,
+    /// Bytes that were received.
+    pub done_bytes: u64,
+    /// These, and the bytes that remain. Reused parts of a checkpoint do not count.
+    pub total_bytes: u64,
+    /// Average speed of the last 5 to 10 s; `None` in the first 50 ms.
+    pub bytes_per_second: Option<u64>,
+    /// Time until it has caught up, at that speed or else at the plan's.
+    pub remaining_time: Duration,
+}
+
+/// A resync session; see [`Client::resync`].
+pub struct ResyncSession {
+    client: Client,
+    log: LogName,
+    config: ResyncConfig,
+    id: u64,
+    plan: ResyncPlan,
+    step: Step,
+    /// The state before `last`.
+    origin: Origin,
+    /// The last record that was returned since.
+    last: Option<ReadRecord>,
+    /// Bytes of the plan's checkpoint that were received.
+    checkpoint_bytes: u64,
+    /// Time of the first request for data of the plan.
+    began: Option<Duration>,
+    speed: Speed,
+}
+
+enum Step {
+    /// The plan is outdated.
+    Plan,
+    Begin,
+    Checkpoint(Arc<Transfer>),
+    Records(Reader),
+    Live(Reader),
+    Done,
+}
+
+impl Client {
+    /// Begins a session that brings a state up to date. `position` is that of the state; `None` for an
+    /// empty one.
+    ///
+    /// ```no_run
+    /// # use quipu_sdk::{Client, LogName, ResyncConfig, ResyncEvent, ResyncPosition};
+    /// # async fn example(client: &Client, log: &LogName, saved: Option<ResyncPosition>) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut state = Vec::new();
+    /// let mut session = client.resync(log, saved, ResyncConfig::new("cache-1".parse()?)).await?;
+    /// while let Some(event) = session.next().await? {
+    ///     match event {
+    ///         ResyncEvent::Checkpoint(mut download) => {
+    ///             state.clear();
+    ///             download.write_to(&mut state).await?;
+    ///         }
+    ///         ResyncEvent::Record(record) => state.extend(record.value.unwrap_or_default()),
+    ///         ResyncEvent::CaughtUp => println!("live at {:?}", session.position()),
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// At once if the state has diverged from the log, or cannot catch up.
+    pub async fn resync(
+        &self,
+        log: impl Into<LogRef<'_>>,
+        position: Option<ResyncPosition>,
+        config: ResyncConfig,
+    ) -> Result<ResyncSession, ResyncError> {
+        let (log, origin) = (log.into(), position.map_or(Origin::Empty, Origin::At));
+        Ok(ResyncSession {
+            plan: plan::make(self, log, origin).await?,
+            client: self.clone(),
+            log: log.name().clone(),
+            config,
+            id: self.cluster().environment.random.next(),
+            step: Step::Begin,
+            origin,
+            last: None,
+            checkpoint_bytes: 0,
+            began: None,
+            speed: Speed::default(),
+        })
+    }
+}
+
+impl ResyncSession {
+    /// The present plan. The session makes another one if the records or the checkpoint that it needs
+    /// are deleted.
+    pub const fn plan(&self) -> &ResyncPlan {
+        &self.plan
+    }
+
+    /// Position of the state after all events so far; `None` while it is empty, or while its checkpoint
+    /// was not read to the end. Hashes the last record.
+    pub fn position(&self) -> Option<ResyncPosition> {
+        match (&self.last, &self.step, self.origin) {
+            (Some(record), ..) => Some(ResyncPosition::after(self.plan.log, record)),
+            (_, Step::Checkpoint(transfer), _) => transfer.is_complete.load(Ordering::Relaxed).then(|| self.first()),
+            (.., Origin::At(position)) => Some(position),
+            (.., Origin::Empty | Origin::Unknown) => None,
+        }
+    }
+
+    /// Returns the next event; `None` after [`CaughtUp`](ResyncEvent::CaughtUp) if `follow` is false.
+    ///
+    /// Continues after failures of nodes. Dropping the future loses nothing. After a
+    /// [retryable](ResyncError::is_retryable) error, call it again.
+    pub async fn next(&mut self) -> Result<Option<ResyncEvent>, ResyncError> {
+        loop {
+            match &mut self.step {
+                Step::Plan => self.plan_again().await?,
+                Step::Begin => match self.download() {
+                    Some(download) => return Ok(Some(ResyncEvent::Checkpoint(Box::new(download)))),
+                    None => self.begin_records(),
+                },
+                Step::Checkpoint(transfer) if transfer.is_complete.load(Ordering::Relaxed) => {
+                    (self.checkpoint_bytes, self.began) = (transfer.received.load(Ordering::Relaxed), began(transfer));
+                    self.origin = Origin::At(self.first());
+                    self.begin_records();
+                }
+                Step::Checkpoint(_) => self.step = Step::Plan,
+                Step::Records(reader) | Step::Live(reader) => match reader.next().await {
+                    Ok(Some(record)) => {
+                        self.last = Some(record.clone());
+                        return Ok(Some(ResyncEvent::Record(record)));
+                    }
+                    Ok(None) => {
+                        self.begin_following();
+                        return Ok(Some(ResyncEvent::CaughtUp));
+                    }
+                    Err(ReadError::BelowStart { .. }) => self.step = Step::Plan,
+                    Err(error) => return Err(error.into()),
+                },
+                Step::Done => return Ok(None),
+            }
+        }
+    }
+
+    /// Returns the progress, and takes a sample for the speed. Call it between events, and between the
+    /// chunks of a checkpoint.
+    pub fn progress(&mut self) -> ResyncProgress {
+        let (plan, received) = (&self.plan, self.checkpoint_bytes);
+        let (phase, done_bytes, left) = match &self.step {
+            Step::Plan | Step::Begin if plan.checkpoint.is_some() => (ResyncPhase::Checkpoint, 0, plan.bytes()),
+            Step::Plan | Step::Begin => (ResyncPhase::Records, 0, plan.bytes()),
+            Step::Checkpoint(transfer) => {
+                self.began = began(transfer);
+                let [received, remaining] =
+                    [&transfer.received, &transfer.remaining].map(|it| it.load(Ordering::Relaxed));
+                (ResyncPhase::Checkpoint, received, remaining.saturating_add(plan.record_bytes))
+            }
+            Step::Records(reader) => {
+                let read = reader.bytes().min(plan.record_bytes);
+                (ResyncPhase::Records, received + read, plan.record_bytes - read)
+            }
+            Step::Live(_) | Step::Done => (ResyncPhase::Live, received.saturating_add(plan.record_bytes), 0),
+        };
+        let now = self.client.cluster().now();
+        let bytes_per_second = self.began.and_then(|began| self.speed.sample(began, now, done_bytes));
+        let remaining_time =
+            plan::time_for(left, bytes_per_second.filter(|it| *it > 0).unwrap_or(plan.bytes_per_second));
+        ResyncProgress {
+            phase,
+            done_bytes,
+            total_bytes: done_bytes.saturating_add(left),
+            bytes_per_second,
+            remaining_time,
+        }
+    }
+
+    async fn plan_again(&mut self) -> Result<(), ResyncError> {
+        point!("resync-planned-again");
+        let origin = self.position().map_or(self.origin, Origin::At);
+        self.plan = plan::make(&self.client, self.log(), origin).await?;
+        (self.step, self.checkpoint_bytes, self.began, self.speed) = (Step::Begin, 0, None, Speed::default());
+        Ok(())
+    }
+
+    /// Begins the download of the plan's checkpoint, if it has one.
+    fn download(&mut self) -> Option<CheckpointDownload> {
+        let download =
+            CheckpointDownload::new(self.client.checkpoints(self.log()), self.plan.checkpoint?, Some(self.report(0)));
+        (self.step, self.origin, self.last) = (Step::Checkpoint(download.transfer()), Origin::Unknown, None);
+        Some(download)
+    }
+
+    fn begin_records(&mut self) {
+        let ResyncPlan { log, records, .. } = self.plan;
+        self.began.get_or_insert(self.client.cluster().now());
+        let config = ReaderConfig {
+            max_records: Some(records.count()),
+            consistency: Consistency::Local,
+            after: Some(Barrier { log, end: records.end() }),
+            ..ReaderConfig::default()
+        };
+        self.step = Step::Records(self.reader(records.start(), config, 0));
+    }
+
+    fn begin_following(&mut self) {
+        let config = ReaderConfig { follow: true, ..ReaderConfig::default() };
+        let reader = self.config.follow.then(|| self.reader(self.plan.records.end(), config, self.plan.record_bytes));
+        self.step = reader.map_or(Step::Done, Step::Live);
+    }
+
+    fn reader(&self, from: Offset, config: ReaderConfig, record_bytes: u64) -> Reader {
+        let config = ReaderConfig { from: ReadFrom::Offset(from), ..config };
+        Reader::new(Arc::clone(self.client.cluster()), self.log(), config).in_session(self.report(record_bytes))
+    }
+
+    /// The report for nodes, after so many bytes of the plan's records.
+    fn report(&self, record_bytes: u64) -> v1::SessionReport {
+        let [done_bytes, total_bytes] =
+            [record_bytes, self.plan.record_bytes].map(|it| it.saturating_add(self.checkpoint_bytes));
+        v1::SessionReport { id: self.id, name: self.config.name.to_string(), done_bytes, total_bytes }
+    }
+
+    /// The position before the plan's records.
+    fn first(&self) -> ResyncPosition {
+        ResyncPosition { log: self.plan.log, next: self.plan.records.start(), last_record: None }
+    }
+
+    fn log(&self) -> LogRef<'_> {
+        LogRef::new(&self.log, self.plan.log)
+    }
+}
+
+fn began(transfer: &Transfer) -> Option<Duration> {
+    Some(transfer.began_micros.load(Ordering::Relaxed)).filter(|micros| *micros > 0).map(Duration::from_micros)
+}

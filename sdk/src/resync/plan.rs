@@ -1,0 +1,129 @@
+//! Compares a state's position with its log, and chooses the way to the log's end.
+
+use std::time::Duration;
+
+use quipu_protocol::v1::resync_client::ResyncClient;
+use quipu_protocol::{Checkpoint, LogId, LogName, Offset, OffsetRange, v1};
+
+use super::ResyncPosition;
+use crate::checkpoints::Listed;
+use crate::cluster::Target;
+use crate::reader::read_error;
+use crate::{Client, Divergence, LogRef, ReadError, ReadFrom, Reader, ReaderConfig, ResyncError};
+
+/// The way from a state to the end of its log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ResyncPlan {
+    /// Id of the log.
+    pub log: LogId,
+    /// Checkpoint that replaces the state first, if one is needed or saves bytes.
+    pub checkpoint: Option<Checkpoint>,
+    /// Records that follow, up to the log's end at the time of the plan.
+    pub records: OffsetRange,
+    /// Size of their batches in bytes, about.
+    pub record_bytes: u64,
+    /// Rate of a node's background reads while it replicates appends. An idle node is faster.
+    pub bytes_per_second: u64,
+}
+
+impl ResyncPlan {
+    /// Bytes to receive, unless parts of the checkpoint are [reused](crate::CheckpointDownload::reuse).
+    pub fn bytes(&self) -> u64 {
+        self.record_bytes.saturating_add(self.checkpoint.map_or(0, |checkpoint| checkpoint.bytes))
+    }
+
+    /// Time for these bytes at [that rate](Self::bytes_per_second).
+    pub fn estimated_time(&self) -> Duration {
+        time_for(self.bytes(), self.bytes_per_second)
+    }
+}
+
+pub(super) fn time_for(bytes: u64, per_second: u64) -> Duration {
+    Duration::from_millis(u64::try_from(u128::from(bytes) * 1_000 / u128::from(per_second.max(1))).unwrap_or(u64::MAX))
+}
+
+/// The state for which a plan is made.
+#[derive(Clone, Copy)]
+pub(super) enum Origin {
+    Empty,
+    At(ResyncPosition),
+    /// The caller has begun to replace it by a checkpoint.
+    Unknown,
+}
+
+pub(super) async fn make(client: &Client, log: LogRef<'_>, origin: Origin) -> Result<ResyncPlan, ResyncError> {
+    let mut start = None;
+    loop {
+        let listed = client.checkpoints(log).listed().await;
+        let listed = listed.map_err(|error| read_error(log.name(), error.with_maybe_done(false), None))?;
+        // A trim may overtake the plan. Each repetition needs another one.
+        let has_moved = start.replace(listed.range.start()) < Some(listed.range.start());
+        match (Planner { client, name: log.name(), listed }).plan(origin).await {
+            Err(ResyncError::Read(ReadError::BelowStart { .. })) if has_moved => {}
+            planned => return planned,
+        }
+    }
+}
+
+struct Planner<'a> {
+    client: &'a Client,
+    name: &'a LogName,
+    listed: Listed,
+}
+
+impl Planner<'_> {
+    async fn plan(&self, origin: Origin) -> Result<ResyncPlan, ResyncError> {
+        let (start, newest) = (self.listed.range.start(), self.listed.checkpoints.last().copied());
+        let (checkpoint, next) = match (origin, newest) {
+            (Origin::At(position), _) => {
+                self.compare(position).await?;
+                let ahead = newest.filter(|checkpoint| checkpoint.offset > position.next);
+                match ahead {
+                    Some(checkpoint) if position.next < start => (ahead, checkpoint.offset),
+                    Some(checkpoint)
+                        if checkpoint.bytes < self.count(position.next, checkpoint.offset).await?.bytes =>
+                    {
+                        (ahead, checkpoint.offset)
+                    }
+                    _ => (None, position.next),
+                }
+            }
+            (_, Some(checkpoint)) => (newest, checkpoint.offset),
+            (Origin::Empty, None) => (None, Offset::ZERO),
+            (Origin::Unknown, None) => return Err(ResyncError::CheckpointGone),
+        };
+        if next < start {
+            return Err(ResyncError::CannotCatchUp { next, start });
+        }
+        let records = OffsetRange::new(next, self.listed.range.end());
+        let v1::CountBytesResponse { bytes, bytes_per_second } = self.count(next, records.end()).await?;
+        Ok(ResyncPlan { log: self.listed.log, checkpoint, records, record_bytes: bytes, bytes_per_second })
+    }
+
+    /// Checks that the state at `position` is made of this log, as far as the log can tell.
+    async fn compare(&self, position: ResyncPosition) -> Result<(), ResyncError> {
+        let (Listed { log, range, .. }, ResyncPosition { next, .. }) = (&self.listed, position);
+        if position.log != *log {
+            return Err(ResyncError::Diverged(Divergence::OtherLog { saved: position.log, present: *log }));
+        }
+        if next > range.end() {
+            return Err(ResyncError::Diverged(Divergence::BeyondEnd { next, end: range.end() }));
+        }
+        let Some(expected) = position.last_record.filter(|_| next > range.start()) else { return Ok(()) };
+        let offset = Offset::new(next.get() - 1);
+        let config = ReaderConfig { from: ReadFrom::Offset(offset), max_records: Some(1), ..ReaderConfig::default() };
+        let mut reader = Reader::new(self.client.cluster().clone(), LogRef::new(self.name, *log), config);
+        match reader.next().await? {
+            Some(record) if record.digest() == expected => Ok(()),
+            _ => Err(ResyncError::Diverged(Divergence::OtherRecord { offset })),
+        }
+    }
+
+    async fn count(&self, from: Offset, to: Offset) -> Result<v1::CountBytesResponse, ReadError> {
+        let (log, log_id) = (self.name, self.listed.log.get());
+        let request = || v1::CountBytesRequest { log: log.to_string(), log_id, from: from.get(), to: to.get() };
+        let call = |channel| async { ResyncClient::new(channel).count_bytes(request()).await };
+        let answer = self.client.cluster().call(Target::Leader(log.clone()), call).await;
+        Ok(answer.map_err(|error| read_error(log, error.with_maybe_done(false), Some(from)))?.value)
+    }
+}

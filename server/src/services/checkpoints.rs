@@ -1,0 +1,102 @@
+//! Checkpoints: uploads, the list, and reads of chunks.
+
+use bytes::Bytes;
+use quipu_protocol::chunk_list::MAX_CHUNKS_PER_CALL;
+use quipu_protocol::v1::checkpoint_refused::Reason;
+use quipu_protocol::v1::session::Phase;
+use quipu_protocol::{Checkpoint, CheckpointId, Digest, LogId, Offset, OffsetRange, v1};
+use quipu_raft::{CheckpointError, CheckpointRefusal};
+
+use super::log::{Log, LogRef};
+use super::sessions::{Report, SessionRead};
+use super::{SharedNode, background, error_mapping};
+
+/// Begins an upload of the state before `offset`.
+pub(crate) async fn begin(
+    shared: &SharedNode,
+    log: LogRef,
+    offset: Offset,
+    request_id: u64,
+) -> Result<(LogId, CheckpointId), v1::Error> {
+    let log = Log::find(shared, log).await?;
+    match shared.node.begin_upload(log.replica()?, offset, request_id).await {
+        Ok(upload) => Ok((log.id(), upload)),
+        Err(CheckpointError::Refused(CheckpointRefusal::OutOfRange(range))) => {
+            Err(v1::Error::out_of_range(offset, range))
+        }
+        Err(error) => Err(refused(Some(&log), CheckpointId::default(), error)),
+    }
+}
+
+/// Stores chunks of `upload`. Returns the positions of those whose data is needed.
+pub(crate) async fn put(
+    shared: &SharedNode,
+    log: LogRef,
+    upload: CheckpointId,
+    chunks: Vec<(Digest, Option<Bytes>)>,
+) -> Result<Vec<u32>, v1::Error> {
+    if chunks.len() > MAX_CHUNKS_PER_CALL {
+        return Err(v1::Error::too_large("max_chunks_per_call", MAX_CHUNKS_PER_CALL as u64, chunks.len() as u64));
+    }
+    let log = Log::find(shared, log).await?;
+    shared.node.put_chunks(log.replica()?, upload, chunks).await.map_err(|error| refused(Some(&log), upload, error))
+}
+
+/// Turns `upload` into a checkpoint with this root and size; `None` if the call has to be repeated.
+pub(crate) async fn commit(
+    shared: &SharedNode,
+    log: LogRef,
+    upload: CheckpointId,
+    content: (Digest, u64),
+) -> Result<Option<Checkpoint>, v1::Error> {
+    let log = Log::find(shared, log).await?;
+    let committed = shared.node.commit_checkpoint(log.replica()?, upload, content).await;
+    committed.map_err(|error| refused(Some(&log), upload, error))
+}
+
+/// Returns a log's checkpoints and its readable range.
+pub(crate) async fn list(shared: &SharedNode, log: LogRef) -> Result<(LogId, Vec<Checkpoint>, OffsetRange), v1::Error> {
+    let log = Log::find(shared, log).await?;
+    let (checkpoints, range) = log.replica()?.checkpoints().await.map_err(|error| log.unanswered(error))?;
+    Ok((log.id(), checkpoints, range))
+}
+
+/// Deletes a checkpoint, or ends an upload. Returns true if it existed.
+pub(crate) async fn delete(shared: &SharedNode, log: LogRef, id: CheckpointId) -> Result<bool, v1::Error> {
+    let log = Log::find(shared, log).await?;
+    shared.node.delete_checkpoint(log.replica()?, id).await.map_err(|error| refused(Some(&log), id, error))
+}
+
+/// Returns a chunk of `checkpoint`, as a background read.
+pub(crate) async fn read_chunk(
+    shared: &SharedNode,
+    log: LogRef,
+    (checkpoint, hash): (CheckpointId, Digest),
+    session: Option<Report>,
+) -> Result<Bytes, v1::Error> {
+    let found = shared.node.local_log(&log.name, log.id).await;
+    let replica = found.map_err(|error| error_mapping::of_lookup_for_replica(shared, &log.name, error))?;
+    let session = session.and_then(|report| SessionRead::open(shared, report, log.name, Phase::Checkpoint));
+    let data = shared.node.read_chunk(replica.view(), checkpoint, hash).await;
+    let data = data.map_err(|error| refused(None, checkpoint, error))?;
+    background::admit(shared, data.len() as u64).await;
+    if let Some(session) = session {
+        session.on_answer(data.len() as u64, OffsetRange::default());
+    }
+    Ok(data)
+}
+
+/// Converts the error of a call to the upload or checkpoint `id`. `led` is set for calls to a leader.
+fn refused(led: Option<&Log>, id: CheckpointId, error: CheckpointError) -> v1::Error {
+    match (error, led) {
+        (CheckpointError::Refused(refusal @ CheckpointRefusal::Superseded { .. }), _) => {
+            v1::Error::checkpoint_refused(id, Reason::Superseded, refusal)
+        }
+        (CheckpointError::Refused(refusal), _) => v1::Error::checkpoint_refused(id, Reason::Gone, refusal),
+        (error @ CheckpointError::ChunkMissing(_), _) => v1::Error::checkpoint_refused(id, Reason::ChunkMissing, error),
+        (CheckpointError::Invalid(reason), _) => v1::Error::invalid_argument("chunks", reason),
+        (CheckpointError::Barrier(error), Some(log)) => log.unanswered(error),
+        (CheckpointError::Command(error), Some(log)) => log.refused(error),
+        (error, _) => v1::Error::unavailable(error),
+    }
+}

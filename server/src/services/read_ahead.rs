@@ -1,0 +1,70 @@
+//! Reads a log in large portions ahead of its answers, for background reads.
+//!
+//! The journal reads whole frames, which may be much larger than an answer. While one portion is sent,
+//! the disk reads the next one. So a reader needs memory for two portions.
+
+use futures_util::FutureExt as _;
+use futures_util::future::{MaybeDone, maybe_done};
+use quipu_protocol::Offset;
+use quipu_protocol::batch::PlacedBatch;
+use quipu_protocol::environment::BoxFuture;
+use quipu_raft::{LogHandle, ReadChunk, ReadError};
+
+/// Size of a portion in bytes, unless one entry is larger.
+const PORTION_BYTES: u64 = 4 << 20;
+
+/// The batches after the last answer of one reader.
+#[derive(Default)]
+pub(super) struct ReadAhead {
+    /// The rest of the present portion.
+    rest: Option<ReadChunk>,
+    /// The read of the next one, which yields `None` if it fails.
+    next: Option<MaybeDone<BoxFuture<'static, Option<ReadChunk>>>>,
+}
+
+impl ReadAhead {
+    /// Like [`LogHandle::read`]. `from` is the `next` of the last result.
+    pub(super) async fn read(
+        &mut self,
+        log: &mut LogHandle,
+        from: Offset,
+        max_bytes: u64,
+    ) -> Result<ReadChunk, ReadError> {
+        let mut chunk = match self.rest.take() {
+            Some(rest) => rest,
+            None => self.next_portion(log, from).await?,
+        };
+        let mut bytes = 0;
+        let is_beyond = |batch: &PlacedBatch| {
+            bytes += batch.len() as u64;
+            bytes > max_bytes
+        };
+        let count = chunk.batches.iter().position(is_beyond).map_or(chunk.batches.len(), |count| count.max(1));
+        if let Some(Ok(next)) = chunk.batches.get(count).map(PlacedBatch::base_offset) {
+            self.rest = Some(ReadChunk { batches: chunk.batches.split_off(count), ..chunk });
+            chunk.next = next;
+        }
+        Ok(chunk)
+    }
+
+    async fn next_portion(&mut self, log: &mut LogHandle, from: Offset) -> Result<ReadChunk, ReadError> {
+        let early = match self.next.take() {
+            Some(MaybeDone::Future(read)) => read.await,
+            Some(MaybeDone::Done(portion)) => portion,
+            Some(MaybeDone::Gone) | None => None,
+        };
+        let portion = match early {
+            Some(portion) => portion,
+            // The handle follows a replica that has fallen asleep or woken up, and reports other errors.
+            None => log.read(from, PORTION_BYTES).await?,
+        };
+        if portion.next < portion.range.end() {
+            let (view, next) = (log.view().clone(), portion.next);
+            let mut read = maybe_done(async move { view.read(next, PORTION_BYTES).await.ok() }.boxed());
+            // The first poll submits it to the disk.
+            (&mut read).now_or_never();
+            self.next = Some(read);
+        }
+        Ok(portion)
+    }
+}

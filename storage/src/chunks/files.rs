@@ -1,0 +1,149 @@
+//! Files of the chunks of one log.
+//!
+//! ```text
+//!   chunks/7/           the log with the id 7
+//!     3fa9…c1           a chunk, named by the hash of its data
+//!     3fa9…c1.new       the same while it is written
+//!     LAST-UPLOAD-12    empty; see the parent module
+//!
+//!   chunk    "QCHK"   version: u32   length: u64   data   zeros up to a multiple of 4 KiB
+//! ```
+//!
+//! Numbers are little-endian. A file gets its name after its content was fsynced.
+
+use std::io::{self, ErrorKind};
+
+use bytes::{Buf as _, Bytes};
+use quipu_protocol::chunk_list::MAX_CHUNK_BYTES;
+use quipu_protocol::{CheckpointId, Digest, LogId};
+
+use crate::disk::{Access, AlignedBuffer, Disk, is_unreadable, read_whole_file};
+
+pub(super) const ROOT: &str = "chunks";
+
+/// The magic number and the version.
+const PREFIX: &[u8; 8] = b"QCHK\x01\0\0\0";
+const HEADER_BYTES: usize = PREFIX.len() + size_of::<u64>();
+const UNFINISHED: &str = ".new";
+const MARK: &str = "LAST-UPLOAD-";
+
+/// The directory of one log.
+#[derive(Clone, Copy)]
+pub(super) struct Directory<'a> {
+    pub(super) disk: &'a dyn Disk,
+    pub(super) log: LogId,
+}
+
+/// Content of a directory.
+#[derive(Default)]
+pub(super) struct Listing {
+    pub(super) chunks: Vec<Digest>,
+    pub(super) marks: Vec<CheckpointId>,
+    /// Names of the files of interrupted writes.
+    unfinished: Vec<String>,
+}
+
+/// Result of reading a chunk.
+pub(super) enum Found {
+    Intact(Bytes),
+    Damaged,
+    Missing,
+}
+
+impl Directory<'_> {
+    fn path(self) -> String {
+        format!("{ROOT}/{}", self.log)
+    }
+
+    fn file(self, name: impl std::fmt::Display) -> String {
+        format!("{ROOT}/{}/{name}", self.log)
+    }
+
+    pub(super) fn create(self) -> io::Result<()> {
+        self.disk.create_directory(&self.path())
+    }
+
+    pub(super) fn sync(self) -> io::Result<()> {
+        self.disk.sync_directory(&self.path())
+    }
+
+    /// Lists the files, apart from those that this module does not create.
+    pub(super) fn list(self) -> io::Result<Listing> {
+        let mut listing = Listing::default();
+        for name in unless_missing(self.disk.list(&self.path()))? {
+            listing.chunks.extend(name.parse::<Digest>());
+            listing.marks.extend(name.strip_prefix(MARK).and_then(|id| id.parse().ok()).map(CheckpointId::new));
+            listing.unfinished.extend(name.ends_with(UNFINISHED).then_some(name));
+        }
+        Ok(listing)
+    }
+
+    pub(super) fn read(self, hash: Digest) -> io::Result<Found> {
+        let content = match read_whole_file(self.disk, &self.file(hash)) {
+            Err(error) if is_unreadable(&error) || error.kind() == ErrorKind::FileTooLarge => {
+                return Ok(Found::Damaged);
+            }
+            content => content?,
+        };
+        let Some(content) = content.map(Bytes::from_owner) else { return Ok(Found::Missing) };
+        Ok(data_of(content).filter(|data| Digest::of(data) == hash).map_or(Found::Damaged, Found::Intact))
+    }
+
+    /// Writes a chunk, in place of a damaged copy. Its name is durable after [`sync`](Self::sync).
+    pub(super) fn write(self, hash: Digest, data: &[u8]) -> io::Result<()> {
+        let mut content = AlignedBuffer::with_capacity(HEADER_BYTES + data.len() + crate::disk::ALIGNMENT);
+        for part in [&PREFIX[..], &(data.len() as u64).to_le_bytes(), data] {
+            content.extend_from_slice(part);
+        }
+        content.pad();
+        let unfinished = self.file(format_args!("{hash}{UNFINISHED}"));
+        unless_missing(self.disk.remove(&unfinished))?;
+        let file = self.disk.create(&unfinished, Access::Buffered)?;
+        let written = self.disk.write_at(file, 0, &content).and_then(|()| self.disk.sync(file));
+        self.disk.close(file);
+        let named = written.and_then(|()| self.disk.rename(&unfinished, &self.file(hash)));
+        // If this fails too, the next collection removes the file.
+        named.inspect_err(|_| drop(self.disk.remove(&unfinished)))
+    }
+
+    pub(super) fn remove(self, hash: Digest) -> io::Result<()> {
+        unless_missing(self.disk.remove(&self.file(hash)))
+    }
+
+    /// Replaces the mark `old`, or creates the first one if that is 0. Durable after [`sync`](Self::sync).
+    pub(super) fn move_mark(self, old: CheckpointId, new: CheckpointId) -> io::Result<()> {
+        let [from, to] = [old, new].map(|id| self.file(format_args!("{MARK}{id}")));
+        match self.disk.rename(&from, &to) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                self.disk.create(&to, Access::Buffered).map(|file| self.disk.close(file))
+            }
+            renamed => renamed,
+        }
+    }
+
+    pub(super) fn remove_unfinished(self, listing: &Listing) -> io::Result<()> {
+        listing.unfinished.iter().try_for_each(|name| self.disk.remove(&self.file(name)))
+    }
+
+    /// Removes up to `most` files, and then the directory. Returns true once it is gone.
+    pub(super) fn remove_some(self, most: usize) -> io::Result<bool> {
+        let names = unless_missing(self.disk.list(&self.path()))?;
+        names.iter().take(most).try_for_each(|name| self.disk.remove(&self.file(name)))?;
+        if names.len() <= most {
+            unless_missing(self.disk.remove_directory(&self.path()))?;
+        }
+        Ok(names.len() <= most)
+    }
+}
+
+/// The data in the content of a file; `None` if its header is damaged.
+fn data_of(mut content: Bytes) -> Option<Bytes> {
+    let mut header = content.strip_prefix(PREFIX)?;
+    let length = usize::try_from(header.try_get_u64_le().ok()?).ok()?;
+    (length <= MAX_CHUNK_BYTES.min(header.len())).then(|| content.split_off(HEADER_BYTES).split_to(length))
+}
+
+/// Treats a missing file or directory as an empty result.
+pub(super) fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
+    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(T::default()) } else { Err(error) })
+}

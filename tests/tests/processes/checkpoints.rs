@@ -1,0 +1,178 @@
+//! Checkpoints: their commands, their files, and faults of these.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::PathBuf;
+
+use quipu_sdk::{CheckpointError, ChunkSize, Digest, LogConfig, LogId, Offset};
+use quipu_tests::{Cluster, Node, eventually};
+
+/// Bytes that look random, and follow from `seed`.
+pub(crate) fn state(seed: u64, bytes: u64) -> Vec<u8> {
+    let hash = |number: u64| *Digest::of(&(u128::from(seed) << 64 | u128::from(number)).to_le_bytes()).as_bytes();
+    (0..bytes / 32).map(hash).collect::<Vec<_>>().concat()
+}
+
+fn directory(node: &Node, log: LogId) -> PathBuf {
+    node.data_directory().join(format!("chunks/{log}"))
+}
+
+/// Names of the chunks of `log` on `node`.
+fn chunks(node: &Node, log: LogId) -> BTreeSet<String> {
+    let names = fs::read_dir(directory(node, log)).into_iter().flatten().flatten();
+    names
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .filter(|name| name.parse::<Digest>().is_ok())
+        .collect()
+}
+
+async fn all_have(cluster: &Cluster, log: LogId, expected: &BTreeSet<String>) {
+    eventually("each node has exactly the expected chunks", async || {
+        let other = cluster.nodes().iter().find(|node| chunks(node, log) != *expected);
+        other.map_or(Ok(()), |node| Err(format!("node {} has {:?}", node.id(), chunks(node, log))))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn put_and_get_transfer_only_the_chunks_that_the_other_side_lacks() {
+    let cluster = Cluster::start(3).await;
+    cluster.create("orders").await;
+    cluster.quipu(["append", "orders"]).input("a\n".repeat(10)).succeeds().await;
+    let (old, path) = (state(1, 8 << 20), cluster.directory().join("copy"));
+    let (new, file) = ([&old[..4 << 20], b"an insertion", &old[4 << 20..]].concat(), path.to_str().expect("text"));
+    let put = async |offset, state: &[u8]| {
+        let put = cluster.quipu(["checkpoint", "put", "orders", "--offset", offset, "--json"]).input(state);
+        put.succeeds().await.json()["transferred_bytes"].as_u64().expect("a number")
+    };
+    let get = async |id| {
+        let got = cluster.quipu(["checkpoint", "get", "orders", file, "--id", id, "--json"]).succeeds().await;
+        got.json()["transferred_bytes"].as_u64().expect("a number")
+    };
+    let (whole, changed) = (put("3", &old).await, put("7", &new).await);
+    assert!(whole > 8 << 20 && changed < 1 << 20, "{whole} and {changed} bytes");
+    assert_eq!([get("1").await, get("2").await], [whole, changed]);
+    assert!(fs::read(&path).expect("a file") == new);
+
+    // An interrupted download, which ends within a chunk.
+    fs::remove_file(&path).expect("a file");
+    fs::write(path.with_extension("partial"), &old[..5 << 20]).expect("is written");
+    assert!((3 << 20..4 << 20).contains(&get("1").await));
+    assert!(fs::read(&path).expect("a file") == old && !path.with_extension("partial").exists());
+    assert!(cluster.quipu(["checkpoint", "get", "orders"]).succeeds().await.bytes() == new);
+
+    let trim = || cluster.quipu(["log", "trim", "orders", "--to", "5"]);
+    trim().is_refused().await.complains_of("checkpoint 1 (from offset 3)");
+    cluster.quipu(["checkpoint", "delete", "orders", "1"]).succeeds().await.prints("deleted checkpoint 1 of orders\n");
+    trim().succeeds().await;
+    assert_eq!(cluster.quipu(["checkpoint", "list", "orders", "--json"]).succeeds().await.json()["offset"], 7);
+    cluster
+        .quipu(["checkpoint", "put", "orders", "--offset", "4"])
+        .input("x")
+        .is_refused()
+        .await
+        .complains_of("from 5 to 10");
+    cluster.quipu(["checkpoint", "get", "orders", "--id", "1"]).is_refused().await.complains_of("has no checkpoint 1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn upload_and_download_continue_after_kills_and_need_a_majority() {
+    let cluster = Cluster::start(3).await;
+    let log = cluster.create("orders").await;
+    // So many chunks need several lists.
+    let checkpoints = cluster.client().checkpoints(&log).with_chunk_size(ChunkSize::new(256).expect("in range"));
+    let state = state(1, 640 << 10);
+    let mut upload = checkpoints.upload(Offset::ZERO).await.expect("begins");
+    for half in state.chunks(320 << 10) {
+        upload.write(half).await.expect("is stored");
+        let killed = cluster.leader_of("orders").await.kill();
+        assert_eq!(checkpoints.list().await.expect("a list"), []);
+        killed.start().serves().await;
+    }
+    let checkpoint = upload.finish().await.expect("is committed").checkpoint;
+    cluster.kill_all();
+    let [one, other] = [1, 2].map(|number| cluster.node(number).start());
+    let (mut download, mut copy) = (checkpoints.download(checkpoint), Vec::new());
+    copy.extend(download.next().await.expect("is read").expect("a chunk"));
+    cluster.node(3).start().serves().await;
+    one.kill();
+    download.write_to(&mut copy).await.expect("is read");
+    assert!(copy == state);
+    other.kill();
+    let put = cluster.quipu(["checkpoint", "put", "orders", "--offset", "0", "--timeout", "1"]).input("x");
+    assert_eq!(put.run().await.code(), Some(4));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_replica_votes_only_with_all_chunks_and_damaged_ones_are_fetched_again() {
+    let cluster = Cluster::of(3).setting("storage.scrub_interval_ms", 1_000).start().await;
+    let log = cluster.create("orders").await;
+    let (id, state) = (cluster.describe("orders").await.log.id, state(1, 4 << 20));
+    let checkpoints = cluster.client().checkpoints(&log).with_chunk_size(ChunkSize::new(16 << 10).expect("in range"));
+    let checkpoint = checkpoints.put(Offset::ZERO, &state).await.expect("is committed").checkpoint;
+    let all = chunks(cluster.leader_of("orders").await, id);
+    let node = cluster.follower_of("orders").await;
+    let former = cluster.replica_of("orders", node).await;
+    node.kill().erase_data().start().serves().await;
+    cluster.is_whole("orders", 3, &[former].into()).await;
+    assert_eq!(chunks(node, id), all);
+
+    all_have(&cluster, id, &all).await;
+    let paths: Vec<PathBuf> = all.iter().take(2).map(|name| directory(node, id).join(name)).collect();
+    let intact: Vec<Vec<u8>> = paths.iter().map(|path| fs::read(path).expect("a chunk")).collect();
+    let mut flipped = intact[0].clone();
+    flipped[20] ^= 1;
+    fs::write(&paths[0], flipped).and_then(|()| fs::remove_file(&paths[1])).expect("is damaged");
+    let mut copy = Vec::new();
+    checkpoints.download(checkpoint).write_to(&mut copy).await.expect("is read");
+    assert!(copy == state);
+    eventually("both chunks are restored", async || {
+        let found: Vec<Vec<u8>> = paths.iter().filter_map(|path| fs::read(path).ok()).collect();
+        if found == intact { Ok(()) } else { Err("they differ".to_owned()) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn chunks_are_removed_with_their_checkpoint_upload_or_log_unless_an_upload_reuses_them() {
+    let cluster = Cluster::start(3).await;
+    let config = LogConfig { keep_checkpoints: Some(1), trim_to_checkpoint: true, ..LogConfig::default() };
+    let log = cluster.create_with("orders", config).await;
+    cluster.quipu(["append", "orders"]).input("a\n".repeat(10)).succeeds().await;
+    let (id, leader) = (cluster.describe("orders").await.log.id, cluster.leader_of("orders").await);
+    let checkpoints = cluster.client().checkpoints(&log).with_chunk_size(ChunkSize::new(256).expect("in range"));
+    let reused = state(1, 32 << 10);
+    let first = checkpoints.put(Offset::new(2), &reused).await.expect("is committed").checkpoint;
+    let of_first = chunks(leader, id);
+    let mut slow = checkpoints.upload(Offset::new(8)).await.expect("begins");
+    slow.write(&reused).await.expect("is stored");
+    let mut aborted = checkpoints.upload(Offset::new(9)).await.expect("begins");
+    aborted.write(&state(3, 32 << 10)).await.expect("is stored");
+    aborted.abort().await.expect("ends");
+    checkpoints.put(Offset::new(5), &[]).await.expect("is committed");
+    assert_eq!(
+        cluster.client().offsets(&log, quipu_sdk::Consistency::Linearizable).await.expect("offsets").start().get(),
+        5
+    );
+    eventually("the root of the first checkpoint is removed", async || {
+        let has_it = cluster.nodes().iter().any(|node| chunks(node, id).contains(&first.root.to_string()));
+        if has_it { Err("a node has it".to_owned()) } else { Ok(()) }
+    })
+    .await;
+    let gone = checkpoints.download(first).next().await;
+    assert!(matches!(gone, Err(CheckpointError::Gone { .. })), "{gone:?}");
+    assert_eq!(slow.finish().await.expect("is committed").checkpoint.root, first.root);
+    all_have(&cluster, id, &of_first).await;
+
+    let down = cluster.follower_of("orders").await.kill();
+    cluster.client().delete_log(&log).await.expect("is deleted");
+    down.start().serves().await;
+    eventually("the directories are removed", async || {
+        cluster
+            .nodes()
+            .iter()
+            .find(|node| directory(node, id).exists())
+            .map_or(Ok(()), |node| Err(format!("node {}", node.id())))
+    })
+    .await;
+}
