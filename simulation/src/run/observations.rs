@@ -28,6 +28,7 @@ impl Run<'_> {
                 failed: raft.failed_replicas(),
                 footprint: server.footprint(),
                 tasks: Tasks { calls, ..self.tasks_of(node) },
+                wake_ups: raft.wake_ups(),
                 recoveries: &|key| raft.recoveries(key),
                 entries: &|key, index| raft.journal().entry_id(key, index),
                 dropped: &|key| {

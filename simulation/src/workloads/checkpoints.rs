@@ -3,7 +3,7 @@
 //! The state at an offset follows from that offset. Its blocks have few versions, so that uploads
 //! reuse chunks of kept checkpoints, of deleted ones, and of each other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 use std::time::Duration;
 
@@ -24,8 +24,14 @@ const HASHES_PER_BLOCK: u64 = 32;
 /// Longest pause between the chunks of an upload and its commit. Replicas collect chunks meanwhile.
 const LONGEST_PAUSE_MS: u64 = 1_500;
 
-/// Offset and id of the newest acknowledged checkpoint, by log.
-pub(crate) type Newest = BTreeMap<LogName, (Offset, CheckpointId)>;
+/// Knowledge about checkpoints that the clients share.
+#[derive(Default)]
+pub(crate) struct Known {
+    /// Offset and id of the newest acknowledged checkpoint, by log.
+    newest: BTreeMap<LogName, (Offset, CheckpointId)>,
+    /// Uploads that a client has begun to commit or to end.
+    claimed: BTreeSet<(LogName, CheckpointId)>,
+}
 
 /// The state that includes the records before `offset`.
 pub(super) fn state_at(offset: Offset) -> Vec<u8> {
@@ -40,12 +46,17 @@ pub(super) fn state_at(offset: Offset) -> Vec<u8> {
 impl Context {
     /// The newest checkpoint of `log` that was acknowledged or listed so far.
     pub(super) fn newest_checkpoint(&self, log: &LogName) -> Option<(Offset, CheckpointId)> {
-        self.shared.checkpoints.lock().unwrap_or_else(PoisonError::into_inner).get(log).copied()
+        self.shared.checkpoints.lock().unwrap_or_else(PoisonError::into_inner).newest.get(log).copied()
+    }
+
+    /// Returns true once for each upload. Otherwise the end of an upload could delete its checkpoint.
+    fn claim_upload(&self, log: &LogName, id: CheckpointId) -> bool {
+        self.shared.checkpoints.lock().unwrap_or_else(PoisonError::into_inner).claimed.insert((log.clone(), id))
     }
 
     fn on_checkpoint(&self, log: &LogName, checkpoint: &Checkpoint) {
         let mut all = self.shared.checkpoints.lock().unwrap_or_else(PoisonError::into_inner);
-        let newest = all.entry(log.clone()).or_default();
+        let newest = all.newest.entry(log.clone()).or_default();
         *newest = (checkpoint.offset, checkpoint.id).max(*newest);
     }
 
@@ -89,8 +100,11 @@ pub(super) async fn run(context: Context, log: usize, keep: u32, pause_ms: u64) 
             crowd(&context, &log, &checkpoints).await;
         }
         // Abandoned uploads would stop all trims.
-        if context.below(4) == 0 {
-            end_uploads(&context, &log, 1).await;
+        if context.below(4) == 0
+            && let Some(id) =
+                uploads(&context, &log).await.into_iter().flatten().find(|id| context.claim_upload(&log, *id))
+        {
+            let _ = checkpoints.delete(id).await;
         }
         if let Some([oldest, _, ..]) = list(&context, &log).await.as_deref().filter(|_| context.below(4) == 0) {
             // It may or may not be gone now.
@@ -105,7 +119,7 @@ async fn upload(context: &Context, log: &LogName, checkpoints: &Checkpoints) -> 
     let mut upload = checkpoints.upload(offset).await?;
     upload.write(&state_at(offset)).await?;
     context.pause(if context.below(2) == 0 { LONGEST_PAUSE_MS } else { 1 }).await;
-    if context.below(8) == 0 {
+    if !context.claim_upload(log, upload.id()) || context.below(8) == 0 {
         return upload.abort().await;
     }
     context.on_checkpoint(log, &upload.finish().await?.checkpoint);
@@ -120,14 +134,17 @@ async fn crowd(context: &Context, log: &LogName, checkpoints: &Checkpoints) {
     join_all(uploads.into_iter().flatten().map(CheckpointUpload::abort)).await;
 }
 
-/// Ends at most `count` uploads of any client, those of the lowest offsets first. `None` after a failed call.
-async fn end_uploads(context: &Context, log: &LogName, count: usize) -> Option<()> {
+/// The uploads of all clients, those of the lowest offsets first; `None` after a failed call.
+async fn uploads(context: &Context, log: &LogName) -> Option<Vec<CheckpointId>> {
     let mut holds = context.client.describe_log(log).await.ok()?.holds;
     holds.sort_by_key(|usage| usage.hold.offset);
-    for upload in holds.iter().filter_map(|usage| usage.hold.cursor.strip_prefix("upload ")).take(count) {
-        context.client.checkpoints(log).delete(CheckpointId::new(upload.parse().ok()?)).await.ok()?;
-    }
-    Some(())
+    Some(
+        holds
+            .iter()
+            .filter_map(|it| it.hold.cursor.strip_prefix("upload ")?.parse().ok())
+            .map(CheckpointId::new)
+            .collect(),
+    )
 }
 
 /// Lists the checkpoints, and checks that the newest known one is there, or a newer one. No client
@@ -145,9 +162,12 @@ async fn list(context: &Context, log: &LogName) -> Option<Vec<Checkpoint>> {
 /// Ends all uploads, and reads all checkpoints of `log`. Returns them; `None` after a failed call.
 pub(crate) async fn settle(context: &Context, log: &LogName) -> Option<Vec<Checkpoint>> {
     let checkpoints = context.client.checkpoints(log);
-    // After this, the description includes all uploads.
+    // Wakes the log. The description may still be that of a replica that lags.
     list(context, log).await?;
-    end_uploads(context, log, usize::MAX).await?;
+    let (uploads, kept) = (uploads(context, log).await?, list(context, log).await?);
+    for id in uploads.into_iter().filter(|id| kept.iter().all(|checkpoint| checkpoint.id != *id)) {
+        checkpoints.delete(id).await.ok()?;
+    }
     let listed = list(context, log).await?;
     for checkpoint in &listed {
         let mut state = Vec::new();

@@ -90,9 +90,14 @@ impl RaftNode {
         let _same_voters = log.voters_lock().read_owned().await;
         let before = log.group().status();
         let whole = Chunks::Whole(Whole { upload: upload.get(), root: root.to_bytes(), bytes });
-        let is_secured = self.inner().secure_on_majority(log, &before.membership, whole).await?;
+        let secured = self.inner().secure_on_majority(log, &before.membership, whole).await;
+        if let Err(CheckpointError::ChunkMissing(_)) = secured {
+            // The usual reason: the upload has ended meanwhile, and its chunks were removed.
+            log.linearizable_range().await?;
+            renew(log, upload).await?;
+        }
         // The leader of another term may have changed the voters.
-        if !is_secured || log.group().status().term != before.term {
+        if !secured? || log.group().status().term != before.term {
             point!("checkpoint-commit-postponed");
             return Ok(None);
         }

@@ -36,8 +36,10 @@ impl GroupHistory {
             if status.term < old.term {
                 violated("term-never-goes-back", format!("term {} after {}", status.term, old.term));
             }
-            if index(status.committed) < index(old.committed) {
-                let (now, then) = (status.committed, old.committed);
+            // A replica that has slept knows again what it had applied, as after any restart.
+            let known = if before.wake_ups == observed.wake_ups { old.committed } else { old.applied };
+            if index(status.committed) < index(known) {
+                let (now, then) = (status.committed, known);
                 violated("commit-never-goes-back", format!("committed {now:?} after {then:?}"));
             }
             if index(status.applied) < index(old.applied) {
@@ -84,7 +86,15 @@ impl GroupHistory {
             self.votes_are_kept(key, &status, &mut violated);
         }
         let change = RoleChange { group: key.group, replica: key.replica, role: status.role, term: status.term };
-        let replica = Replica { node: observed.node, boot: observed.boot, recoveries, status, compared, unsure: false };
+        let replica = Replica {
+            node: observed.node,
+            boot: observed.boot,
+            recoveries,
+            wake_ups: observed.wake_ups,
+            status,
+            compared,
+            unsure: false,
+        };
         self.replicas.insert(key.replica, replica);
         changed.then_some(change)
     }

@@ -62,6 +62,8 @@ pub(crate) struct Replica {
     pub(crate) boot: u64,
     /// Number of its restarts after damage, in that process.
     recoveries: u64,
+    /// Number of wake-ups on its node, in that process.
+    wake_ups: u64,
     pub(crate) status: GroupStatus,
     /// Index up to which its committed entries were compared.
     compared: u64,
@@ -83,6 +85,8 @@ pub(crate) struct Observation<'a> {
     pub(crate) node: u64,
     /// Number of starts of the node.
     pub(crate) boot: u64,
+    /// Number of times that a sleeping replica was started, in this process.
+    pub(crate) wake_ups: u64,
     /// True if the node's copy may be damaged, and may lack data.
     pub(crate) in_doubt: bool,
     /// Replicas that run.

@@ -61,6 +61,7 @@ impl Group {
                 Ok(term.map(|term| EntryId { term: Term::new(*term), index }))
             },
             recoveries: &|_| 0,
+            wake_ups: 0,
             dropped: &|_| super::Dropped { purged: None, snapshot },
             followed: &|_| followed,
         };
