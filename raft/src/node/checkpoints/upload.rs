@@ -64,7 +64,7 @@ impl RaftNode {
             }
         }
         let (is_empty, part) = (hashes.is_empty(), Chunks::Part(Part { upload: upload.get(), hashes }));
-        if is_empty || self.inner().secure_on_majority(log, &log.group().status().membership, part).await? {
+        if is_empty || self.secure_upload(log, upload, &log.group().status().membership, part).await? {
             return Ok(missing);
         }
         Err(CheckpointError::Unavailable("a majority of the replicas has not stored the chunks yet".to_owned()))
@@ -90,14 +90,9 @@ impl RaftNode {
         let _same_voters = log.voters_lock().read_owned().await;
         let before = log.group().status();
         let whole = Chunks::Whole(Whole { upload: upload.get(), root: root.to_bytes(), bytes });
-        let secured = self.inner().secure_on_majority(log, &before.membership, whole).await;
-        if let Err(CheckpointError::ChunkMissing(_)) = secured {
-            // The usual reason: the upload has ended meanwhile, and its chunks were removed.
-            log.linearizable_range().await?;
-            renew(log, upload).await?;
-        }
+        let is_secured = self.secure_upload(log, upload, &before.membership, whole).await?;
         // The leader of another term may have changed the voters.
-        if !secured? || log.group().status().term != before.term {
+        if !is_secured || log.group().status().term != before.term {
             point!("checkpoint-commit-postponed");
             return Ok(None);
         }
@@ -108,6 +103,23 @@ impl RaftNode {
             CheckpointAnswer::Committed(checkpoint) => Ok(Some(checkpoint)),
             answer => unreachable!("the commit of a checkpoint was answered by {answer:?}"),
         }
+    }
+
+    /// See [`Inner::secure_on_majority`]. Reports an upload that has ended meanwhile as such, and not by
+    /// the chunks that were removed with it.
+    async fn secure_upload(
+        &self,
+        log: &LogReplica,
+        upload: CheckpointId,
+        membership: &Membership,
+        chunks: Chunks,
+    ) -> Result<bool, CheckpointError> {
+        let secured = self.inner().secure_on_majority(log, membership, chunks).await;
+        if let Err(CheckpointError::ChunkMissing(_)) = secured {
+            log.linearizable_range().await?;
+            renew(log, upload).await?;
+        }
+        secured
     }
 
     /// Deletes a checkpoint, or ends an upload. Returns true if it existed.
