@@ -34,7 +34,7 @@ const APPEND_ONE: usize = 0;
 const APPEND: &str = "/quipu.v1.Records/Append";
 const READ: &str = "/quipu.v1.Records/Read";
 /// Later calls, so that the ones above keep their numbers.
-const MORE: [&str; 27] = [
+const MORE: [&str; 28] = [
     "/quipu.v1.Records/OffsetAt",
     "/quipu.v1.Cluster/AlterLog",
     "/quipu.v1.Cluster/DeleteLog",
@@ -62,6 +62,7 @@ const MORE: [&str; 27] = [
     "/quipu.v1.Checkpoints/DeleteCheckpoint",
     "/quipu.v1.Resync/CountBytes",
     "/quipu.v1.Resync/ListSessions",
+    "/quipu.v1.Checkpoints/AbortUpload",
 ];
 const HEARTBEAT: &str = "/quipu.v1.ReaderGroups/Heartbeat";
 const FIRST_OF_MORE: usize = UNARY.len() + 2;
@@ -334,7 +335,7 @@ fn session() -> v1::SessionReport {
 }
 
 /// The calls that store, read and delete a checkpoint, and those of resync sessions.
-fn checkpoint_seeds() -> [Vec<u8>; 8] {
+fn checkpoint_seeds() -> [Vec<u8>; 9] {
     let list = |level, chunk: &Bytes| {
         let entries = vec![ChunkRef { hash: Digest::of(chunk), bytes: 5 }];
         ChunkList { entries, ..ChunkList::new(level, ChunkSize::default()) }.encode()
@@ -353,5 +354,6 @@ fn checkpoint_seeds() -> [Vec<u8>; 8] {
         v1::DeleteCheckpointRequest { log: log(), log_id, id: 1 }.encode_to_vec(),
         v1::CountBytesRequest { log: log(), log_id, from: 3, to: 4 }.encode_to_vec(),
         Vec::new(),
+        v1::AbortUploadRequest { log: log(), log_id, upload: 1 }.encode_to_vec(),
     ]
 }

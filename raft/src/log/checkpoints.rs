@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   begin ─▶ upload ─┬▶ commit ─▶ checkpoint ─┬▶ deleted
-//!             ▲  │   ├▶ deleted               ├▶ beyond keep_checkpoints
+//!             ▲  │   ├▶ aborted               ├▶ beyond keep_checkpoints
 //!       renew └──┘   ├▶ expired, or displaced └▶ a forced trim passes it
 //!                    └▶ a forced trim passes it
 //! ```
@@ -118,12 +118,8 @@ impl Checkpoints {
                 let root = root.map_err(|error| MachineError::new("the commit of a checkpoint", error.to_string()))?;
                 self.commit(commit, root, time.by_clock(time.now())).map(CheckpointAnswer::Committed)
             }
-            Action::Delete(id) => {
-                let before = self.kept.len() + self.uploads.len();
-                self.kept.retain(|checkpoint| checkpoint.id.get() != *id);
-                self.uploads.retain(|upload| upload.id.get() != *id);
-                Ok(CheckpointAnswer::Deleted(self.kept.len() + self.uploads.len() < before))
-            }
+            Action::Abort(id) => self.abort(CheckpointId::new(*id)).map(CheckpointAnswer::Aborted),
+            Action::Delete(id) => self.delete(CheckpointId::new(*id)).map(CheckpointAnswer::Deleted),
         })
     }
 
@@ -171,6 +167,26 @@ impl Checkpoints {
         self.kept.insert(place, checkpoint);
         self.kept.drain(..self.kept.len().saturating_sub(keep as usize));
         Ok(checkpoint)
+    }
+
+    /// Ends the upload `id`. Returns true if it was running.
+    fn abort(&mut self, id: CheckpointId) -> Result<bool, CheckpointRefusal> {
+        if self.get(id).is_some() {
+            return Err(CheckpointRefusal::AlreadyCommitted);
+        }
+        let was_running = self.expiry(id).is_some();
+        self.uploads.retain(|upload| upload.id != id);
+        Ok(was_running)
+    }
+
+    /// Deletes the checkpoint `id`. Returns true if it existed.
+    fn delete(&mut self, id: CheckpointId) -> Result<bool, CheckpointRefusal> {
+        if self.expiry(id).is_some() {
+            return Err(CheckpointRefusal::NotCommitted);
+        }
+        let existed = self.get(id).is_some();
+        self.kept.retain(|checkpoint| checkpoint.id != id);
+        Ok(existed)
     }
 
     /// Encodes them for a snapshot; `None` if the log never had an upload.

@@ -207,7 +207,9 @@ pub enum CheckpointAnswer {
     Running(CheckpointId),
     /// The checkpoint exists.
     Committed(Checkpoint),
-    /// True if there was something to delete.
+    /// True if the upload was running.
+    Aborted(bool),
+    /// True if the checkpoint existed.
     Deleted(bool),
 }
 
@@ -220,6 +222,12 @@ pub enum CheckpointRefusal {
     /// There is no such upload or checkpoint.
     #[error("it was deleted, or its upload has ended")]
     Gone,
+    /// The upload to abort has become a checkpoint.
+    #[error("its upload was committed, and cannot be aborted")]
+    AlreadyCommitted,
+    /// The checkpoint to delete is still an upload.
+    #[error("its upload is still running, and can only be aborted")]
+    NotCommitted,
     /// It would be deleted at once. Its upload has ended.
     #[error("the log keeps {keep} checkpoints (keep_checkpoints), and has as many with higher offsets")]
     Superseded {

@@ -1,4 +1,4 @@
-//! `quipu checkpoint`: puts, gets, lists and deletes the checkpoints of a log.
+//! `quipu checkpoint`: puts, gets, lists and deletes the checkpoints of a log, and aborts uploads.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -22,6 +22,7 @@ pub(crate) enum CheckpointCommand {
     Get(GetArguments),
     List(ListArguments),
     Delete(DeleteArguments),
+    Abort(AbortArguments),
 }
 
 /// Store a file as a checkpoint.
@@ -80,12 +81,25 @@ pub(crate) struct ListArguments {
     json: bool,
 }
 
-/// Delete a checkpoint, or end an upload. Succeeds if it does not exist.
+/// Delete a checkpoint. Succeeds if it does not exist.
+///
+/// Fails if the id belongs to a running upload: see quipu checkpoint abort.
 #[derive(Debug, Args)]
 pub(crate) struct DeleteArguments {
     #[arg(help = log_argument::HELP)]
     log: String,
-    /// Id of the checkpoint, or of an upload as quipu log describe shows it.
+    /// Id of the checkpoint.
+    id: u64,
+}
+
+/// End an upload. Succeeds if it has ended without a checkpoint.
+///
+/// Fails if the upload was committed meanwhile. Its checkpoint is kept.
+#[derive(Debug, Args)]
+pub(crate) struct AbortArguments {
+    #[arg(help = log_argument::HELP)]
+    log: String,
+    /// Id of the upload, as quipu log describe shows it.
     id: u64,
 }
 
@@ -114,6 +128,7 @@ impl CheckpointCommand {
             Self::Get(arguments) => get(arguments, client).await,
             Self::List(arguments) => list(&arguments, client).await,
             Self::Delete(arguments) => delete(&arguments, client).await,
+            Self::Abort(arguments) => abort(&arguments, client).await,
         }
     }
 }
@@ -229,8 +244,28 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
 
 async fn delete(arguments: &DeleteArguments, client: &Client) -> Result<(), Failure> {
     let (log, id) = (arguments.log.parse::<LogArgument>()?, CheckpointId::new(arguments.id));
-    let what = if client.checkpoints(&log).delete(id).await? { "deleted" } else { "there is no" };
+    let what = match client.checkpoints(&log).delete(id).await {
+        Ok(true) => "deleted",
+        Ok(false) => "there is no",
+        Err(error @ CheckpointError::NotCommitted { .. }) => {
+            return Err(Failure::Refused(format!("{error}. To end it, run quipu checkpoint abort {log} {id}")));
+        }
+        Err(error) => return Err(error.into()),
+    };
     Ok(writeln!(std::io::stdout(), "{what} checkpoint {id} of {log}")?)
+}
+
+async fn abort(arguments: &AbortArguments, client: &Client) -> Result<(), Failure> {
+    let (log, id) = (arguments.log.parse::<LogArgument>()?, CheckpointId::new(arguments.id));
+    let what = match client.checkpoints(&log).abort_upload(id).await {
+        Ok(true) => "aborted",
+        Ok(false) => "there is no",
+        Err(error @ CheckpointError::AlreadyCommitted { .. }) => {
+            return Err(Failure::Refused(format!("{error}. To delete that, run quipu checkpoint delete {log} {id}")));
+        }
+        Err(error) => return Err(error.into()),
+    };
+    Ok(writeln!(std::io::stdout(), "{what} upload {id} of {log}")?)
 }
 
 /// `checkpoint 3 at offset 1200, 500 MB`.

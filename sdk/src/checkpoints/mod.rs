@@ -103,8 +103,24 @@ impl Checkpoints {
         CheckpointDownload::new(self.clone(), checkpoint, None)
     }
 
-    /// Deletes a checkpoint, or ends an upload. Returns true if this attempt found it. Works while the
-    /// disk is full too. May be repeated.
+    /// Ends an upload of any client. Returns true if this attempt found it running. Works while the disk
+    /// is full too. May be repeated.
+    ///
+    /// # Errors
+    /// [`CheckpointError::AlreadyCommitted`] if it has become a checkpoint, which is kept.
+    pub async fn abort_upload(&self, id: CheckpointId) -> Result<bool, CheckpointError> {
+        let log_id = self.log_id().await?;
+        let request = || v1::AbortUploadRequest { log: self.log.to_string(), log_id, upload: id.get() };
+        let call = |channel| async { CheckpointsClient::new(channel).abort_upload(request()).await };
+        let answer = self.cluster.call(self.leader(), call).await;
+        Ok(answer.map_err(|error| CheckpointError::of(&self.log, error))?.value.aborted)
+    }
+
+    /// Deletes a checkpoint. Returns true if this attempt found it. Works while the disk is full too.
+    /// May be repeated.
+    ///
+    /// # Errors
+    /// [`CheckpointError::NotCommitted`] if `id` is a running upload: see [`abort_upload`](Self::abort_upload).
     pub async fn delete(&self, id: CheckpointId) -> Result<bool, CheckpointError> {
         let log_id = self.log_id().await?;
         let request = || v1::DeleteCheckpointRequest { log: self.log.to_string(), log_id, id: id.get() };

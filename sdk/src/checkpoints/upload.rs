@@ -106,7 +106,7 @@ impl CheckpointUpload {
 
     /// Ends the upload at once, and with it its hold and its chunks.
     pub async fn abort(self) -> Result<(), CheckpointError> {
-        self.checkpoints.delete(self.id).await.map(drop)
+        self.checkpoints.abort_upload(self.id).await.map(drop)
     }
 
     async fn add_data(&mut self, chunk: Bytes) -> Result<(), CheckpointError> {

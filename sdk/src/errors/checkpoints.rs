@@ -21,11 +21,23 @@ operation_error! {
             /// The log's end.
             end: Offset,
         },
-        /// The checkpoint was deleted, or its upload has ended: it was idle for 10 minutes, eight
-        /// newer ones have begun, or a forced trim has passed it.
+        /// The checkpoint was deleted, or its upload has ended: it was aborted, it was idle for 10
+        /// minutes, eight newer ones have begun, or a forced trim has passed it.
         #[error("checkpoint {id} was deleted, or its upload has ended")]
         Gone {
             /// Its id.
+            id: CheckpointId,
+        },
+        /// The upload to abort has become a checkpoint, which is kept.
+        #[error("upload {id} was already committed as checkpoint {id}")]
+        AlreadyCommitted {
+            /// Id of both.
+            id: CheckpointId,
+        },
+        /// The checkpoint to delete is still an upload, which continues.
+        #[error("{id} is the id of a running upload, not of a checkpoint")]
+        NotCommitted {
+            /// Id of the upload.
             id: CheckpointId,
         },
         /// The log has as many checkpoints with higher offsets as it keeps.
@@ -62,6 +74,8 @@ impl CheckpointError {
             Kind::CheckpointRefused(refused) => match (refused.reason(), CheckpointId::new(refused.id)) {
                 (Reason::Gone, id) => Some(Self::Gone { id }),
                 (Reason::ChunkMissing, id) => Some(Self::ChunkMissing { id }),
+                (Reason::AlreadyCommitted, id) => Some(Self::AlreadyCommitted { id }),
+                (Reason::NotCommitted, id) => Some(Self::NotCommitted { id }),
                 (Reason::Superseded, _) => Some(Self::Superseded),
                 (Reason::Unspecified, _) => None,
             },

@@ -55,6 +55,16 @@ impl Checkpoints for CheckpointsService {
         Ok(Response::new(v1::CommitCheckpointResponse { checkpoint: checkpoint.map(Into::into) }))
     }
 
+    async fn abort_upload(
+        &self,
+        request: Request<v1::AbortUploadRequest>,
+    ) -> Result<Response<v1::AbortUploadResponse>, Status> {
+        let _busy = self.shared.active_requests.token();
+        let v1::AbortUploadRequest { log, log_id, upload } = request.into_inner();
+        let aborted = checkpoints::abort(&self.shared, log_ref(&log, log_id)?, CheckpointId::new(upload)).await?;
+        Ok(Response::new(v1::AbortUploadResponse { aborted }))
+    }
+
     async fn list_checkpoints(
         &self,
         request: Request<v1::ListCheckpointsRequest>,

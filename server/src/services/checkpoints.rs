@@ -54,6 +54,12 @@ pub(crate) async fn commit(
     committed.map_err(|error| refused(Some(&log), upload, error))
 }
 
+/// Ends `upload`. Returns true if it was running.
+pub(crate) async fn abort(shared: &SharedNode, log: LogRef, upload: CheckpointId) -> Result<bool, v1::Error> {
+    let log = Log::find(shared, log).await?;
+    shared.node.abort_upload(log.replica()?, upload).await.map_err(|error| refused(Some(&log), upload, error))
+}
+
 /// Returns a log's checkpoints and its readable range.
 pub(crate) async fn list(shared: &SharedNode, log: LogRef) -> Result<(LogId, Vec<Checkpoint>, OffsetRange), v1::Error> {
     let log = Log::find(shared, log).await?;
@@ -61,7 +67,7 @@ pub(crate) async fn list(shared: &SharedNode, log: LogRef) -> Result<(LogId, Vec
     Ok((log.id(), checkpoints, range))
 }
 
-/// Deletes a checkpoint, or ends an upload. Returns true if it existed.
+/// Deletes a checkpoint. Returns true if it existed.
 pub(crate) async fn delete(shared: &SharedNode, log: LogRef, id: CheckpointId) -> Result<bool, v1::Error> {
     let log = Log::find(shared, log).await?;
     shared.node.delete_checkpoint(log.replica()?, id).await.map_err(|error| refused(Some(&log), id, error))
@@ -89,10 +95,15 @@ pub(crate) async fn read_chunk(
 /// Converts the error of a call to the upload or checkpoint `id`. `led` is set for calls to a leader.
 fn refused(led: Option<&Log>, id: CheckpointId, error: CheckpointError) -> v1::Error {
     match (error, led) {
-        (CheckpointError::Refused(refusal @ CheckpointRefusal::Superseded { .. }), _) => {
-            v1::Error::checkpoint_refused(id, Reason::Superseded, refusal)
+        (CheckpointError::Refused(refusal), _) => {
+            let reason = match refusal {
+                CheckpointRefusal::Gone | CheckpointRefusal::OutOfRange(_) => Reason::Gone,
+                CheckpointRefusal::AlreadyCommitted => Reason::AlreadyCommitted,
+                CheckpointRefusal::NotCommitted => Reason::NotCommitted,
+                CheckpointRefusal::Superseded { .. } => Reason::Superseded,
+            };
+            v1::Error::checkpoint_refused(id, reason, refusal)
         }
-        (CheckpointError::Refused(refusal), _) => v1::Error::checkpoint_refused(id, Reason::Gone, refusal),
         (error @ CheckpointError::ChunkMissing(_), _) => v1::Error::checkpoint_refused(id, Reason::ChunkMissing, error),
         (CheckpointError::Invalid(reason), _) => v1::Error::invalid_argument("chunks", reason),
         (CheckpointError::Barrier(error), Some(log)) => log.unanswered(error),

@@ -3,7 +3,7 @@
 //! The state at an offset follows from that offset. Its blocks have few versions, so that uploads
 //! reuse chunks of kept checkpoints, of deleted ones, and of each other.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::PoisonError;
 use std::time::Duration;
 
@@ -24,14 +24,8 @@ const HASHES_PER_BLOCK: u64 = 32;
 /// Longest pause between the chunks of an upload and its commit. Replicas collect chunks meanwhile.
 const LONGEST_PAUSE_MS: u64 = 1_500;
 
-/// Knowledge about checkpoints that the clients share.
-#[derive(Default)]
-pub(crate) struct Known {
-    /// Offset and id of the newest acknowledged checkpoint, by log.
-    newest: BTreeMap<LogName, (Offset, CheckpointId)>,
-    /// Uploads that a client has begun to commit or to end.
-    claimed: BTreeSet<(LogName, CheckpointId)>,
-}
+/// Offset and id of the newest acknowledged checkpoint, by log.
+pub(crate) type Newest = BTreeMap<LogName, (Offset, CheckpointId)>;
 
 /// The state that includes the records before `offset`.
 pub(super) fn state_at(offset: Offset) -> Vec<u8> {
@@ -46,17 +40,12 @@ pub(super) fn state_at(offset: Offset) -> Vec<u8> {
 impl Context {
     /// The newest checkpoint of `log` that was acknowledged or listed so far.
     pub(super) fn newest_checkpoint(&self, log: &LogName) -> Option<(Offset, CheckpointId)> {
-        self.shared.checkpoints.lock().unwrap_or_else(PoisonError::into_inner).newest.get(log).copied()
-    }
-
-    /// Returns true once for each upload. Otherwise the end of an upload could delete its checkpoint.
-    fn claim_upload(&self, log: &LogName, id: CheckpointId) -> bool {
-        self.shared.checkpoints.lock().unwrap_or_else(PoisonError::into_inner).claimed.insert((log.clone(), id))
+        self.shared.checkpoints.lock().unwrap_or_else(PoisonError::into_inner).get(log).copied()
     }
 
     fn on_checkpoint(&self, log: &LogName, checkpoint: &Checkpoint) {
         let mut all = self.shared.checkpoints.lock().unwrap_or_else(PoisonError::into_inner);
-        let newest = all.newest.entry(log.clone()).or_default();
+        let newest = all.entry(log.clone()).or_default();
         *newest = (checkpoint.offset, checkpoint.id).max(*newest);
     }
 
@@ -99,12 +88,11 @@ pub(super) async fn run(context: Context, log: usize, keep: u32, pause_ms: u64) 
         if context.below(20) == 0 {
             crowd(&context, &log, &checkpoints).await;
         }
-        // Abandoned uploads would stop all trims.
+        // Abandoned uploads would stop all trims. The abort may race with the commit of another client.
         if context.below(4) == 0
-            && let Some(id) =
-                uploads(&context, &log).await.into_iter().flatten().find(|id| context.claim_upload(&log, *id))
+            && let Some(id) = uploads(&context, &log).await.and_then(|ids| ids.first().copied())
         {
-            let _ = checkpoints.delete(id).await;
+            let _ = checkpoints.abort_upload(id).await;
         }
         if let Some([oldest, _, ..]) = list(&context, &log).await.as_deref().filter(|_| context.below(4) == 0) {
             // It may or may not be gone now.
@@ -119,7 +107,7 @@ async fn upload(context: &Context, log: &LogName, checkpoints: &Checkpoints) -> 
     let mut upload = checkpoints.upload(offset).await?;
     upload.write(&state_at(offset)).await?;
     context.pause(if context.below(2) == 0 { LONGEST_PAUSE_MS } else { 1 }).await;
-    if !context.claim_upload(log, upload.id()) || context.below(8) == 0 {
+    if context.below(8) == 0 {
         return upload.abort().await;
     }
     context.on_checkpoint(log, &upload.finish().await?.checkpoint);
@@ -164,9 +152,11 @@ pub(crate) async fn settle(context: &Context, log: &LogName) -> Option<Vec<Check
     let checkpoints = context.client.checkpoints(log);
     // Wakes the log. The description may still be that of a replica that lags.
     list(context, log).await?;
-    let (uploads, kept) = (uploads(context, log).await?, list(context, log).await?);
-    for id in uploads.into_iter().filter(|id| kept.iter().all(|checkpoint| checkpoint.id != *id)) {
-        checkpoints.delete(id).await.ok()?;
+    for id in uploads(context, log).await? {
+        let aborted = checkpoints.abort_upload(id).await;
+        if !matches!(aborted, Ok(_) | Err(CheckpointError::AlreadyCommitted { .. })) {
+            return None;
+        }
     }
     let listed = list(context, log).await?;
     for checkpoint in &listed {

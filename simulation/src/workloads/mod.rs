@@ -80,8 +80,8 @@ pub(crate) struct Shared {
     pub(crate) steps: Arc<Mutex<Steps>>,
     /// Deliveries and commits of reader groups.
     pub(crate) groups: Arc<Mutex<Groups>>,
-    /// The newest checkpoints, and the uploads.
-    pub(crate) checkpoints: Arc<Mutex<checkpoints::Known>>,
+    /// The newest checkpoints.
+    pub(crate) checkpoints: Arc<Mutex<checkpoints::Newest>>,
     /// True if faults may destroy the copies of a node.
     pub(crate) loses_copies: bool,
     /// True if clients have to reach their cluster before anything strikes: where addresses pass to

@@ -76,6 +76,24 @@ async fn put_and_get_transfer_only_the_chunks_that_the_other_side_lacks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn abort_ends_only_an_upload_and_delete_only_a_checkpoint() {
+    let cluster = Cluster::start(3).await;
+    let checkpoints = cluster.client().checkpoints(&cluster.create("orders").await);
+    let command = |verb, id| cluster.quipu(["checkpoint", verb, "orders", id]);
+    let first = checkpoints.upload(Offset::ZERO).await.expect("begins");
+    command("delete", "1").is_refused().await.complains_of("run quipu checkpoint abort orders 1");
+    let committed = first.finish().await.expect("is committed").checkpoint;
+    command("abort", "1").is_refused().await.complains_of("upload 1 was already committed");
+
+    let second = checkpoints.upload(Offset::ZERO).await.expect("begins");
+    command("abort", "2").succeeds().await.prints("aborted upload 2 of orders\n");
+    command("abort", "2").succeeds().await.prints("there is no upload 2 of orders\n");
+    let gone = second.finish().await;
+    assert!(matches!(gone, Err(CheckpointError::Gone { .. })), "{gone:?}");
+    assert_eq!(checkpoints.list().await.expect("a list"), [committed]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn upload_and_download_continue_after_kills_and_need_a_majority() {
     let cluster = Cluster::start(3).await;
     let log = cluster.create("orders").await;

@@ -51,11 +51,19 @@ fn checkpoint_exists_from_its_commit_on_and_repeated_commands_change_nothing() {
     let committed = story.commit(1, false);
     story.pass(5);
     assert_eq!((story.commit(1, false), story.kept()), (committed, vec![(1, 4)]));
-    assert_eq!(
-        [1, 1, 2].map(|id| story.act(Action::Delete(id))),
-        [true, false, true].map(CheckpointAnswer::Deleted).map(Ok)
-    );
+    assert_eq!([1, 1].map(|id| story.act(Action::Delete(id))), [true, false].map(CheckpointAnswer::Deleted).map(Ok));
+    assert_eq!([2, 2].map(|id| story.act(Action::Abort(id))), [true, false].map(CheckpointAnswer::Aborted).map(Ok));
     assert_eq!([1, 2, 3].map(|id| story.commit(id, false)), [Err(CheckpointRefusal::Gone); 3]);
+}
+
+#[test]
+fn abort_deletes_no_checkpoint_and_deletion_ends_no_upload() {
+    let mut story = Story::new(RULES);
+    let id = story.begin(4, 0).unwrap();
+    assert_eq!(story.act(Action::Delete(id)), Err(CheckpointRefusal::NotCommitted));
+    story.commit(id, false).unwrap();
+    assert_eq!(story.act(Action::Abort(id)), Err(CheckpointRefusal::AlreadyCommitted));
+    assert_eq!(story.kept(), [(id, 4)]);
 }
 
 #[test]

@@ -122,10 +122,18 @@ impl RaftNode {
         secured
     }
 
-    /// Deletes a checkpoint, or ends an upload. Returns true if it existed.
+    /// Ends `upload`. Returns true if it was running.
     ///
     /// # Errors
-    /// The call may be repeated, whatever the outcome of the first attempt.
+    /// If it has become a checkpoint. The call may be repeated, whatever the outcome of the first attempt.
+    pub async fn abort_upload(&self, log: &LogReplica, upload: CheckpointId) -> Result<bool, CheckpointError> {
+        Ok(log.run_checkpoint(Action::Abort(upload.get())).await?? == CheckpointAnswer::Aborted(true))
+    }
+
+    /// Deletes a checkpoint. Returns true if it existed.
+    ///
+    /// # Errors
+    /// If `id` is a running upload. The call may be repeated, whatever the outcome of the first attempt.
     pub async fn delete_checkpoint(&self, log: &LogReplica, id: CheckpointId) -> Result<bool, CheckpointError> {
         Ok(log.run_checkpoint(Action::Delete(id.get())).await?? == CheckpointAnswer::Deleted(true))
     }
