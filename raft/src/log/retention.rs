@@ -324,7 +324,8 @@ mod tests {
     use bytes::Bytes;
     use prost::Message;
     use quipu_protocol::batch::{BatchBuilder, Compression, Record};
-    use quipu_protocol::{Index, LogId, ReplicaId, Term, stored};
+    use quipu_protocol::stored::checkpoint_command::Action;
+    use quipu_protocol::{Digest, Index, LogId, ReplicaId, Term, stored};
     use quipu_storage::MemoryKv;
     use quipu_storage::journal::EntryId;
 
@@ -352,7 +353,11 @@ mod tests {
 
     fn apply(log: &mut LogMachine, index: u64, stamp: i64, command: stored::WaitingCommand) {
         let append = stored::AppendBatches { commands: vec![command], ..stored::AppendBatches::default() };
-        let command = Some(Command::Append(append));
+        run(log, index, stamp, Command::Append(append));
+    }
+
+    fn run(log: &mut LogMachine, index: u64, stamp: i64, command: Command) {
+        let command = Some(command);
         let command = stored::LogCommand { stamp, command, ..stored::LogCommand::default() }.encode_to_vec();
         log.apply(EntryId { term: Term::new(1), index: Index::new(index) }, &command.into()).unwrap();
     }
@@ -404,6 +409,34 @@ mod tests {
         assert_eq!(due(Some(7 * bytes), 10_999), None);
         assert_eq!(due(Some(7 * bytes - 1), 10_999), Some((7, 1)));
         assert_eq!(due(None, 11_000), Some((7, 0)));
+    }
+
+    #[test]
+    fn retention_stops_at_the_oldest_kept_checkpoint_beyond_any_limit_of_holds() {
+        let (mut log, bytes) = log(10);
+        let mut index = 10;
+        let mut next = |log: &mut LogMachine, command: Command| {
+            index += 1;
+            run(log, index, 10_000, command);
+        };
+        let command = |action| Command::Checkpoint(stored::CheckpointCommand { action: Some(action) });
+        for (upload, offset) in [(1, 2), (2, 5)] {
+            let root = Digest::of(b"root").to_bytes();
+            let commit = stored::CommitCheckpoint { upload, bytes: 5, root, keep: 2, trim: false };
+            next(&mut log, command(Action::Begin(stored::BeginUpload { offset, request_id: 0 })));
+            next(&mut log, command(Action::Commit(commit)));
+        }
+        // Retention keeps the records from offset 7 on, and a hold may keep one byte more.
+        let limits = (Retention { bytes: Some(3 * bytes), age: None }, Some(1));
+        let due = |log: &LogMachine| log.due_trim(limits, steady(10_000), &MemoryKv::new(), KEY).unwrap();
+        for (oldest, offset) in [(1, 2), (2, 5)] {
+            let trim = due(&log).expect("there are records before the checkpoint");
+            next(&mut log, Command::Trim(trim));
+            assert_eq!(log.range().start().get(), offset);
+            assert_eq!(due(&log), None, "a further trim would delete nothing");
+            next(&mut log, command(Action::Delete(oldest)));
+        }
+        assert_eq!(due(&log).map(|trim| trim.to), Some(7));
     }
 
     #[test]

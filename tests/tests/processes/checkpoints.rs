@@ -76,6 +76,39 @@ async fn put_and_get_transfer_only_the_chunks_that_the_other_side_lacks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn interrupted_download_repeats_only_its_last_chunk_and_the_lists() {
+    let cluster = Cluster::start(3).await;
+    let log = cluster.create("orders").await;
+    let checkpoints = cluster.client().checkpoints(&log).with_chunk_size(ChunkSize::new(16 << 10).expect("in range"));
+    let state = state(1, 512 << 10);
+    let checkpoint = checkpoints.put(Offset::ZERO, &state).await.expect("is committed").checkpoint;
+    let mut interrupted = checkpoints.download(checkpoint);
+    // The ends of these chunks in the state.
+    let (mut fourth, mut fifth) = (0_usize, 0_usize);
+    for _ in 0..5 {
+        fourth = fifth;
+        fifth += interrupted.next().await.expect("is read").expect("a chunk").len();
+    }
+    let lists = interrupted.received_bytes() - fifth as u64;
+    assert!(lists < 4 << 10, "{lists} bytes were received beyond the five chunks");
+
+    let path = cluster.directory().join("copy");
+    for (written, intact) in [(fourth + 1, fourth), (fifth - 1, fourth), (fifth, fifth)] {
+        let expected = lists + (state.len() - intact) as u64;
+        let (mut download, mut copy) = (checkpoints.download(checkpoint), state[..intact].to_vec());
+        assert_eq!(download.resume(&state[..written]).await.expect("is read"), intact as u64);
+        download.write_to(&mut copy).await.expect("is read");
+        assert_eq!((download.received_bytes(), copy == state), (expected, true));
+
+        fs::write(path.with_extension("partial"), &state[..written]).expect("is written");
+        let get = cluster.quipu(["checkpoint", "get", "orders", path.to_str().expect("text"), "--json"]);
+        assert_eq!(get.succeeds().await.json()["transferred_bytes"], expected);
+        assert!(fs::read(&path).expect("a file") == state);
+        fs::remove_file(&path).expect("a file");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn abort_ends_only_an_upload_and_delete_only_a_checkpoint() {
     let cluster = Cluster::start(3).await;
     let checkpoints = cluster.client().checkpoints(&cluster.create("orders").await);

@@ -1,9 +1,12 @@
 //! Resync sessions, from the command line and from the SDK.
 
 use std::fs;
+use std::time::Duration;
 
-use quipu_sdk::{LogConfig, Offset, ResyncConfig, ResyncEvent, ResyncPhase};
-use quipu_tests::{Cluster, Finished, eventually, metric};
+use quipu_sdk::{ChunkSize, LogConfig, Offset, ProducerConfig, ResyncConfig, ResyncEvent, ResyncPhase, system};
+use quipu_tests::{Cluster, Finished, TIMEOUT, eventually, metric};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use crate::checkpoints::state;
 
@@ -14,9 +17,17 @@ async fn resync(cluster: &Cluster) -> Finished {
 
 /// Offsets of the records that a run has printed.
 fn offsets(run: Finished) -> Vec<u64> {
-    let offset =
-        |line| serde_json::from_str::<serde_json::Value>(line).expect("JSON")["offset"].as_u64().expect("an offset");
     run.exits_with(0).text().lines().map(offset).collect()
+}
+
+/// Offset of a printed record.
+fn offset(line: &str) -> u64 {
+    serde_json::from_str::<serde_json::Value>(line).expect("JSON")["offset"].as_u64().expect("an offset")
+}
+
+/// Content of the state's file `position`.
+fn position(cluster: &Cluster) -> serde_json::Value {
+    serde_json::from_slice(&fs::read(cluster.directory().join("state/position")).expect("a file")).expect("JSON")
 }
 
 async fn append(cluster: &Cluster, lines: &str) {
@@ -45,9 +56,103 @@ async fn command_continues_at_its_position_and_takes_a_checkpoint_if_that_is_nee
     put("7").await;
     assert_eq!(offsets(resync(&cluster).await), [7]);
     assert!(fs::read(directory.join("checkpoint")).expect("a file") == state);
-    let position: serde_json::Value =
-        serde_json::from_slice(&fs::read(directory.join("position")).expect("a file")).expect("JSON");
-    assert_eq!([&position["checkpoint_offset"], &position["next"]], [7, 8]);
+    let saved = position(&cluster);
+    assert_eq!([&saved["checkpoint_offset"], &saved["next"]], [7, 8]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_follows_the_log_without_a_gap_or_a_repeat_and_saves_its_position() {
+    let cluster = Cluster::start(3).await;
+    cluster.create("orders").await;
+    append(&cluster, "a\nb\n").await;
+    let directory = cluster.directory().join("state");
+    let mut child =
+        cluster.quipu(["resync", "orders", "--state", directory.to_str().expect("text"), "--follow"]).spawn();
+    let mut lines = BufReader::new(child.stdout.take().expect("a pipe")).lines();
+    let mut next = async || {
+        let line = tokio::time::timeout(TIMEOUT, lines.next_line()).await.expect("it prints or ends");
+        line.expect("a pipe").as_deref().map(offset)
+    };
+    assert_eq!([next().await, next().await], [Some(0), Some(1)]);
+    append(&cluster, "c\nd\n").await;
+    assert_eq!([next().await, next().await], [Some(2), Some(3)]);
+    cluster.leader_of("orders").await.kill();
+    append(&cluster, "e\n").await;
+    assert_eq!(next().await, Some(4));
+    eventually("the position is saved while the command runs", async || {
+        let saved = position(&cluster);
+        if saved["next"] == 5 { Ok(()) } else { Err(saved.to_string()) }
+    })
+    .await;
+
+    append(&cluster, "f\n").await;
+    assert_eq!(next().await, Some(5));
+    let pid = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())).expect("it runs");
+    kill_process(pid, Signal::TERM).expect("it can be signalled");
+    assert_eq!(next().await, None);
+    assert_eq!(child.wait().await.expect("a child can be awaited").code(), Some(0));
+    append(&cluster, "g\n").await;
+    assert_eq!(offsets(resync(&cluster).await), [6]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn own_position_is_saved_after_a_checkpoint_but_not_after_records() {
+    let cluster = Cluster::start(3).await;
+    cluster.create("orders").await;
+    append(&cluster, "a\nb\n").await;
+    let directory = cluster.directory().join("state");
+    let arguments = ["resync", "orders", "--state", directory.to_str().expect("text"), "--own-position"];
+    let printed = async || offsets(cluster.quipu(arguments).run().await);
+    assert_eq!([printed().await, printed().await], [[0, 1], [0, 1]]);
+
+    let own = serde_json::json!({ "log": position(&cluster)["log"], "next": 1 });
+    fs::write(directory.join("position"), own.to_string()).expect("is written");
+    assert_eq!(printed().await, [1]);
+    assert_eq!(position(&cluster), own);
+
+    append(&cluster, "c\nd\n").await;
+    cluster.quipu(["checkpoint", "put", "orders", "--offset", "3"]).input("state").succeeds().await;
+    cluster.quipu(["log", "trim", "orders", "--to", "3"]).succeeds().await;
+    assert_eq!(printed().await, [3]);
+    let saved = position(&cluster);
+    assert_eq!([&saved["checkpoint_offset"], &saved["next"]], [3, 3]);
+}
+
+/// A node is busy for 200 ms after a write, and 512 KiB take about 500 ms at the rate. So reads that
+/// follow a write cannot end within 200 ms, however slow the machine is.
+#[tokio::test(flavor = "multi_thread")]
+async fn background_reads_of_records_and_chunks_are_limited_after_a_write() {
+    const BUSY_FOR: Duration = Duration::from_millis(200);
+    let cluster = Cluster::of(1).setting("server.background_read_bytes_per_second", 1 << 20).with_http().start().await;
+    let (log, client, clock) = (cluster.create("orders").await, cluster.client(), system::environment().clock);
+    let (state, producer) =
+        (state(1, 512 << 10), client.producer(&log, ProducerConfig::default()).expect("a producer"));
+    for value in state.chunks(32 << 10) {
+        producer.append(vec![producer.record(value.to_vec())]).await.expect("is appended");
+    }
+    // Returns the time from before a write to the end of a session.
+    let write_and_resync = async || {
+        let config = ResyncConfig { name: "cache".parse().expect("a name"), follow: false };
+        let (mut session, began) = (client.resync(&log, None, config).await.expect("a plan"), clock.monotonic());
+        // The node notes the time of a write after its acknowledgement.
+        for value in ["first", "second"] {
+            producer.append(vec![producer.record(value)]).await.expect("is appended");
+        }
+        while let Some(event) = session.next().await.expect("an event") {
+            if let ResyncEvent::Checkpoint(mut download) = event {
+                download.write_to(tokio::io::sink()).await.expect("is read");
+            }
+        }
+        clock.monotonic().saturating_sub(began)
+    };
+    let of_records = write_and_resync().await;
+
+    let checkpoints = client.checkpoints(&log).with_chunk_size(ChunkSize::new(32 << 10).expect("in range"));
+    checkpoints.put(Offset::new(18), &state).await.expect("is committed");
+    let of_chunks = write_and_resync().await;
+    assert!(of_records >= BUSY_FOR && of_chunks >= BUSY_FOR, "records took {of_records:?}, chunks {of_chunks:?}");
+    let counted = metric(&cluster.http_of(cluster.node(1)), "quipu_background_read_bytes_total").await;
+    assert!(counted >= 1 << 20, "{counted} bytes were background reads");
 }
 
 #[tokio::test(flavor = "multi_thread")]
