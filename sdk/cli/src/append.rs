@@ -128,7 +128,7 @@ pub(crate) async fn run(arguments: AppendArguments, timeout: Option<Duration>, c
         }
     };
     let mut output = std::io::stdout().lock();
-    writeln!(output, "appended {} records at {first}..{end}", progress.appended)?;
+    writeln!(output, "appended {} at {first}..{end}", counted(progress.appended, "record", "records"))?;
     output.flush()?;
     Ok(())
 }

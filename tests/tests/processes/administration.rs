@@ -129,7 +129,7 @@ async fn producers_and_readers_of_a_deleted_log_never_reach_a_new_log_of_the_sam
     cluster.quipu(["log", "delete", "orders", "--yes"]).is_refused().await.complains_of("there is no log orders");
 
     cluster.create("orders").await;
-    cluster.quipu(["append", "orders"]).input("new\n").succeeds().await.prints("appended 1 records at 0..1\n");
+    cluster.quipu(["append", "orders"]).input("new\n").succeeds().await.prints("appended 1 record at 0..1\n");
     assert!(cluster.describe("orders").await.log.id > id, "an id is never used again");
     let clock = quipu_sdk::system::environment().clock;
     let asked = clock.monotonic();

@@ -28,7 +28,7 @@ async fn append_ends_at_the_first_refused_line_and_can_be_continued_from_there()
     lines.remove(100);
     // Together they exceed the limit of a batch, and are sent in several.
     let rest = cluster.quipu(["append", "orders"]).input(lines[100..].join("\n"));
-    rest.succeeds().await.prints("appended 4899 records at 100..4999\n");
+    rest.succeeds().await.prints("appended 4,899 records at 100..4999\n");
     cluster.each_replica_reads("orders").await.equals(&lines);
 }
 
@@ -55,7 +55,7 @@ async fn refused_timestamp_ends_an_append_at_its_own_line() {
     let refused = append(&lines).is_refused().await.complains_of("max_timestamp_after_ms");
     refused.mentions("2 records were appended at 0..2, and none from line 3 on");
     append(&lines[2..]).is_refused().await.complains_of("line 1: the log rejected the batch");
-    append(&lines[3..]).succeeds().await.prints("appended 1 records at 2..3\n");
+    append(&lines[3..]).succeeds().await.prints("appended 1 record at 2..3\n");
     cluster.each_replica_reads("orders").await.equals(["one", "two", "four"]);
 }
 

@@ -16,7 +16,7 @@ async fn lines_become_records_and_are_read_back_byte_for_byte() {
     // A carriage return is kept. An empty line is an empty value.
     append(b"three\r\n\n").await.prints("appended 2 records at 2..4\n");
     // An unterminated last line is a record.
-    append(b"five").await.prints("appended 1 records at 4..5\n");
+    append(b"five").await.prints("appended 1 record at 4..5\n");
     // A value may contain any byte except the line feed.
     append(b"\0\xff\xfe\n\xf0\x28\n").await.prints("appended 2 records at 5..7\n");
 
@@ -57,7 +57,7 @@ async fn every_batching_and_compression_option_appends_every_line() {
                 .quipu(["append", &log, a, b, c, d, e, f])
                 .succeeds()
                 .await
-                .prints("appended 1000 records at 0..1000\n");
+                .prints("appended 1,000 records at 0..1000\n");
             cluster.each_replica_reads(&log).await.equals(&lines);
         }
     }
@@ -170,7 +170,7 @@ async fn append_continues_after_the_leader_is_killed() {
         cluster.leader_of("lines").await.kill();
     };
     let (appended, ()) = tokio::join!(appending, killing);
-    appended.prints("appended 20000 records at 0..20000\n");
+    appended.prints("appended 20,000 records at 0..20000\n");
     cluster.start_all().await;
     cluster.each_replica_reads("lines").await.equals(&lines);
 }

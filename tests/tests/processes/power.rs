@@ -39,7 +39,7 @@ async fn acknowledged_creation_and_trim_of_a_log_survive_an_immediate_power_loss
     cluster.lose_power();
 
     cluster.start_all().await;
-    cluster.quipu(["append", "returns"]).input("r\n").succeeds().await.prints("appended 1 records at 0..1\n");
-    cluster.quipu(["append", "orders"]).input("5\n").succeeds().await.prints("appended 1 records at 5..6\n");
+    cluster.quipu(["append", "returns"]).input("r\n").succeeds().await.prints("appended 1 record at 0..1\n");
+    cluster.quipu(["append", "orders"]).input("5\n").succeeds().await.prints("appended 1 record at 5..6\n");
     cluster.quipu(["read", "orders", "--from", "start"]).succeeds().await.prints("3\n4\n5\n");
 }

@@ -27,7 +27,7 @@ async fn single_node_cluster_serves_and_restarts() {
 
     assert_eq!(cluster.node(1).terminates().await.code(), Some(0));
     cluster.node(1).start().serves().await;
-    cluster.quipu(["append", "notes"]).input("three\n").succeeds().await.prints("appended 1 records at 2..3\n");
+    cluster.quipu(["append", "notes"]).input("three\n").succeeds().await.prints("appended 1 record at 2..3\n");
 
     cluster.node(1).kill().start().serves().await;
     cluster.quipu(["read", "notes", "--from", "start"]).succeeds().await.prints("one\ntwo\nthree\n");

@@ -32,7 +32,7 @@ async fn trimmed_log_has_the_same_start_on_every_node_and_after_every_kill() {
 
     cluster.kill_all();
     cluster.start_all().await;
-    cluster.quipu(["append", "orders"]).input("5\n").succeeds().await.prints("appended 1 records at 5..6\n");
+    cluster.quipu(["append", "orders"]).input("5\n").succeeds().await.prints("appended 1 record at 5..6\n");
     let described = cluster.quipu(["log", "describe", "orders", "--json"]).succeeds().await.json();
     assert_eq!((&described["start"], &described["end"]), (&3.into(), &6.into()));
     for node in ["1", "2", "3"] {

@@ -32,7 +32,7 @@ async fn up_prints_a_line_per_node_and_stops_all_nodes_on_sigterm() {
 
     // A second run on the same directory continues with the same data.
     let mut again = Up::run(&scratch, &[]).await;
-    scratch.quipu(["append", "orders"]).input("three\n").succeeds().await.prints("appended 1 records at 2..3\n");
+    scratch.quipu(["append", "orders"]).input("three\n").succeeds().await.prints("appended 1 record at 2..3\n");
     scratch.each_replica_reads("orders").await.equals(["one", "two", "three"]);
     assert_eq!(again.signal(Signal::INT).await.code(), Some(0), "Ctrl-C ends it as well");
 }

@@ -62,14 +62,14 @@ async fn lines_are_appended_at_the_expected_end_or_not_at_all() {
     append("0").input("c\n").is_refused().await.complains_of("the log ends at 2, and not at 0");
     append("3").input("c\n").is_refused().await.complains_of("the log ends at 2, and not at 3");
     append("2").input("").succeeds().await.prints("appended 0 records at 2..2\n");
-    append("2").input("c\n").succeeds().await.prints("appended 1 records at 2..3\n");
+    append("2").input("c\n").succeeds().await.prints("appended 1 record at 2..3\n");
     // All lines have to fit into one batch.
     let small = cluster.quipu(["append", "accounts", "--expect-end", "3", "--batch-records", "1"]);
     small.input("d\ne\n").is_refused().await.complains_of("--batch-records");
 
     cluster.quipu(["writer", "acquire", "accounts", "--holder", "db-1"]).succeeds().await;
     let both = cluster.quipu(["append", "accounts", "--epoch", "1", "--expect-end", "3"]);
-    both.input("d\n").succeeds().await.prints("appended 1 records at 3..4\n");
+    both.input("d\n").succeeds().await.prints("appended 1 record at 3..4\n");
     cluster.quipu(["read", "accounts"]).succeeds().await.prints("a\nb\nc\nd\n");
 }
 
