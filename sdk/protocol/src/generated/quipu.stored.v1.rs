@@ -121,7 +121,7 @@ pub struct ReleaseHold {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckpointCommand {
-    #[prost(oneof = "checkpoint_command::Action", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "checkpoint_command::Action", tags = "1, 2, 3, 4, 5")]
     pub action: ::core::option::Option<checkpoint_command::Action>,
 }
 /// Nested message and enum types in `CheckpointCommand`.
@@ -135,9 +135,12 @@ pub mod checkpoint_command {
         Renew(u64),
         #[prost(message, tag = "3")]
         Commit(super::CommitCheckpoint),
-        /// Id of a checkpoint or upload.
+        /// Id of a checkpoint. Refused for a running upload.
         #[prost(uint64, tag = "4")]
         Delete(u64),
+        /// Id of an upload. Refused for a checkpoint.
+        #[prost(uint64, tag = "5")]
+        Abort(u64),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

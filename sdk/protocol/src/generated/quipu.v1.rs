@@ -488,6 +488,10 @@ pub mod checkpoint_refused {
         Superseded = 2,
         /// No replica has an intact copy of one of its chunks.
         ChunkMissing = 3,
+        /// AbortUpload: the upload has become a checkpoint, which is kept.
+        AlreadyCommitted = 4,
+        /// DeleteCheckpoint: the id belongs to a running upload, which continues.
+        NotCommitted = 5,
     }
     impl Reason {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -500,6 +504,8 @@ pub mod checkpoint_refused {
                 Self::Gone => "REASON_GONE",
                 Self::Superseded => "REASON_SUPERSEDED",
                 Self::ChunkMissing => "REASON_CHUNK_MISSING",
+                Self::AlreadyCommitted => "REASON_ALREADY_COMMITTED",
+                Self::NotCommitted => "REASON_NOT_COMMITTED",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -509,6 +515,8 @@ pub mod checkpoint_refused {
                 "REASON_GONE" => Some(Self::Gone),
                 "REASON_SUPERSEDED" => Some(Self::Superseded),
                 "REASON_CHUNK_MISSING" => Some(Self::ChunkMissing),
+                "REASON_ALREADY_COMMITTED" => Some(Self::AlreadyCommitted),
+                "REASON_NOT_COMMITTED" => Some(Self::NotCommitted),
                 _ => None,
             }
         }
@@ -2128,6 +2136,21 @@ pub struct CommitCheckpointResponse {
     pub checkpoint: ::core::option::Option<Checkpoint>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AbortUploadRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub log_id: u64,
+    #[prost(uint64, tag = "3")]
+    pub upload: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AbortUploadResponse {
+    /// False if it was not running.
+    #[prost(bool, tag = "1")]
+    pub aborted: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListCheckpointsRequest {
     #[prost(string, tag = "1")]
     pub log: ::prost::alloc::string::String,
@@ -2153,7 +2176,7 @@ pub struct DeleteCheckpointRequest {
     pub log: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub log_id: u64,
-    /// Id of the checkpoint or upload.
+    /// Id of the checkpoint.
     #[prost(uint64, tag = "3")]
     pub id: u64,
 }
@@ -2359,6 +2382,32 @@ pub mod checkpoints_client {
                 .insert(GrpcMethod::new("quipu.v1.Checkpoints", "CommitCheckpoint"));
             self.inner.unary(req, path, codec).await
         }
+        /// Ends an upload. Never deletes a checkpoint: that is refused with REASON_ALREADY_COMMITTED.
+        /// Works on a full disk too.
+        pub async fn abort_upload(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AbortUploadRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AbortUploadResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Checkpoints/AbortUpload",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Checkpoints", "AbortUpload"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Includes every checkpoint that was acknowledged before.
         pub async fn list_checkpoints(
             &mut self,
@@ -2384,7 +2433,8 @@ pub mod checkpoints_client {
                 .insert(GrpcMethod::new("quipu.v1.Checkpoints", "ListCheckpoints"));
             self.inner.unary(req, path, codec).await
         }
-        /// Deletes a checkpoint, or ends an upload. Works on a full disk too.
+        /// Deletes a checkpoint. Never ends an upload: that is refused with REASON_NOT_COMMITTED. Works
+        /// on a full disk too.
         pub async fn delete_checkpoint(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteCheckpointRequest>,
@@ -2475,6 +2525,15 @@ pub mod checkpoints_server {
             tonic::Response<super::CommitCheckpointResponse>,
             tonic::Status,
         >;
+        /// Ends an upload. Never deletes a checkpoint: that is refused with REASON_ALREADY_COMMITTED.
+        /// Works on a full disk too.
+        async fn abort_upload(
+            &self,
+            request: tonic::Request<super::AbortUploadRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AbortUploadResponse>,
+            tonic::Status,
+        >;
         /// Includes every checkpoint that was acknowledged before.
         async fn list_checkpoints(
             &self,
@@ -2483,7 +2542,8 @@ pub mod checkpoints_server {
             tonic::Response<super::ListCheckpointsResponse>,
             tonic::Status,
         >;
-        /// Deletes a checkpoint, or ends an upload. Works on a full disk too.
+        /// Deletes a checkpoint. Never ends an upload: that is refused with REASON_NOT_COMMITTED. Works
+        /// on a full disk too.
         async fn delete_checkpoint(
             &self,
             request: tonic::Request<super::DeleteCheckpointRequest>,
@@ -2704,6 +2764,51 @@ pub mod checkpoints_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CommitCheckpointSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Checkpoints/AbortUpload" => {
+                    #[allow(non_camel_case_types)]
+                    struct AbortUploadSvc<T: Checkpoints>(pub Arc<T>);
+                    impl<
+                        T: Checkpoints,
+                    > tonic::server::UnaryService<super::AbortUploadRequest>
+                    for AbortUploadSvc<T> {
+                        type Response = super::AbortUploadResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AbortUploadRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Checkpoints>::abort_upload(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AbortUploadSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
