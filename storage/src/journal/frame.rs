@@ -239,12 +239,18 @@ pub(super) fn payload_bytes(entries: &[Entry]) -> u64 {
     entries.iter().map(|entry| entry.payload.len() as u64).sum()
 }
 
-/// The entries of a verified frame, from `from` on, each a slice of one
-/// shared allocation.
-pub(super) fn entries_of(header: &FrameHeader, frame: &[u8], payload: &[u8], from: Index) -> Vec<Entry> {
+/// The entries of a verified frame, from `from` on, each a slice of the memory
+/// that `keep` returns for their payloads.
+pub(super) fn entries_of(
+    header: &FrameHeader,
+    frame: &[u8],
+    payload: &[u8],
+    from: Index,
+    keep: impl FnOnce(&[u8]) -> Bytes,
+) -> Vec<Entry> {
     let skipped = usize::try_from(from.get().saturating_sub(header.index)).unwrap_or(usize::MAX);
     let start: usize = header.descriptors(frame).take(skipped).map(|(_, length)| length as usize).sum();
-    let mut rest = Bytes::copy_from_slice(&payload[start..]);
+    let mut rest = keep(&payload[start..]);
     let first = header.index + skipped as u64;
     let ids = header.descriptors(frame).skip(skipped).zip(first..);
     ids.map(|((term, length), index)| Entry {

@@ -66,7 +66,7 @@ pub fn frame(nonce: u64, byte: u64, bytes: &[u8]) -> Vec<Entry> {
     if header.kind != Kind::Entries {
         return Vec::new();
     }
-    let entries = entries_of(&header, bytes, payload, Index::new(header.index));
+    let entries = entries_of(&header, bytes, payload, Index::new(header.index), bytes::Bytes::copy_from_slice);
     let Change::Entries { first, count, .. } = change else { panic!("entries change entries") };
     assert_eq!(entries.len(), count as usize, "a frame has as many entries as it says");
     assert!(entries.iter().zip(first.get()..).all(|(entry, index)| entry.id.index.get() == index), "without gaps");

@@ -306,7 +306,8 @@ impl Journal {
         self.shared.read(ReadClass::Internal, key, range, max_bytes, done)
     }
 
-    /// Reads entries for a client, as [`read`](Self::read) does. Refused with
+    /// Reads entries for a client, as [`read`](Self::read) does, but may stop before
+    /// `max_bytes`, at the end of a frame. Refused with
     /// [`ReadError::Overloaded`] while [`MAX_WAITING_CLIENT_READS`] wait for the disk.
     pub fn read_for_client(
         &self,
@@ -427,6 +428,7 @@ struct Shared {
     files: SegmentFiles,
     hooks: Hooks,
     reads: ReadQueue,
+    span_buffers: read::buffers::SpanBuffers,
     /// Number of the last commit on stable storage.
     last_commit: Arc<AtomicU64>,
     /// Completed writes to segments that are being prepared.

@@ -8,6 +8,7 @@ use quipu_protocol::environment::Random;
 use super::format::{FIRST_COMMIT, Position};
 use super::gc::relocate::GcState;
 use super::manifest::{DIRECTORY, Manifest, PATH, Segment};
+use super::read::buffers::SpanBuffers;
 use super::read::queue::ReadQueue;
 use super::recovery::index_store::IndexStore;
 use super::recovery::{self, Recovered};
@@ -117,6 +118,7 @@ impl Journal {
             owner,
             hooks: Hooks::default(),
             reads: ReadQueue::default(),
+            span_buffers: SpanBuffers::default(),
             last_commit: Arc::new(AtomicU64::new(found)),
             prepare_writes: AtomicU64::new(0),
             background: Mutex::new(Background { manifest, index_behind: false, gc }),

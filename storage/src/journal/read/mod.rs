@@ -10,6 +10,7 @@
 //! A damaged frame is never returned (see [`super::repair::corruption`]). Entries before
 //! it are; the next read then starts with the damage.
 
+pub(super) mod buffers;
 pub(super) mod queue;
 
 use std::collections::BTreeMap;
@@ -28,6 +29,7 @@ use super::index::{self, FrameRef, SnapshotRef};
 use super::write::state::JournalState;
 use super::{ReadDone, SnapshotDone};
 use crate::disk::AlignedBuffer;
+use buffers::SpanBuffer;
 use queue::{ReadClass, ReadTicket};
 
 /// Maximum size of one read, in bytes, unless a single frame is larger.
@@ -42,6 +44,7 @@ const ROWS: usize = 256;
 
 /// A read that needs the disk.
 struct Plan {
+    class: ReadClass,
     key: ReplicaKey,
     range: Range<Index>,
     /// First index that needs no disk: there `recent` continues, or `range` ends.
@@ -70,7 +73,7 @@ impl Shared {
             return None;
         }
         // Planned when the read begins, so that a waiting read holds no entries.
-        let read = move |shared: &Arc<Self>| match shared.plan(key, range, max_bytes) {
+        let read = move |shared: &Arc<Self>| match shared.plan(class, key, range, max_bytes) {
             Ok(plan) => shared.execute_read(plan),
             Err(result) => result,
         };
@@ -80,6 +83,7 @@ impl Shared {
     /// Plans a read from the disk, or returns the result if none is needed.
     fn plan(
         &self,
+        class: ReadClass,
         key: ReplicaKey,
         range: Range<Index>,
         max_bytes: u64,
@@ -107,7 +111,7 @@ impl Shared {
         }
         let from = replica.moved.range(..=range.start).next_back().map_or(range.start, |(first, _)| *first);
         let moved = replica.moved.range(from..range.end).map(|(first, frame)| (*first, frame.clone())).collect();
-        Ok(Plan { key, range, disk_end, max_bytes, memory, recent, moved })
+        Ok(Plan { class, key, range, disk_end, max_bytes, memory, recent, moved })
     }
 
     /// See [`Journal::read_snapshot`](super::Journal::read_snapshot).
@@ -189,7 +193,14 @@ impl Shared {
             }
             let mut rest = &frames[..];
             while !rest.is_empty() && reading.has_space() {
-                let span = span(rest, reading.left);
+                let mut span = span(rest, reading.left);
+                if plan.class == ReadClass::Client {
+                    // The client's next read would have to read a partly returned frame again.
+                    span = whole_frames(&rest[..span], reading.left).max(reading.entries.is_empty().into());
+                    if span == 0 {
+                        return Ok(());
+                    }
+                }
                 self.read_span(plan, &rest[..span], &mut buffer, reading)?;
                 rest = &rest[span..];
             }
@@ -236,13 +247,20 @@ impl Shared {
         if end > segment.bytes {
             return Err(missing);
         }
-        let file = self.files.get(segment).map_err(|error| ReadError::Disk(Arc::new(error)))?;
-        let start =
-            file.read_checked(first.place.byte, end, buffer).map_err(|error| ReadError::Disk(Arc::new(error)))?;
+        let disk = |error| ReadError::Disk(Arc::new(error));
+        let file = self.files.get(segment).map_err(disk)?;
+        let useful = frames.iter().map(|frame| u64::from(frame.length)).sum();
+        let mut large = self.span_buffers.for_span(end - first.place.byte, useful);
+        let target = large.as_mut().map_or(&mut *buffer, |large| &mut large.buffer);
+        let start = file.read_checked(first.place.byte, end, target).map_err(disk)?;
+        let large = large.map(SpanBuffer::into_bytes);
+        let span = large.as_deref().unwrap_or(buffer);
+        let keep =
+            |payload: &[u8]| large.as_ref().map_or_else(|| Bytes::copy_from_slice(payload), |it| it.slice_ref(payload));
         for frame in frames {
             let from = usize::try_from(frame.place.byte - start).expect("a span fits into memory");
-            let bytes = &buffer[from..from + frame.length as usize];
-            let entries = match checked(plan.key, frame, segment.nonce, bytes, reading.next) {
+            let bytes = &span[from..from + frame.length as usize];
+            let entries = match checked(plan.key, frame, segment.nonce, bytes, reading.next, keep) {
                 Err(ReadError::Damaged { .. }) => self.read_again(segment, plan.key, frame, reading.next)?,
                 checked => checked?,
             };
@@ -385,17 +403,28 @@ fn span(frames: &[FrameRef], wanted: u64) -> usize {
     count
 }
 
+/// Number of `frames` that fit into `bytes` together.
+fn whole_frames(frames: &[FrameRef], bytes: u64) -> usize {
+    let mut sum = 0;
+    let fits = |frame: &&FrameRef| {
+        sum += u64::from(frame.length);
+        sum <= bytes
+    };
+    frames.iter().take_while(fits).count()
+}
+
 fn frame_end(frame: &FrameRef) -> u64 {
     frame.place.byte.saturating_add(u64::from(frame.length))
 }
 
-/// Verifies a frame. Returns its entries from `next` on.
+/// Verifies a frame. Returns its entries from `next` on, in the memory that `keep` returns.
 pub(super) fn checked(
     key: ReplicaKey,
     frame: &FrameRef,
     nonce: u64,
     bytes: &[u8],
     next: Index,
+    keep: impl FnOnce(&[u8]) -> Bytes,
 ) -> Result<Vec<Entry>, ReadError> {
     let Position { segment, byte } = frame.place;
     let damaged = |part| ReadError::Damaged { key, damage: Damage { segment, byte, index: Some(frame.first), part } };
@@ -405,5 +434,5 @@ pub(super) fn checked(
     });
     let header = header.ok_or_else(|| damaged(DamagedPart::FrameHeader))?;
     let payload = header.payload(nonce, bytes).ok_or_else(|| damaged(DamagedPart::Payload))?;
-    Ok(frame::entries_of(&header, bytes, payload, next.max(frame.first)))
+    Ok(frame::entries_of(&header, bytes, payload, next.max(frame.first), keep))
 }

@@ -62,7 +62,7 @@ impl Shared {
         buffer: &mut AlignedBuffer,
     ) -> Result<Vec<Entry>, ReadError> {
         let bytes = self.frame_bytes(segment, frame, buffer)?;
-        checked(key, frame, segment.nonce, bytes, next)
+        checked(key, frame, segment.nonce, bytes, next, bytes::Bytes::copy_from_slice)
     }
 
     /// The bytes at a frame's location, not verified.

@@ -37,6 +37,29 @@ fn read_for_client(journal: &TestJournal) -> Receiver<Outcome> {
 }
 
 #[test]
+fn reads_of_a_client_end_with_a_frame_and_stay_valid_during_later_reads() {
+    const FRAME_ENTRIES: u64 = 7;
+    let (journal, _) = Memory::new(1).open(tiny(32 << 20));
+    for first in (0..20).map(|frame| frame * FRAME_ENTRIES) {
+        journal.append(key(1), entries(1, first..first + FRAME_ENTRIES, 100_000)).wait().unwrap();
+    }
+    // Less than a frame, several frames, and enough for a shared buffer.
+    for (max_bytes, expected) in [(450_000, vec![4, 3, 4]), (2_000_000, vec![14; 3]), (4 << 20, vec![35; 3])] {
+        let (mut read, mut counts) = (Vec::<Entry>::new(), Vec::new());
+        while read.len() < 140 {
+            let (send, receive) = channel();
+            let range = Index::new(read.len() as u64)..Index::new(140);
+            journal.0.read_for_client(key(1), range, max_bytes, Box::new(move |outcome| send.send(outcome).unwrap()));
+            let entries = receive.recv().unwrap().unwrap();
+            counts.push(entries.len());
+            read.extend(entries);
+        }
+        assert_eq!(counts[..3], expected);
+        assert!(read == entries(1, 0..140, 100_000), "with at most {max_bytes} bytes");
+    }
+}
+
+#[test]
 fn reads_beyond_the_queue_of_the_disk_wait_and_none_fails() {
     let memory = Memory::new(1);
     let journal = journal(&memory);

@@ -1,0 +1,93 @@
+//! Buffers for large reads. The entries of such a read are slices of its buffer, not copies.
+//!
+//! A buffer is reused once all its entries are dropped. A new one would have to be mapped and zeroed,
+//! which costs as much CPU time as the copy.
+
+use std::mem;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+
+use super::SPAN_BYTES;
+use crate::disk::{ALIGNMENT, AlignedBuffer};
+
+/// Size of a buffer in bytes: a span that begins and ends within sectors.
+#[expect(clippy::cast_possible_truncation, reason = "a few MiB")]
+const BUFFER_BYTES: usize = SPAN_BYTES as usize + 2 * ALIGNMENT;
+
+/// Maximum number of unused buffers that are kept: enough for one reader that reads ahead.
+const MAX_UNUSED: usize = 3;
+
+/// The unused buffers of a journal.
+#[derive(Clone, Default)]
+pub(in crate::journal) struct SpanBuffers(Arc<Mutex<Vec<AlignedBuffer>>>);
+
+/// A buffer that returns to its pool when it is dropped.
+pub(super) struct SpanBuffer {
+    pub(super) buffer: AlignedBuffer,
+    pool: SpanBuffers,
+}
+
+impl SpanBuffers {
+    /// Returns a buffer for a span of `length` bytes, `useful` of them in its frames. Returns `None`
+    /// if its entries would keep more than twice their size in memory.
+    pub(super) fn for_span(&self, length: u64, useful: u64) -> Option<SpanBuffer> {
+        (length <= SPAN_BYTES && useful >= SPAN_BYTES / 2).then(|| {
+            let unused = self.unused().pop();
+            SpanBuffer {
+                buffer: unused.unwrap_or_else(|| AlignedBuffer::with_capacity(BUFFER_BYTES)),
+                pool: self.clone(),
+            }
+        })
+    }
+
+    fn unused(&self) -> MutexGuard<'_, Vec<AlignedBuffer>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl SpanBuffer {
+    pub(super) fn into_bytes(self) -> Bytes {
+        Bytes::from_owner(self)
+    }
+}
+
+impl AsRef<[u8]> for SpanBuffer {
+    fn as_ref(&self) -> &[u8] {
+        &self.buffer
+    }
+}
+
+impl Drop for SpanBuffer {
+    fn drop(&mut self) {
+        let mut unused = self.pool.unused();
+        if unused.len() < MAX_UNUSED {
+            unused.push(mem::take(&mut self.buffer));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buffer_is_reused_only_after_its_last_slice_is_dropped() {
+        let pool = SpanBuffers::default();
+        let mut first = pool.for_span(SPAN_BYTES, SPAN_BYTES).expect("a full span");
+        first.buffer.extend_from_slice(b"entries");
+        let slice = first.into_bytes().slice(2..);
+        assert_eq!(pool.unused().len(), 0);
+        drop(slice);
+        assert_eq!(pool.for_span(SPAN_BYTES, SPAN_BYTES).expect("a full span").as_ref(), b"entries");
+    }
+
+    #[test]
+    fn memory_is_bounded() {
+        let pool = SpanBuffers::default();
+        assert!(pool.for_span(SPAN_BYTES, SPAN_BYTES / 2 - 1).is_none(), "mostly other logs' frames");
+        assert!(pool.for_span(SPAN_BYTES + 1, SPAN_BYTES + 1).is_none(), "one frame with a large entry");
+        drop((0..10).map(|_| pool.for_span(SPAN_BYTES, SPAN_BYTES)).collect::<Vec<_>>());
+        assert_eq!(pool.unused().len(), MAX_UNUSED);
+    }
+}
