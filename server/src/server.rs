@@ -50,6 +50,7 @@ use crate::http::{self, Http, HttpState};
 use crate::listener::{self, ConnectionLimit};
 use crate::reflection;
 use crate::services::background::BackgroundReads;
+use crate::services::read_ahead::ReadAheadSlots;
 use crate::services::sessions::Sessions;
 use crate::services::{Metrics, Shared};
 use crate::telemetry::LogFilter;
@@ -179,6 +180,7 @@ impl Server {
             active_requests: TaskTracker::new(),
             windows: Arc::default(),
             background: BackgroundReads::default(),
+            read_ahead: ReadAheadSlots::default(),
             sessions: Sessions::default(),
             metrics,
             connections: ConnectionLimit::new("server.max_connections", connections_within(&settings, max_descriptors)),

@@ -25,9 +25,12 @@ pub const CLUSTER_ID: &str = "quipu-cluster-id";
 /// Maximum size of a flow-control window in HTTP/2, bytes.
 pub const MAX_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
-/// Maximum size of a received HTTP/2 frame, bytes. With 16 KiB, the protocol's default, a message
+/// Maximum size of an HTTP/2 frame of a request, bytes. With 16 KiB, the protocol's default, a message
 /// of many records takes several frames, each with a buffer and a copy.
 pub const MAX_FRAME_BYTES: u32 = 64 * 1024;
+
+/// The same for responses: an answer of a read fits into one frame.
+const MAX_RESPONSE_FRAME_BYTES: u32 = 1 << 20;
 
 /// Options of a channel.
 #[derive(Clone, Copy, Debug)]
@@ -68,7 +71,7 @@ pub fn channel(environment: &Environment, address: &str, options: ChannelOptions
         .connect_timeout(options.connect_timeout)
         .initial_stream_window_size(options.window_bytes)
         .initial_connection_window_size(options.connection_window_bytes)
-        .max_frame_size(MAX_FRAME_BYTES)
+        .max_frame_size(MAX_RESPONSE_FRAME_BYTES)
         .http2_keep_alive_interval(options.keep_alive)
         .keep_alive_timeout(options.keep_alive)
         .keep_alive_while_idle(true)

@@ -16,7 +16,7 @@ const MAX_CREDIT: Duration = Duration::from_millis(5);
 /// Size limit of the batches in one answer on a busy node, in bytes. Appends wait for its CPU time.
 pub(super) const BUSY_ANSWER_BYTES: u64 = 64 << 10;
 /// The same on an idle node. Larger answers are no faster.
-const IDLE_ANSWER_BYTES: u64 = 256 << 10;
+const IDLE_ANSWER_BYTES: u64 = 448 << 10;
 
 /// The state that all background reads of a node share.
 #[derive(Default)]

@@ -22,7 +22,7 @@ pub(crate) mod log;
 pub(crate) mod logs;
 mod metrics;
 pub(crate) mod read;
-mod read_ahead;
+pub(crate) mod read_ahead;
 pub(crate) mod reader_groups;
 pub(crate) mod sessions;
 pub(crate) mod staleness;
@@ -60,6 +60,7 @@ pub(crate) struct Shared {
     /// Appends in flight on all Append streams.
     pub(crate) windows: Arc<windows::Windows>,
     pub(crate) background: background::BackgroundReads,
+    pub(crate) read_ahead: read_ahead::ReadAheadSlots,
     pub(crate) sessions: sessions::Sessions,
     /// Counters of the services.
     pub(crate) metrics: Arc<Metrics>,

@@ -206,7 +206,7 @@ impl Reader {
         let phase = if follow { Phase::Live } else { Phase::Records };
         Ok(Self {
             background_bytes: is_background.then_some(background::BUSY_ANSWER_BYTES),
-            ahead: ReadAhead::default(),
+            ahead: ReadAhead::new(shared.read_ahead.clone()),
             session: session.and_then(|report| SessionRead::open(shared, report, log.name.clone(), phase)),
             shared: Arc::clone(shared),
             name: log.name,

@@ -1,21 +1,48 @@
 //! Reads a log in large portions ahead of its answers, for background reads.
 //!
 //! The journal reads whole frames, which may be much larger than an answer. While one portion is sent,
-//! the disk reads the next one. So a reader needs memory for two portions.
+//! the disk reads the next one. So a reader needs memory for two portions, and the
+//! number of such readers is limited. Further ones read each answer by itself.
+
+use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{MaybeDone, maybe_done};
 use quipu_protocol::Offset;
 use quipu_protocol::batch::PlacedBatch;
 use quipu_protocol::environment::BoxFuture;
+use quipu_raft::node::Gauge;
 use quipu_raft::{LogHandle, ReadChunk, ReadError};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Size of a portion in bytes, unless one entry is larger.
 const PORTION_BYTES: u64 = 4 << 20;
 
+/// Maximum number of readers of a node that read ahead.
+const MAX_READERS: usize = 8;
+
+/// The readers of a node that read ahead.
+#[derive(Clone)]
+pub(crate) struct ReadAheadSlots(Arc<Semaphore>);
+
+impl Default for ReadAheadSlots {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(MAX_READERS)))
+    }
+}
+
+impl ReadAheadSlots {
+    pub(crate) fn footprint(&self) -> Gauge {
+        let value = (MAX_READERS - self.0.available_permits()) as u64;
+        Gauge { name: "read-ahead-readers", value, bound: MAX_READERS as u64 }
+    }
+}
+
 /// The batches after the last answer of one reader.
-#[derive(Default)]
 pub(super) struct ReadAhead {
+    slots: ReadAheadSlots,
+    /// Held while `rest` or `next` is set.
+    slot: Option<OwnedSemaphorePermit>,
     /// The rest of the present portion.
     rest: Option<ReadChunk>,
     /// The read of the next one, which yields `None` if it fails.
@@ -23,6 +50,10 @@ pub(super) struct ReadAhead {
 }
 
 impl ReadAhead {
+    pub(super) fn new(slots: ReadAheadSlots) -> Self {
+        Self { slots, slot: None, rest: None, next: None }
+    }
+
     /// Like [`LogHandle::read`]. `from` is the `next` of the last result.
     pub(super) async fn read(
         &mut self,
@@ -30,6 +61,9 @@ impl ReadAhead {
         from: Offset,
         max_bytes: u64,
     ) -> Result<ReadChunk, ReadError> {
+        let Some(slot) = self.slot.take().or_else(|| Arc::clone(&self.slots.0).try_acquire_owned().ok()) else {
+            return log.read(from, max_bytes).await;
+        };
         let mut chunk = match self.rest.take() {
             Some(rest) => rest,
             None => self.next_portion(log, from).await?,
@@ -44,6 +78,7 @@ impl ReadAhead {
             self.rest = Some(ReadChunk { batches: chunk.batches.split_off(count), ..chunk });
             chunk.next = next;
         }
+        self.slot = (self.rest.is_some() || self.next.is_some()).then_some(slot);
         Ok(chunk)
     }
 

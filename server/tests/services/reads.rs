@@ -96,6 +96,33 @@ async fn answer_of_a_read_has_a_size_limit_and_at_least_one_batch() {
 }
 
 #[tokio::test]
+async fn background_reads_are_complete_and_only_some_read_ahead() {
+    let node = Node::with_log_as(config_with(1, &[("server.background_read_bytes_per_second", 1 << 30)])).await;
+    // Much more than the window of a stream, so that a reader that waits stays in the middle.
+    for _ in 0..100 {
+        node.append(LOG, batch_of(100_000)).await.expect("is appended");
+    }
+    let gauge = || node.server.footprint().into_iter().find(|it| it.name == "read-ahead-readers").expect("a gauge");
+    let mut streams = Vec::new();
+    for _ in 0..gauge().bound + 2 {
+        let mut stream = start(&node, v1::ReadRequest { background: true, ..read(From::Offset(0)) }).await;
+        let first = within(stream.message()).await.expect("no error");
+        streams.push((stream, first));
+    }
+    assert_eq!(gauge().value, gauge().bound);
+    for (mut stream, mut answer) in streams.into_iter().rev() {
+        let mut offsets = Vec::new();
+        while let Some(v1::ReadResponse { batches, next, .. }) = answer {
+            offsets.extend(batches.iter().map(|batch| batch.base_offset().expect("a batch").get()));
+            assert_eq!(next, offsets.len() as u64);
+            answer = within(stream.message()).await.expect("no error");
+        }
+        assert_eq!(offsets, (0..100).collect::<Vec<_>>());
+    }
+    assert_eq!(gauge().value, 0);
+}
+
+#[tokio::test]
 async fn offsets_are_linearizable_or_local() {
     let node = node_with(&[&["a", "b"]]).await;
     for consistency in [Consistency::Unspecified, Consistency::Linearizable, Consistency::Local] {
