@@ -68,10 +68,11 @@ impl RetryLoop {
             if let (true, Some(refusal)) = (self.round.agrees_on_unknown_log(), self.unknown_log.take()) {
                 return Err(self.refused(refusal));
             }
-            if let (true, Some(mismatch)) = (self.round.is_all_foreign(), self.other_cluster.take()) {
+            let now = self.cluster.now();
+            let recently = now.saturating_sub(self.cluster.config.request_timeout);
+            if let (true, Some(mismatch)) = (self.round.is_all_foreign(recently), self.other_cluster.take()) {
                 return Err(self.mismatched(mismatch));
             }
-            let now = self.cluster.now();
             if self.limit.is_some_and(|limit| now - started >= limit) {
                 return Err(self.give_up(now - started));
             }
@@ -137,7 +138,7 @@ impl RetryLoop {
                 self.unknown_log = Some(*refusal);
             }
             ErrorClass::OtherCluster(mismatch) => {
-                self.round.foreign();
+                self.round.foreign(self.cluster.now());
                 self.other_cluster = Some(*mismatch);
             }
             ErrorClass::NoReplica { refusal, .. } | ErrorClass::Permanent(refusal) => {

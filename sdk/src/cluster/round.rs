@@ -1,6 +1,7 @@
 //! Nodes that an operation has tried in this round of retries, and the next one to try.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 /// Maximum number of nodes that are tried in one round.
 const MAX_ASKED: usize = 64;
@@ -14,6 +15,8 @@ pub(super) struct RetryRound {
     log_known: bool,
     /// Number of tried nodes that belong to another cluster.
     foreign: usize,
+    /// Time of the first such answer.
+    first_foreign_at: Option<Duration>,
     over: bool,
 }
 
@@ -55,13 +58,15 @@ impl RetryRound {
     }
 
     /// Records that the last node belongs to another cluster.
-    pub(super) fn foreign(&mut self) {
+    pub(super) fn foreign(&mut self, now: Duration) {
+        self.first_foreign_at.get_or_insert(now);
         self.foreign += 1;
     }
 
-    /// True if every node that was tried belongs to another cluster.
-    pub(super) fn is_all_foreign(&self) -> bool {
-        self.foreign > 0 && self.foreign == self.asked.len()
+    /// True if every node that was tried has named another cluster at the time `since` or later. An
+    /// older answer does not count: its address may belong to the client's cluster again.
+    pub(super) fn is_all_foreign(&self, since: Duration) -> bool {
+        self.first_foreign_at.is_some_and(|at| at >= since) && self.foreign == self.asked.len()
     }
 
     /// Ends the round: other nodes cannot help.
@@ -78,7 +83,7 @@ impl RetryRound {
 
 #[cfg(test)]
 mod tests {
-    use super::RetryRound;
+    use super::{Duration, RetryRound};
 
     fn known() -> Vec<String> {
         ["a", "b", "c"].map(str::to_owned).to_vec()
@@ -100,14 +105,17 @@ mod tests {
     }
 
     #[test]
-    fn error_about_another_cluster_needs_all_nodes() {
-        let mut round = RetryRound::default();
-        assert!(!round.is_all_foreign());
+    fn error_about_another_cluster_needs_recent_answers_of_all_nodes() {
+        let (mut round, now) = (RetryRound::default(), Duration::from_secs(7));
+        assert!(!round.is_all_foreign(Duration::ZERO));
         round.next(known()).expect("a node to ask");
-        round.foreign();
-        assert!(round.is_all_foreign());
+        round.foreign(now);
+        assert!(round.is_all_foreign(now));
         round.next(known()).expect("another one");
-        assert!(!round.is_all_foreign(), "the second one has not refused");
+        assert!(!round.is_all_foreign(now), "the second one has not refused");
+        round.foreign(now * 2);
+        assert!(round.is_all_foreign(now));
+        assert!(!round.is_all_foreign(now * 2), "the first answer is too old");
     }
 
     #[test]

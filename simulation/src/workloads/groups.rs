@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use quipu_protocol::environment::BoxFuture;
 use quipu_sdk::{
-    Consistency, Generation, GroupConfig, GroupReader, GroupRecords, LogId, LogName, Offset, PositionError, Positions,
+    Consistency, Generation, GroupConfig, GroupError, GroupReader, GroupRecords, LogId, LogName, Offset, PositionError,
+    Positions,
 };
 
 use super::{Context, value_of};
@@ -110,6 +111,8 @@ async fn turn(context: &Context, group: &str, member: u64, reader: &mut GroupRea
                 context.shared.recorder.mark(now(), "a-group-member-lost-a-log");
             }
         }
+        // All addresses may belong to another cluster for a moment. The member then joins again.
+        Ok(Err(error)) if names_another_cluster(&error) => return false,
         Ok(Err(error)) if !error.is_retryable() => {
             context.broken(Violation::new("members-can-go-on", format!("group {group}: {error:?}")));
             return false;
@@ -125,6 +128,11 @@ async fn turn(context: &Context, group: &str, member: u64, reader: &mut GroupRea
         context.shared.recorder.mark(now(), "a-group-member-lost-a-log");
     }
     true
+}
+
+fn names_another_cluster(error: &GroupError) -> bool {
+    // Transparent errors and shared ones hide their types.
+    format!("{error:?}").contains("ClusterMismatch")
 }
 
 /// Records a delivery.
