@@ -178,6 +178,9 @@ impl From<ResyncError> for Failure {
 
 impl From<TrimError> for Failure {
     fn from(error: TrimError) -> Self {
+        if matches!(error, TrimError::RecordsHeld { .. }) {
+            return Self::Refused(format!("{error}. Trim to a lower offset, end these holds, or pass --force"));
+        }
         Self::from_change(&error, error.is_retryable(), error.has_no_side_effects())
     }
 }

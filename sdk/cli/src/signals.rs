@@ -51,6 +51,26 @@ impl Signals {
     }
 }
 
+/// Calls `give_up` on a thread of its own if the process still runs `grace` after a request to end.
+/// For commands whose main task may be blocked by a write to standard output.
+///
+/// # Errors
+/// If the operating system refuses.
+#[expect(clippy::disallowed_methods, reason = "the command line is not simulated")]
+pub(crate) fn after_grace(grace: Duration, give_up: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut signals = {
+        let _entered = runtime.enter();
+        Signals::listen()?
+    };
+    let watch = async move {
+        signals.next().await;
+        signals.clock.sleep(grace).await;
+        give_up();
+    };
+    std::thread::Builder::new().name("signals".to_owned()).spawn(move || runtime.block_on(watch)).map(drop)
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Mutex;

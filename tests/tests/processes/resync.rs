@@ -96,6 +96,28 @@ async fn command_follows_the_log_without_a_gap_or_a_repeat_and_saves_its_positio
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn interrupted_command_fails_and_ends_although_its_output_is_not_read() {
+    let cluster = Cluster::start(3).await;
+    cluster.create("orders").await;
+    // More than a pipe holds.
+    append(&cluster, &"a\n".repeat(50_000)).await;
+    let directory = cluster.directory().join("state");
+    let mut child = cluster.quipu(["resync", "orders", "--state", directory.to_str().expect("text")]).spawn();
+    let mut lines = BufReader::new(child.stdout.take().expect("a pipe")).lines();
+    assert_eq!(lines.next_line().await.expect("a pipe").as_deref().map(offset), Some(0));
+    let pid = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())).expect("it runs");
+    kill_process(pid, Signal::TERM).expect("it can be signalled");
+    let ended = tokio::time::timeout(TIMEOUT, child.wait()).await.expect("it ends");
+    assert_eq!(ended.expect("a child can be awaited").code(), Some(4));
+    let mut printed = 1;
+    while lines.next_line().await.expect("a pipe").is_some_and(|line| line.ends_with('}')) {
+        printed += 1;
+    }
+    let rest = offsets(resync(&cluster).await);
+    assert!(rest[0] <= printed && rest.last() == Some(&49_999), "{printed} were printed, then {} on", rest[0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn own_position_is_saved_after_a_checkpoint_but_not_after_records() {
     let cluster = Cluster::start(3).await;
     cluster.create("orders").await;

@@ -25,6 +25,7 @@ pub(super) struct Directory {
 }
 
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[serde(expecting = "an object")]
 struct Saved {
     #[serde(flatten)]
     position: ResyncPosition,
@@ -35,10 +36,14 @@ struct Saved {
 impl Directory {
     /// Creates the directory if needed, locks it, and reads its position.
     pub(super) fn open(path: &Path) -> Result<Self, Failure> {
-        let unusable = |error: std::io::Error| Failure::system(format_args!("use {}", path.display()), &error);
+        let unusable = |error: std::io::Error| {
+            Failure::system(format_args!("use {} as the state directory", path.display()), &error)
+        };
         let lock = std::fs::create_dir_all(path).and_then(|()| File::open(path)).map_err(unusable)?;
         lock.try_lock().map_err(|error| match error {
-            TryLockError::WouldBlock => Failure::Refused(format!("another quipu resync uses {}", path.display())),
+            TryLockError::WouldBlock => {
+                Failure::Refused(format!("another quipu resync uses the directory {}", path.display()))
+            }
             TryLockError::Error(error) => unusable(error),
         })?;
         let position = path.join("position");

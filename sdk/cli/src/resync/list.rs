@@ -11,7 +11,7 @@ use crate::transfer_bar::phase_name;
 
 /// List the resync sessions of the cluster.
 ///
-/// A session is listed while it reads, and for 3 s afterwards. `node` is the one that it last read
+/// A session is listed while it reads, and for 3 s afterwards. `node` is the Quipu node that it last read
 /// from, and `lag` the number of records from its next offset to the log's end.
 #[derive(Debug, Args)]
 pub(super) struct ListArguments {

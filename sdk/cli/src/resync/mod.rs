@@ -12,19 +12,21 @@ use futures_util::FutureExt as _;
 use indicatif::ProgressBar;
 use quipu_output::counted;
 use quipu_sdk::{
-    ByteCount, CheckpointDownload, CheckpointError, Client, Environment, Position, ResyncConfig, ResyncError,
-    ResyncEvent, ResyncPlan, ResyncSession,
+    ByteCount, CheckpointDownload, CheckpointError, Client, Divergence, Environment, Position, ResyncConfig,
+    ResyncError, ResyncEvent, ResyncPlan, ResyncSession,
 };
 
 use self::directory::Directory;
-use crate::failure::Failure;
+use crate::failure::{Failure, code};
 use crate::log_argument::{self, LogArgument};
 use crate::record::Format;
-use crate::signals::Signals;
+use crate::signals::{self, Signals};
 use crate::{checkpoint, report, stdout, transfer_bar};
 
 /// Longest time between two saves of the position, while records are printed.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// Longest wait for the reader of standard output, after a request to end.
+const END_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time between two updates of the progress bar.
 const DRAW_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -37,10 +39,11 @@ const DRAW_INTERVAL: Duration = Duration::from_millis(100);
 ///
 /// The position is saved once a second, and at the end. After a kill, the next run may print records
 /// again: skip those below your own offset. Fails at once if the state cannot catch up, or is not made
-/// of this log.
+/// of this log. The exit code is 4 after Ctrl-C or SIGTERM, unless the state had caught up.
 #[derive(Debug, Args)]
 #[command(
     subcommand_negates_reqs = true,
+    override_usage = "quipu resync [OPTIONS] --state <DIR> <LOG>\n       quipu resync list [OPTIONS]",
     after_help = "\
 Examples:
   quipu resync orders --state /var/lib/cache --follow | my-cache
@@ -85,10 +88,15 @@ pub(crate) async fn run(arguments: ResyncArguments, client: &Client, environment
     let (config, mut directory) = (ResyncConfig { name, follow: arguments.follow }, Directory::open(path)?);
     let source = Source { client, log, config };
     let session = source.begin(&mut directory).await?;
-    let mut signals = Signals::listen().map_err(|error| Failure::system("handle signals", &error))?;
+    let give_up = || {
+        report("standard output is not being read: the next run prints the last records again");
+        std::process::exit(code::UNAVAILABLE.into());
+    };
+    let signals = signals::after_grace(END_TIMEOUT, give_up).and_then(|()| Signals::listen());
+    let mut signals = signals.map_err(|error| Failure::system("handle signals", &error))?;
     let output = BufWriter::with_capacity(1 << 16, std::io::stdout().lock());
     let (bar, saves) = (transfer_bar::of_session(), !arguments.own_position);
-    let mut run = Run { source, session, directory, output, bar, saves, has_printed: false };
+    let mut run = Run { source, session, directory, output, bar, saves, has_printed: false, has_caught_up: false };
     let ended = tokio::select! {
         biased;
         _ = signals.next() => Ok(()),
@@ -97,6 +105,11 @@ pub(crate) async fn run(arguments: ResyncArguments, client: &Client, environment
     // The reader of a closed pipe may have missed records.
     if !matches!(ended, Err(Failure::OutputClosed)) {
         run.save()?;
+    }
+    if ended.is_ok() && !run.has_caught_up {
+        return Err(Failure::Unavailable(
+            "interrupted before the log's end: run the same command to continue".to_owned(),
+        ));
     }
     ended
 }
@@ -132,6 +145,7 @@ struct Run<'a> {
     /// True if the position after records is saved.
     saves: bool,
     has_printed: bool,
+    has_caught_up: bool,
 }
 
 impl Run<'_> {
@@ -163,6 +177,7 @@ impl Run<'_> {
                     written.inspect_err(|_| self.saves = false)?;
                 }
                 Some(Some(ResyncEvent::CaughtUp)) => {
+                    self.has_caught_up = true;
                     self.save()?;
                     self.bar.finish_and_clear();
                     let (next, received) = (self.session.plan().records.end(), self.session.progress().done_bytes);
@@ -207,15 +222,20 @@ impl Run<'_> {
 fn describe(plan: &ResyncPlan) -> String {
     let checkpoint = plan.checkpoint.map(|it| format!("{}, then ", checkpoint::describe(&it))).unwrap_or_default();
     let (records, from) = (counted(plan.records.count(), "record", "records"), plan.records.start());
-    let time = humantime::format_duration(Duration::from_secs(plan.estimated_time().as_secs().saturating_add(1)));
-    format!(
-        "plan: {checkpoint}{records} from offset {from}, {}; about {time} on a busy cluster",
-        ByteCount(plan.record_bytes)
-    )
+    let time = match plan.estimated_time().as_secs() {
+        0 => String::new(),
+        seconds => format!("; about {} on a busy cluster", humantime::format_duration(Duration::from_secs(seconds))),
+    };
+    format!("plan: {checkpoint}{records} from offset {from}, {}{time}", ByteCount(plan.record_bytes))
 }
 
 fn failure(error: ResyncError, directory: &Directory) -> Failure {
     match error {
+        ResyncError::Diverged(Divergence::OtherLog { .. }) => Failure::Refused(format!(
+            "{error}. Check the log's name and --bootstrap. If the log was deleted and created again, discard the \
+             state, and remove {}",
+            directory.position.display()
+        )),
         ResyncError::Diverged(_) | ResyncError::CheckpointGone => {
             Failure::Refused(format!("{error}. Discard the state, and remove {}", directory.position.display()))
         }
