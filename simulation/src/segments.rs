@@ -34,6 +34,7 @@ pub(crate) struct Segment {
 
 /// A bit of a frame's payload.
 pub(crate) struct Place {
+    pub(crate) segment: u64,
     pub(crate) path: String,
     pub(crate) byte: u64,
     pub(crate) bit: u8,
@@ -60,7 +61,8 @@ pub(crate) fn sealed_payload(disk: &MemoryDisk, mut below: impl FnMut(u64) -> u6
     let payloads: Vec<(u64, u64)> = payloads.collect();
     let (start, length) = *payloads.get(usize::try_from(below(payloads.len() as u64)).ok()?)?;
     let byte = start + below(length);
-    Some(Place { path: segment.path.clone(), byte, bit: u8::try_from(below(8)).ok()? })
+    let number = segment.path.rsplit('/').next()?.strip_suffix(".segment")?.parse().ok()?;
+    Some(Place { segment: number, path: segment.path.clone(), byte, bit: u8::try_from(below(8)).ok()? })
 }
 
 /// Replicas that the journal has retired.

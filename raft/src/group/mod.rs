@@ -357,12 +357,19 @@ impl<M: Machine> Group<M> {
 
     /// Stops the replica and writes its machine's state to the key-value store.
     pub async fn shutdown(&self) {
+        self.stop_and_save().await;
+    }
+
+    /// Returns false if the state was not saved.
+    async fn stop_and_save(&self) -> bool {
         // This fails only if openraft's task has already ended.
         let _ = self.scope(self.inner.raft.shutdown()).await;
-        if let Err(error) = self.inner.shared.settle().await {
+        let saved = self.inner.shared.settle().await;
+        if let Err(error) = &saved {
             let ReplicaKey { group, replica } = self.inner.key;
             tracing::warn!(%group, %replica, %error, "the state was not saved; the next start applies more entries again");
         }
+        saved.is_ok()
     }
 
     /// Resolves with the reason once the replica has stopped.

@@ -29,11 +29,12 @@ impl<M: Machine> Group<M> {
     }
 
     /// Like [`shutdown`](Self::shutdown), but also waits for the tasks that write to the journal
-    /// or to the key-value store.
-    pub(crate) async fn unload(&self) {
+    /// or to the key-value store. Returns false if the state was not saved.
+    pub(crate) async fn unload(&self) -> bool {
         drop(self.inner.compaction.lock().expect(POISONED).take());
-        self.shutdown().await;
+        let is_saved = self.stop_and_save().await;
         // Fails as the channel closes.
         let _ = self.inner.worker.clone().changed().await;
+        is_saved
     }
 }

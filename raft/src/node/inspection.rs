@@ -122,6 +122,12 @@ impl RaftNode {
         self.inner().wake_ups.load(Ordering::Relaxed)
     }
 
+    /// Time at which the running replica of a log was started or woken, by the monotonic clock.
+    pub fn started_at(&self, key: ReplicaKey) -> Option<Duration> {
+        let LogState::Running(replica) = self.inner().logs().state(key)? else { return None };
+        Some(replica.activity().started())
+    }
+
     /// Time for which the first sleeping replica has waited for its turn to resync or to trim.
     pub fn wake_queue_delay(&self) -> Duration {
         let (due, now) = (self.inner().logs().lock().first_check(), self.inner().environment.clock.monotonic());
@@ -169,8 +175,8 @@ impl RaftNode {
         failed.collect()
     }
 
-    /// Number of times that this replica stopped by itself and was started again, since the
-    /// node started. Each time is like a crash.
+    /// Number of times that this replica stopped by itself and was started again, or fell asleep without
+    /// saving its state, since the node started. Each time is like a crash.
     pub fn recoveries(&self, key: ReplicaKey) -> u64 {
         self.inner().repair_status(key).recoveries
     }

@@ -88,6 +88,7 @@ impl Run<'_> {
                 let boot = self.cluster.nodes[&node].boots();
                 let disk = self.cluster.nodes[&node].disk();
                 self.copy_status = CopyStatus::InDoubt(node);
+                self.rotted.push((node, place.segment));
                 disk.flip_bit(&place.path, place.byte, place.bit);
                 let details = format!("bit {} of byte {} of {}", place.bit, place.byte, place.path);
                 Some(Strike::on([node], details).undone_by(Undo::CheckScrubbed { node, boot, passes }))

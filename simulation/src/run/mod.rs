@@ -90,6 +90,8 @@ pub(crate) struct Run<'a> {
     pub(crate) recorder: Recorder,
     pub(crate) history: History,
     pub(crate) copy_status: CopyStatus,
+    /// Nodes and segments in which a bit has rotted.
+    pub(crate) rotted: Vec<(u64, u64)>,
     pub(crate) active: Vec<ActiveFault>,
     pub(crate) armed: Rc<RefCell<Vec<ArmedCrash>>>,
     /// Copies of disks, for faults that bring them back.
@@ -172,6 +174,7 @@ impl<'a> Run<'a> {
             recorder,
             history,
             copy_status: CopyStatus::Good,
+            rotted: Vec::new(),
             active: Vec::new(),
             armed: Rc::default(),
             copies: Vec::new(),
@@ -300,6 +303,9 @@ impl<'a> Run<'a> {
 
     fn judge_all(&mut self) {
         let limit = READING_LIMIT;
+        // The simulated network does not retransmit: a partition may have blocked a connection that has been
+        // idle since. Its next use would wait for a timeout, and the following checks assume no fault.
+        self.cluster.nodes.values().for_each(|node| node.host.resets.reset_all());
         self.check_followers();
         let mut jobs = self.scenario.clients.iter().flat_map(|client| &client.jobs);
         if jobs.any(|job| matches!(job, Job::Group { .. })) {

@@ -28,7 +28,12 @@ impl Run<'_> {
                 failed: raft.failed_replicas(),
                 footprint: server.footprint(),
                 tasks: Tasks { calls, ..self.tasks_of(node) },
-                wake_ups: raft.wake_ups(),
+                started_at: &|key| raft.started_at(key),
+                has_old_rot: &|key| {
+                    // The journal forgets the damage before the replica runs again.
+                    let is_there = |segment| raft.journal().damage(key).is_none_or(|it| it.segment == segment);
+                    self.rotted.iter().any(|(number, segment)| *number == node.number && is_there(*segment))
+                },
                 recoveries: &|key| raft.recoveries(key),
                 entries: &|key, index| raft.journal().entry_id(key, index),
                 dropped: &|key| {

@@ -188,7 +188,10 @@ impl Inner {
     async fn stop_for_sleep(self: Arc<Self>, replica: LogReplica, decision: Option<Decision>) {
         let key = replica.key();
         self.peers.forget_replica(key);
-        replica.group().unload().await;
+        if !replica.group().unload().await {
+            // It will wake up with an older state.
+            self.note_recovery(key);
+        }
         point!("replica-unloaded");
         let network = GroupNetwork::new(Arc::clone(&self.peers), key.group, key.replica);
         let notify = |have_answered: bool| {

@@ -28,7 +28,7 @@ impl GroupHistory {
         }
         let before = self.replicas.remove(&key.replica);
         let before = before.as_ref();
-        let recoveries = (observed.recoveries)(key);
+        let (recoveries, started_at) = ((observed.recoveries)(key), (observed.started_at)(key));
         let is_same = |before: &&Replica| before.boot == observed.boot && before.recoveries == recoveries;
         let same_boot = before.filter(is_same);
         if let Some(before) = same_boot {
@@ -37,7 +37,7 @@ impl GroupHistory {
                 violated("term-never-goes-back", format!("term {} after {}", status.term, old.term));
             }
             // A replica that has slept knows again what it had applied, as after any restart.
-            let known = if before.wake_ups == observed.wake_ups { old.committed } else { old.applied };
+            let known = if before.started_at == started_at { old.committed } else { old.applied };
             if index(status.committed) < index(known) {
                 let (now, then) = (status.committed, known);
                 violated("commit-never-goes-back", format!("committed {now:?} after {then:?}"));
@@ -90,7 +90,7 @@ impl GroupHistory {
             node: observed.node,
             boot: observed.boot,
             recoveries,
-            wake_ups: observed.wake_ups,
+            started_at,
             status,
             compared,
             unsure: false,

@@ -15,6 +15,7 @@ mod group;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use quipu_protocol::{Index, LogId, ReplicaId, Term};
 use quipu_raft::node::{FailedReplica, Gauge};
@@ -62,8 +63,8 @@ pub(crate) struct Replica {
     pub(crate) boot: u64,
     /// Number of its restarts after damage, in that process.
     recoveries: u64,
-    /// Number of wake-ups on its node, in that process.
-    wake_ups: u64,
+    /// Time at which it was started or woken, if it belongs to a log.
+    started_at: Option<Duration>,
     pub(crate) status: GroupStatus,
     /// Index up to which its committed entries were compared.
     compared: u64,
@@ -85,8 +86,6 @@ pub(crate) struct Observation<'a> {
     pub(crate) node: u64,
     /// Number of starts of the node.
     pub(crate) boot: u64,
-    /// Number of times that a sleeping replica was started, in this process.
-    pub(crate) wake_ups: u64,
     /// True if the node's copy may be damaged, and may lack data.
     pub(crate) in_doubt: bool,
     /// Replicas that run.
@@ -100,6 +99,11 @@ pub(crate) struct Observation<'a> {
     pub(crate) entries: Entries<'a>,
     /// Number of a replica's restarts after damage, in this process.
     pub(crate) recoveries: &'a dyn Fn(ReplicaKey) -> u64,
+    /// Time at which the replica of a log was started or woken.
+    pub(crate) started_at: &'a dyn Fn(ReplicaKey) -> Option<Duration>,
+    /// True if a replica's damage may be a bit that rotted earlier, in data that nothing needs. A scrub
+    /// skips such data, but a rebuild of the index reads it.
+    pub(crate) has_old_rot: &'a dyn Fn(ReplicaKey) -> bool,
     /// Entries that its journal has dropped.
     pub(crate) dropped: &'a dyn Fn(ReplicaKey) -> Dropped,
     /// Term of the newest leader that the replica has followed, according to its journal. That
@@ -137,7 +141,10 @@ impl Always {
         }
         bounds::bounds_hold(observed, &mut violations);
         bounds::tasks_are_bounded(observed, &mut violations);
-        for failed in observed.failed.iter().filter(|failed| failed.damaged && !observed.in_doubt) {
+        let has_cause = |failed: &FailedReplica| {
+            observed.in_doubt || (observed.has_old_rot)(ReplicaKey { group: failed.log, replica: failed.replica })
+        };
+        for failed in observed.failed.iter().filter(|failed| failed.damaged && !has_cause(failed)) {
             let details = format!("replica {} of log {}: {}", failed.replica, failed.log, failed.reason);
             violations.push(Violation::new("no-damage-without-a-cause", details));
         }

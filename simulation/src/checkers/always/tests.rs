@@ -61,7 +61,8 @@ impl Group {
                 Ok(term.map(|term| EntryId { term: Term::new(*term), index }))
             },
             recoveries: &|_| 0,
-            wake_ups: 0,
+            started_at: &|_| None,
+            has_old_rot: &|_| false,
             dropped: &|_| super::Dropped { purged: None, snapshot },
             followed: &|_| followed,
         };
