@@ -73,6 +73,12 @@ enum Command {
 }
 
 impl ClientCommand {
+    /// True if the command consumes one stream of records or chunks. It is faster on one thread,
+    /// where received bytes do not move from one processor's cache to another's.
+    pub const fn prefers_one_thread(&self) -> bool {
+        matches!(self.0, Command::Resync(_))
+    }
+
     /// Runs the command against the cluster that `connection` names.
     ///
     /// Boxed: rustc compiles the body of an `async fn` in the crate that awaits it. That would

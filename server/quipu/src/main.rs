@@ -108,7 +108,12 @@ impl Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::of_process();
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let mut runtime = match &arguments.command {
+        Command::Client(command) if command.prefers_one_thread() => tokio::runtime::Builder::new_current_thread(),
+        // As `quipu resync`, whose session it measures.
+        Command::Bench(bench::BenchCommand::Read(_)) => tokio::runtime::Builder::new_current_thread(),
+        _ => tokio::runtime::Builder::new_multi_thread(),
+    };
     if let Command::Serve(serve) = &arguments.command
         && let Some(threads) = serve.threads()
     {
