@@ -12,7 +12,7 @@
 mod patch;
 mod scratch;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -59,7 +59,7 @@ pub(crate) struct BugsArguments {
     /// Only list the bugs.
     #[arg(long, conflicts_with = "write")]
     list: bool,
-    /// Write the table into docs/simulation.md.
+    /// Update the rows of these bugs in the table of docs/simulation.md.
     #[arg(long)]
     write: bool,
     #[command(flatten)]
@@ -237,10 +237,31 @@ fn publish(table: &str) -> anyhow::Result<()> {
     fs::write(&file, text).with_context(|| format!("cannot write {DOCUMENT}"))
 }
 
+/// Puts `table` between the markers. Rows of other bugs stay, and so does the text below them.
 fn with_table(text: &str, table: &str) -> Option<String> {
     let (before, rest) = text.split_once(BEGIN)?;
-    let (_, after) = rest.split_once(END)?;
-    Some(format!("{before}{BEGIN}\n{table}{END}{after}"))
+    let (old, after) = rest.split_once(END)?;
+    let (mut rows, mut head, mut below) = (BTreeMap::new(), String::new(), String::new());
+    for line in old.trim_start().split_inclusive('\n') {
+        match bug_of(line) {
+            Some(bug) => drop(rows.insert(bug, line)),
+            None if line.starts_with('|') => {}
+            None => below.push_str(line),
+        }
+    }
+    for line in table.split_inclusive('\n') {
+        match bug_of(line) {
+            Some(bug) => drop(rows.insert(bug, line)),
+            None => head.push_str(line),
+        }
+    }
+    let rows: String = rows.into_values().collect();
+    Some(format!("{before}{BEGIN}\n{head}{rows}{below}{END}{after}"))
+}
+
+/// Name of the bug in a row of the table. Names begin with a number.
+fn bug_of(line: &str) -> Option<&str> {
+    line.strip_prefix("| ")?.split(' ').next().filter(|name| name.starts_with(|first: char| first.is_ascii_digit()))
 }
 
 #[cfg(test)]
@@ -248,10 +269,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_result_table_replaces_the_old_one() {
-        let once = with_table("a\n<!-- bugs -->\n<!-- /bugs -->\nb\n", "| x |\n").expect("it has its markers");
-        assert_eq!(once, "a\n<!-- bugs -->\n| x |\n<!-- /bugs -->\nb\n");
-        assert_eq!(with_table(&once, "| x |\n").as_ref(), Some(&once));
+    fn new_results_replace_only_the_rows_of_their_bugs() {
+        let old = "a\n<!-- bugs -->\n| bug |\n| 01-a | old |\n| 03-c | old |\n\nnote\n<!-- /bugs -->\nb\n";
+        let table = "| bug |\n| 02-b | new |\n| 03-c | new |\n";
+        let once = with_table(old, table).expect("it has its markers");
+        assert_eq!(once, old.replace("| 03-c | old |", "| 02-b | new |\n| 03-c | new |"));
+        assert_eq!(with_table(&once, table).as_ref(), Some(&once));
         assert_eq!(with_table("nothing", ""), None);
     }
 
