@@ -110,7 +110,7 @@ fn main() -> ExitCode {
     let arguments = Arguments::of_process();
     let mut runtime = match &arguments.command {
         Command::Client(command) if command.prefers_one_thread() => tokio::runtime::Builder::new_current_thread(),
-        // As `quipu resync`, whose session it measures.
+        // Uses the same runtime as `quipu resync`, so that it measures that command's session.
         Command::Bench(bench::BenchCommand::Read(_)) => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),
     };
