@@ -330,6 +330,18 @@ pub enum ConfigError {
     },
 }
 
+impl ConfigError {
+    /// Always false: the same configuration is rejected again.
+    pub const fn is_retryable(&self) -> bool {
+        false
+    }
+
+    /// Always true: nothing was sent.
+    pub const fn has_no_side_effects(&self) -> bool {
+        true
+    }
+}
+
 pub(crate) fn at_least(field: &'static str, actual: Duration, least: Duration) -> Result<(), ConfigError> {
     if actual < least { Err(ConfigError::TooShort { field, actual, least }) } else { Ok(()) }
 }

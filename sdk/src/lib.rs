@@ -34,7 +34,8 @@
 //! - A reader returns contiguous offsets, or an error.
 //!
 //! All time, randomness, tasks and connections come from the [`Environment`].
-//! [`system::environment`] provides those of the operating system.
+//! [`system::environment`] provides those of the operating system. To provide others, implement the
+//! traits of the module [`environment`].
 #![forbid(unsafe_code)]
 
 mod append_id;
@@ -67,9 +68,9 @@ pub use cluster::Silence;
 pub use config::{ClientConfig, ConfigError, Consistency, OnTrimmed, ProducerConfig, ReadFrom, ReaderConfig};
 pub use cursors::{Cursor, CursorCommit, CursorDescription, RenewingHold};
 pub use errors::{
-    AlterLogError, AppendError, CheckpointError, ClusterMismatch, CreateLogError, CursorError, CursorRefusal,
-    DeleteLogError, Divergence, FailedAttempt, GroupError, LogError, PositionError, ReadError, RequestError,
-    ResyncError, SendError, TrimError, WriterError,
+    AlterLogError, AppendError, CheckpointError, ClientError, ClusterMismatch, CreateLogError, CursorError,
+    CursorRefusal, DeleteLogError, Divergence, FailedAttempt, GroupError, LogError, PositionError, ReadError,
+    RequestError, ResyncError, SendError, TrimError, WriterError,
 };
 pub use groups::{
     Committed, GroupConfig, GroupDescription, GroupMember, GroupReader, GroupRecords, GroupSummary, LogAssignment,
@@ -92,9 +93,10 @@ pub use staleness::{Barrier, LocalOffsets, Staleness};
 pub use trims::Trimmed;
 pub use writers::{AcquiredWriter, Resolution, WriterDescription};
 
+pub use bytes::Bytes;
 pub use quipu_protocol::batch::{Codecs, Compression, Header, Record};
 pub use quipu_protocol::chunk_list::ChunkSize;
-pub use quipu_protocol::environment::Environment;
+pub use quipu_protocol::environment::{self, Environment};
 pub use quipu_protocol::trace::{TraceContext, TraceContextError};
 pub use quipu_protocol::{
     ByteCount, Checkpoint, CheckpointId, ClusterId, CursorName, Digest, DiskHold, DiskUsage, Generation, LOG_SETTINGS,

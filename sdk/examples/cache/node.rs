@@ -3,11 +3,10 @@
 use std::io::{ErrorKind, Write as _};
 use std::path::Path;
 
-use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};
 use quipu_sdk::{
-    ByteCount, CheckpointDownload, CheckpointError, Client, Digest, LogName, ResyncConfig, ResyncEvent, ResyncPosition,
-    ResyncSession,
+    ByteCount, Bytes, CheckpointDownload, CheckpointError, Client, Digest, LogName, ResyncConfig, ResyncEvent,
+    ResyncPosition, ResyncSession,
 };
 
 use super::Result;

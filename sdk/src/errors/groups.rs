@@ -88,7 +88,7 @@ impl GroupError {
     pub const fn is_retryable(&self) -> bool {
         match self {
             Self::Read { error, .. } => error.is_retryable(),
-            Self::Position { error, .. } => matches!(error, PositionError::Unavailable(_)),
+            Self::Position { error, .. } => error.is_retryable(),
             Self::Request(error) => error.is_retryable(),
             Self::UnknownGroup { .. }
             | Self::OtherPattern { .. }
@@ -102,7 +102,7 @@ impl GroupError {
     /// continued expires by itself.
     pub const fn has_no_side_effects(&self) -> bool {
         match self {
-            Self::Position { .. } => false,
+            Self::Position { error, .. } => error.has_no_side_effects(),
             Self::Request(error) => error.has_no_side_effects(),
             Self::Read { .. }
             | Self::UnknownGroup { .. }
@@ -129,4 +129,16 @@ pub enum PositionError {
     /// A retry fails as well, unless somebody removes the cause.
     #[error("it could not be claimed or committed")]
     Failed(#[source] Arc<dyn Error + Send + Sync>),
+}
+
+impl PositionError {
+    /// True if the same call may succeed later.
+    pub const fn is_retryable(&self) -> bool {
+        matches!(self, Self::Unavailable(_))
+    }
+
+    /// Always false: an earlier attempt of the same call may have been executed.
+    pub const fn has_no_side_effects(&self) -> bool {
+        false
+    }
 }

@@ -1,10 +1,7 @@
 //! Errors, one type per operation. Each includes [`RequestError`], for failures that any request
 //! can have.
 //!
-//! Two methods of each type help a caller to decide what to do next:
-//!
-//! - `is_retryable`: true if the same call may succeed later.
-//! - `has_no_side_effects`: true if it is certain that nothing was changed.
+//! Each type has the two methods of [`ClientError`], which help a caller to decide what to do next.
 
 mod append;
 mod checkpoints;
@@ -24,3 +21,73 @@ pub use logs::{AlterLogError, CreateLogError, DeleteLogError, LogError, TrimErro
 pub use read::ReadError;
 pub(crate) use refusal::{CallError, Refusal};
 pub use request::{ClusterMismatch, FailedAttempt, RequestError};
+
+use crate::ConfigError;
+
+/// Error of any operation of this crate, for code that handles all of them alike.
+///
+/// Each error type also has both methods itself, so that other code needs no import.
+///
+/// ```no_run
+/// use std::time::Duration;
+///
+/// use quipu_sdk::{Client, ClientError, LogConfig, LogName};
+///
+/// /// Repeats a call while that is safe and may help.
+/// async fn retry<T, E: ClientError>(call: impl AsyncFn() -> Result<T, E>) -> Result<T, E> {
+///     loop {
+///         match call().await {
+///             Err(error) if error.is_retryable() && error.has_no_side_effects() => eprintln!("retrying: {error}"),
+///             outcome => return outcome,
+///         }
+///         tokio::time::sleep(Duration::from_secs(1)).await;
+///     }
+/// }
+///
+/// # async fn example(client: &Client, log: &LogName) -> Result<(), Box<dyn std::error::Error>> {
+/// retry(async || client.create_log(log, LogConfig::default()).await).await?;
+/// let description = retry(async || client.describe_log(log).await).await?;
+/// # Ok(())
+/// # }
+/// ```
+pub trait ClientError: std::error::Error {
+    /// True if the same call may succeed later.
+    fn is_retryable(&self) -> bool;
+
+    /// True if it is certain that nothing was changed.
+    fn has_no_side_effects(&self) -> bool;
+}
+
+/// Implements [`ClientError`] for each type, by its inherent methods of the same names.
+macro_rules! client_errors {
+    ($($name:ty),* $(,)?) => {$(
+        impl ClientError for $name {
+            fn is_retryable(&self) -> bool {
+                Self::is_retryable(self)
+            }
+
+            fn has_no_side_effects(&self) -> bool {
+                Self::has_no_side_effects(self)
+            }
+        }
+    )*};
+}
+
+client_errors! {
+    AlterLogError,
+    AppendError,
+    CheckpointError,
+    ConfigError,
+    CreateLogError,
+    CursorError,
+    DeleteLogError,
+    GroupError,
+    LogError,
+    PositionError,
+    ReadError,
+    RequestError,
+    ResyncError,
+    SendError,
+    TrimError,
+    WriterError,
+}

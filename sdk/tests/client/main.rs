@@ -7,6 +7,7 @@ mod examples;
 mod fake;
 mod frozen;
 mod holds;
+mod interface;
 mod producing;
 mod reading;
 mod requests;
