@@ -21,7 +21,7 @@ pub(crate) async fn run(client: &Client) -> Result<OffsetRange> {
         Err(error) if error.has_no_side_effects() && error.is_retryable() => {
             Ok(transfer(&producer, "alice", "bob", 5).await?)
         }
-        // The outcome may be unknown. To find out, read the log.
+        // The error says why. If the log no longer knows the outcome, read the log.
         Err(error) => Err(error.into()),
     }
 }
@@ -36,7 +36,7 @@ async fn transfer(
         key: Some(account.into()),
         ..producer.record(amount.to_string())
     };
-    producer.append(vec![entry(from, -amount), entry(to, amount)]).await
+    producer.append_settled(vec![entry(from, -amount), entry(to, amount)]).await
 }
 
 #[tokio::main]

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use quipu_sdk::{
     AppendError, Client, ClientConfig, LogConfig, LogName, LogRef, Offset, Producer, ProducerConfig, ReaderConfig,
-    Resolution, Writers, system,
+    Writers, system,
 };
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -19,8 +19,6 @@ pub(crate) type State = BTreeMap<String, u64>;
 
 /// The writer, until it is fenced.
 pub(crate) struct Primary {
-    client: Client,
-    log: LogName,
     producer: Producer,
     pub(crate) state: State,
 }
@@ -55,24 +53,17 @@ impl Primary {
         // With the log's id, the producer never writes to a later log of the same name, in which
         // the epoch could belong to another primary.
         let producer = client.producer(LogRef::new(&log, writer.log), config)?;
-        Ok(Self { client: client.clone(), log, producer, state })
+        Ok(Self { producer, state })
     }
 
     /// Writes ahead: appends the record first, and then changes the state.
     pub(crate) async fn count(&mut self, word: &str) -> Result<Written> {
-        match self.producer.append(vec![self.producer.record(word.to_owned())]).await {
+        match self.producer.append_settled(vec![self.producer.record(word.to_owned())]).await {
             Ok(_) => {}
             Err(AppendError::WriterFenced { holder, .. }) => return Ok(Written::Fenced { by: holder }),
-            // No answer in time. The log settles whether the record was appended.
-            Err(AppendError::OutcomeUnknown { append: Some(append), .. }) => {
-                match self.client.resolve(&self.log, append).await? {
-                    Resolution::Appended(_) => {}
-                    Resolution::NotAppended => return Ok(Written::No),
-                    // Too late to find out: acquire the epoch again, and replay the log.
-                    Resolution::Forgotten => return Err("the log must be replayed".into()),
-                }
-            }
-            // Nothing was appended, and the error says why.
+            Err(AppendError::Unavailable { .. }) => return Ok(Written::No),
+            // The error says why. If the outcome is still unknown, acquire the epoch again, and
+            // replay the log.
             Err(error) => return Err(error.into()),
         }
         *self.state.entry(word.to_owned()).or_default() += 1;

@@ -33,6 +33,11 @@ impl Client {
         Ok(Self { cluster: Cluster::new(config, environment)? })
     }
 
+    /// Returns another client of `cluster`.
+    pub(crate) fn of(cluster: &Arc<Cluster>) -> Self {
+        Self { cluster: Arc::clone(cluster) }
+    }
+
     pub(crate) const fn cluster(&self) -> &Arc<Cluster> {
         &self.cluster
     }

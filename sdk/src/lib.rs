@@ -30,7 +30,7 @@
 //!   replicas.
 //! - An idempotent producer (the default) appends each batch at most once, in the order of its
 //!   calls, regardless of retries. If the outcome cannot be known, the error says so:
-//!   [`AppendError::OutcomeUnknown`].
+//!   [`AppendError::OutcomeUnknown`]. [`Producer::append_settled`] resolves such outcomes.
 //! - A reader returns contiguous offsets, or an error.
 //!
 //! All time, randomness, tasks and connections come from the [`Environment`].
@@ -55,6 +55,7 @@ mod producer;
 mod reader;
 mod requests;
 mod resync;
+mod settling;
 mod staleness;
 pub mod system;
 mod trims;

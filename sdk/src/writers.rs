@@ -103,6 +103,10 @@ impl Client {
     /// [`AppendError::OutcomeUnknown`](crate::AppendError::OutcomeUnknown). If its records are not
     /// in the log, they never will be, since this ends the epoch of its producer. May be repeated.
     /// Concerns the log that the append was sent to, even if another one has its name now.
+    ///
+    /// The producer can continue, whatever the result: it has moved to its next epoch when it reported
+    /// the unknown outcome. Only a [gapless](crate::ProducerConfig::gapless) one has stopped there.
+    /// [`Producer::append_settled`](crate::Producer::append_settled) appends and resolves in one call.
     pub async fn resolve(&self, log: impl Into<LogRef<'_>>, append: AppendId) -> Result<Resolution, WriterError> {
         let named: LogRef<'_> = log.into();
         let log = named.name();

@@ -196,6 +196,12 @@ impl Cluster {
         self.environment.clock.monotonic()
     }
 
+    /// Waits before an operation is repeated that has reached `retry_timeout`, which may be 0.
+    pub(crate) async fn back_off(&self) {
+        let wait = self.environment.random.jittered(self.config.retry_backoff_max);
+        self.environment.clock.sleep(wait).await;
+    }
+
     /// Returns the address of `node`, if it is cached.
     pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
         self.directory().address_of(node)

@@ -20,7 +20,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use quipu_protocol::batch::{BatchBuilder, Record};
-use quipu_protocol::{Offset, OffsetRange, v1};
+use quipu_protocol::{LogName, Offset, OffsetRange, v1};
 use tokio::sync::oneshot;
 
 use crate::cluster::Cluster;
@@ -40,6 +40,7 @@ pub struct Producer {
 
 struct Handle {
     cluster: Arc<Cluster>,
+    log: LogName,
     shared: Arc<Shared>,
     config: ProducerConfig,
     /// An idle encoder, with its buffers.
@@ -54,9 +55,17 @@ impl Producer {
             queue.set_log_id(id);
         }
         let shared = Arc::new(Shared::new(queue, config.buffer_bytes));
-        let driver = Driver::new(Arc::clone(&cluster), Arc::clone(&shared), name, &config);
+        let driver = Driver::new(Arc::clone(&cluster), Arc::clone(&shared), name.clone(), &config);
         cluster.environment.tasks.spawn("sdk-producer", Box::pin(driver.run())).detach();
-        Self { handle: Arc::new(Handle { cluster, shared, config, encoder: Mutex::new(None) }) }
+        Self { handle: Arc::new(Handle { cluster, log: name, shared, config, encoder: Mutex::new(None) }) }
+    }
+
+    pub(crate) fn cluster(&self) -> &Arc<Cluster> {
+        &self.handle.cluster
+    }
+
+    pub(crate) fn log(&self) -> &LogName {
+        &self.handle.log
     }
 
     /// Creates a record with this value and the current time, for `send` or `append`.
@@ -76,6 +85,9 @@ impl Producer {
     }
 
     /// Appends `records` as one batch: they get consecutive offsets, or none of them is appended.
+    ///
+    /// After `delivery_timeout` the outcome may be unknown. [`append_settled`](Self::append_settled)
+    /// resolves it.
     pub async fn append(&self, records: Vec<Record>) -> Result<OffsetRange, AppendError> {
         self.enqueue(records).await?.await
     }

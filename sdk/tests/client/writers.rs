@@ -3,8 +3,12 @@
 use std::time::Duration;
 
 use crate::fake::{FakeCluster, OnAppend, log};
+use futures_util::FutureExt;
+use futures_util::future::join;
+use quipu_protocol::v1;
 use quipu_sdk::{
-    AppendError, AppendId, Client, Offset, OffsetRange, Producer, ProducerConfig, Resolution, WriterEpoch, WriterError,
+    AppendError, AppendId, Client, ClientConfig, Offset, OffsetRange, Producer, ProducerConfig, Resolution,
+    WriterEpoch, WriterError, system,
 };
 
 fn producer(client: &Client, config: ProducerConfig) -> Producer {
@@ -114,4 +118,60 @@ async fn unanswered_append_is_resolved_to_its_offsets() {
     cluster.forget_producers();
     assert_eq!(client.resolve(&log(), append).await.expect("resolved"), Resolution::Forgotten);
     assert_eq!(cluster.values(), ["a", "in doubt"]);
+}
+
+/// Makes a settled append that is not answered in time. `script` determines whether it is appended.
+/// `meanwhile` runs after several calls of `resolve` have failed, and later ones succeed. Also returns
+/// the producer.
+async fn settled(
+    cluster: &FakeCluster,
+    script: OnAppend,
+    meanwhile: impl FnOnce(),
+) -> (Result<OffsetRange, AppendError>, Producer) {
+    cluster.on_append(std::iter::once(script).chain(vec![OnAppend::Hold; 1_000]));
+    cluster.on_change(vec![v1::Error::unavailable("an election"); 1_000]);
+    // Each call gives up after one attempt.
+    let config = ClientConfig { retry_timeout: Duration::ZERO, ..cluster.client_config() };
+    let client = Client::new(config, system::environment()).expect("a good configuration");
+    let config = ProducerConfig { delivery_timeout: Duration::from_millis(800), ..ProducerConfig::default() };
+    let producer = producer(&client, config);
+    let recovery = async {
+        cluster.until(|cluster| cluster.changes() >= 5).await;
+        cluster.on_append_clear();
+        cluster.on_change_clear();
+        meanwhile();
+    };
+    // `boxed` requires a future that may move between threads.
+    let (outcome, ()) = join(producer.append_settled(vec![producer.record("in doubt")]).boxed(), recovery).await;
+    (outcome, producer)
+}
+
+#[tokio::test]
+async fn settled_append_returns_the_offsets_of_an_unanswered_batch() {
+    let cluster = FakeCluster::start(1).await;
+    let (outcome, producer) = settled(&cluster, OnAppend::LandAndAnswerLate, || {}).await;
+    assert_eq!(outcome.expect("resolved"), range(0, 1));
+    assert_eq!(append(&producer, "next").await.expect("the producer continues"), range(1, 2));
+    assert_eq!(cluster.values(), ["in doubt", "next"]);
+}
+
+#[tokio::test]
+async fn settled_append_that_was_not_stored_may_be_repeated() {
+    let cluster = FakeCluster::start(1).await;
+    let (outcome, producer) = settled(&cluster, OnAppend::Hold, || {}).await;
+    let error = outcome.expect_err("it was not stored");
+    assert!(error.is_retryable() && error.has_no_side_effects(), "{error}");
+    assert_eq!(cluster.let_stragglers_land(), 0, "its epoch is over");
+    assert_eq!(append(&producer, "again").await.expect("the producer continues"), range(0, 1));
+    assert_eq!(cluster.values(), ["again"]);
+}
+
+#[tokio::test]
+async fn settled_append_stays_unknown_if_its_producer_is_forgotten_or_its_log_deleted() {
+    let losses: [fn(&FakeCluster); 2] = [FakeCluster::forget_producers, FakeCluster::replace_log];
+    for lose in losses {
+        let cluster = FakeCluster::start(1).await;
+        let (outcome, _) = settled(&cluster, OnAppend::LandAndAnswerLate, || lose(&cluster)).await;
+        assert!(matches!(outcome, Err(AppendError::OutcomeUnknown { append: Some(_), .. })), "{outcome:?}");
+    }
 }
