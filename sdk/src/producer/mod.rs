@@ -161,18 +161,34 @@ impl Producer {
 
     /// Waits until all records that were accepted before are acknowledged or have failed. Sends
     /// lingering records at once.
-    pub async fn flush(&self) {
-        if let Some(answered) = self.handle.shared.change(SendQueue::flush) {
+    ///
+    /// # Errors
+    /// The failure of the first of these records, in the order of their acceptance, that has failed
+    /// and that no flush has covered yet. A flush has covered its records once it returns: the next
+    /// one reports none of their failures. Dropping the future covers nothing. All clones share this
+    /// state, so that a flush of one clone also covers the records of the others.
+    ///
+    /// The error concerns one batch. Later ones may have been appended, have failed, or have an unknown
+    /// outcome. A failure counts even if `append` or a [`Delivery`] has returned it, and an unknown
+    /// outcome even if it was resolved since.
+    pub async fn flush(&self) -> Result<(), AppendError> {
+        let shared = &self.handle.shared;
+        let (bound, answered) = shared.change(|queue| (queue.flush_bound(), queue.flush()));
+        if let Some(answered) = answered {
             // An error means that the driver has ended and has failed all batches.
             let _ = answered.await;
         }
+        shared.change(|queue| queue.take_failure(&bound)).map_or(Ok(()), Err)
     }
 
     /// Accepts no more records, from any clone. Waits until all accepted ones are acknowledged or
     /// have failed.
-    pub async fn close(self) {
+    ///
+    /// # Errors
+    /// Same as [`flush`](Self::flush).
+    pub async fn close(self) -> Result<(), AppendError> {
         self.handle.shared.close(SendError::Closed);
-        self.flush().await;
+        self.flush().await
     }
 
     /// Returns the bytes of `buffer_bytes` that a batch takes with `record`, if it takes `bytes_before`

@@ -126,7 +126,8 @@ async fn gapless_producer_appends_nothing_after_a_refused_batch() {
     }
     let after = producer.enqueue(vec![producer.record("e")]).await;
     assert_eq!(after.err(), Some(SendError::EarlierFailure));
-    producer.close().await;
+    let first = producer.close().await.expect_err("a batch was refused");
+    assert!(matches!(first, AppendError::TooLarge { .. }), "{first}");
     assert_eq!(cluster.values(), ["a"]);
 }
 
@@ -230,7 +231,7 @@ async fn records_are_batched_while_a_request_is_in_flight() {
     for value in 0..100 {
         deliveries.push(producer.send(producer.record(value.to_string())).await.expect("room"));
     }
-    producer.flush().await;
+    producer.flush().await.expect("acknowledged");
     for (offset, delivery) in (0..).zip(deliveries) {
         let delivered = delivery.now_or_never().expect("flushed").expect("acknowledged");
         assert_eq!(delivered, Offset::new(offset));
@@ -247,10 +248,31 @@ async fn records_share_a_batch_until_the_linger_time_or_a_flush() {
     let producer = producer(&cluster.client(), config);
     let first = producer.send(producer.record("a")).await.expect("room");
     let second = producer.send(producer.record("b")).await.expect("room");
-    producer.flush().await;
+    producer.flush().await.expect("acknowledged");
     assert_eq!(first.await.expect("acknowledged"), Offset::new(0));
     assert_eq!(second.await.expect("acknowledged"), Offset::new(1));
     assert_eq!(cluster.batches(), 1);
+}
+
+#[tokio::test]
+async fn flush_reports_the_first_failure_since_the_last_flush() {
+    let cluster = FakeCluster::start(1).await;
+    let refuse = |actual| OnAppend::Refuse(v1::Error::too_large("max_batch_bytes", 10, actual));
+    cluster.on_append([OnAppend::Land, refuse(20), refuse(30), OnAppend::Land]);
+    let producer = producer(&cluster.client(), ProducerConfig { in_flight: 1, ..ProducerConfig::default() });
+    for value in ["a", "b", "c", "d"] {
+        drop(enqueue(&producer, value).await);
+    }
+    assert!(producer.flush().now_or_never().is_none(), "a dropped flush reports nothing");
+    let first = producer.flush().await.expect_err("two batches were refused");
+    assert!(matches!(first, AppendError::TooLarge { actual: 20, .. }), "{first}");
+    assert_eq!(cluster.values(), ["a", "d"]);
+    producer.flush().await.expect("both failures are covered");
+
+    cluster.on_append([refuse(40)]);
+    drop(producer.send(producer.record("e")).await.expect("room"));
+    let last = producer.close().await.expect_err("the record was refused");
+    assert!(matches!(last, AppendError::TooLarge { actual: 40, .. }), "{last}");
 }
 
 #[tokio::test]
@@ -338,7 +360,7 @@ async fn close_waits_for_all_accepted_records() {
     let producer = producer(&cluster.client(), ProducerConfig::default());
     let clone = producer.clone();
     let delivery = producer.send(producer.record("a")).await.expect("room");
-    producer.close().await;
+    producer.close().await.expect("acknowledged");
     assert_eq!(delivery.now_or_never().expect("answered").expect("acknowledged"), Offset::new(0));
     let error = append(&clone, "b").await.expect_err("closed");
     assert!(matches!(error, AppendError::NotSent(SendError::Closed)), "{error}");

@@ -74,7 +74,8 @@ pub(super) async fn run(context: Context, job: Job) {
 
 /// Waits until all accepted records are answered.
 async fn close(producer: Producer) {
-    producer.close().await;
+    // The history has the outcome of each append.
+    let _ = producer.close().await;
 }
 
 pub(crate) fn outcome(answer: Result<quipu_sdk::OffsetRange, AppendError>) -> Outcome {

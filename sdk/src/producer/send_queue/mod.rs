@@ -51,6 +51,7 @@ mod identity;
 mod outcomes;
 mod responses;
 mod splitting;
+mod unreported;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -64,6 +65,7 @@ use super::batch::{Batch, Waiter};
 use super::open_batch::OpenBatch;
 use crate::{AppendError, FailedAttempt, ProducerConfig, SendError};
 use identity::Identity;
+use unreported::{FlushBound, UnreportedFailures};
 
 /// Queue of a producer's batches; see the [module](self).
 pub(super) struct SendQueue {
@@ -91,6 +93,7 @@ pub(super) struct SendQueue {
     next_ticket: u64,
     freed: usize,
     flushes: Vec<(u64, oneshot::Sender<()>)>,
+    unreported: UnreportedFailures,
     last_failure: Option<FailedAttempt>,
     /// Ticket of the first batch that failed.
     first_failed: Option<u64>,
@@ -145,6 +148,7 @@ impl SendQueue {
             next_ticket: 0,
             freed: 0,
             flushes: Vec::new(),
+            unreported: UnreportedFailures::default(),
             last_failure: None,
             first_failed: None,
         }
@@ -204,6 +208,18 @@ impl SendQueue {
         let (sender, receiver) = oneshot::channel();
         self.flushes.push((self.next_ticket, sender));
         Some(receiver)
+    }
+
+    /// Returns a bound after everything accepted so far, for [`take_failure`](Self::take_failure).
+    /// Closes the open batch, so that no batch crosses the bound.
+    pub(super) fn flush_bound(&mut self) -> FlushBound {
+        self.close_open_batch();
+        self.unreported.bound_at(self.next_ticket)
+    }
+
+    /// Returns the first unreported failure before `bound`. All of them count as reported then.
+    pub(super) fn take_failure(&mut self, bound: &FlushBound) -> Option<AppendError> {
+        self.unreported.take(bound)
     }
 
     fn close_open_batch(&mut self) {

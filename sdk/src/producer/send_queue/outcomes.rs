@@ -35,10 +35,9 @@ impl SendQueue {
             self.close_open_batch();
         }
         while self.ready.front().is_some_and(expired) {
-            let Some(mut batch) = self.ready.pop_front() else { break };
-            self.note_failed(batch.ticket);
-            batch.waiter.notify(Err(self.unavailable(&batch, now)));
-            self.freed += batch.buffer_bytes;
+            let Some(batch) = self.ready.pop_front() else { break };
+            let error = self.unavailable(&batch, now);
+            self.fail_unsent(batch, &error);
         }
         self.fail_successors();
         self.signal_flushes();
@@ -70,10 +69,8 @@ impl SendQueue {
             }
             follows_gap |= self.config.idempotent && self.sent[position].state == BatchState::Gap;
         }
-        while let Some(mut batch) = self.ready.pop_front() {
-            self.note_failed(batch.ticket);
-            batch.waiter.notify(Err(error.clone()));
-            self.freed += batch.buffer_bytes;
+        while let Some(batch) = self.ready.pop_front() {
+            self.fail_unsent(batch, error);
         }
         if !self.sent.is_empty() {
             self.next_epoch();
@@ -90,8 +87,8 @@ impl SendQueue {
         if self.sent[position].state == BatchState::InFlight {
             self.off_stream(position);
         }
-        if outcome.is_err() {
-            self.note_failed(self.sent[position].batch.ticket);
+        if let Err(error) = &outcome {
+            self.note_failed(self.sent[position].batch.ticket, error);
         }
         let sent = &mut self.sent[position];
         debug_assert_eq!(sent.state, BatchState::Pending, "a batch is settled once");
@@ -155,7 +152,15 @@ impl SendQueue {
         self.signal_flushes();
     }
 
-    fn note_failed(&mut self, ticket: u64) {
+    /// Fails a batch that was removed from `ready`.
+    fn fail_unsent(&mut self, mut batch: Batch, error: &AppendError) {
+        self.note_failed(batch.ticket, error);
+        batch.waiter.notify(Err(error.clone()));
+        self.freed += batch.buffer_bytes;
+    }
+
+    fn note_failed(&mut self, ticket: u64, error: &AppendError) {
+        self.unreported.add(ticket, error);
         self.first_failed = Some(self.first_failed.map_or(ticket, |first| first.min(ticket)));
     }
 
@@ -178,9 +183,8 @@ impl SendQueue {
         }
         self.close_open_batch();
         let successors = self.ready.partition_point(|batch| batch.ticket <= failed);
-        for mut batch in self.ready.split_off(successors) {
-            batch.waiter.notify(Err(error.clone()));
-            self.freed += batch.buffer_bytes;
+        for batch in self.ready.split_off(successors) {
+            self.fail_unsent(batch, &error);
         }
     }
 }

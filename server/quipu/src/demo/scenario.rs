@@ -145,7 +145,7 @@ impl Scenario {
         };
         let ((elected, reported), silence) = tokio::try_join!(elected, appended)?;
         bar.finish_and_clear();
-        producer.close().await;
+        producer.close().await?;
 
         // There was a leader at the latest when a node reported it, or when an append was
         // acknowledged again.

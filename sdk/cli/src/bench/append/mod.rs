@@ -13,7 +13,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
-use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use quipu_output as output;
 use quipu_sdk::{
@@ -119,7 +118,9 @@ pub(crate) async fn run(
     let before = client.status().await?;
     let run = measure(&arguments, conditions.end, &producers, environment).await?;
     let after = client.status().await?;
-    join_all(producers.into_iter().map(Producer::close)).await;
+    for producer in producers {
+        producer.close().await?;
+    }
 
     let report = Report {
         arguments: &arguments,
