@@ -20,7 +20,9 @@ pub struct ClientConfig {
     pub bootstrap: Vec<String>,
     /// Timeout of one attempt of a request. Default: 5 s, at least 1 ms.
     pub request_timeout: Duration,
-    /// Time limit for all attempts of an operation. Default: 30 s.
+    /// Time limit for all attempts of an operation. Default: 30 s. It does not apply to a reader that
+    /// [follows](ReaderConfig::follow) its log, nor to
+    /// [`append_settled`](crate::Producer::append_settled).
     pub retry_timeout: Duration,
     /// Longest wait before the second attempt. It doubles with each further attempt. Each wait is
     /// drawn between half of the longest and all of it. Default: 20 ms, at least 1 ms.
@@ -153,7 +155,8 @@ pub struct ReaderConfig {
     pub from: ReadFrom,
     /// Maximum number of records to read. Default: unlimited.
     pub max_records: Option<u64>,
-    /// Waits for new records at the log's end instead of stopping there. Default: false.
+    /// Waits for new records at the log's end instead of stopping there, and retries without a time
+    /// limit while the cluster is unavailable. Default: false.
     pub follow: bool,
     /// Linearizable (the default) reads at least all records that were acknowledged before. Local
     /// reads the records that some replica has applied.

@@ -39,12 +39,18 @@ impl ConnectionArguments {
     pub(crate) fn client(&self, environment: &Environment) -> Result<Client, Failure> {
         let config = self.config()?;
         // With a shorter limit, the error of the command comes first.
-        let reports_silence = config.retry_timeout > silence::SILENT_FOR;
-        let client = Client::new(config, environment.clone())?;
-        if reports_silence {
-            let watch = silence::watch(client.clone(), environment.clone());
-            environment.tasks.spawn("cli-silence", Box::pin(watch)).detach();
+        if config.retry_timeout <= silence::SILENT_FOR {
+            return Ok(Client::new(config, environment.clone())?);
         }
+        self.following_client(environment)
+    }
+
+    /// Creates a client that reports a silent cluster regardless of --timeout. For commands that
+    /// follow a log, and therefore never give up.
+    pub(crate) fn following_client(&self, environment: &Environment) -> Result<Client, Failure> {
+        let client = Client::new(self.config()?, environment.clone())?;
+        let watch = silence::watch(client.clone(), environment.clone());
+        environment.tasks.spawn("cli-silence", Box::pin(watch)).detach();
         Ok(client)
     }
 

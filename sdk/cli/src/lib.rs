@@ -100,9 +100,12 @@ impl ClientCommand {
             Command::Log(command) => command.run(&client()?).await,
             Command::Append(arguments) => append::run(arguments, connection.timeout(), &client()?).await,
             Command::Read(arguments) => read::run(arguments, &client()?, environment).await,
-            Command::Tail(arguments) => tail::run(arguments, &client()?, environment).await,
+            Command::Tail(arguments) => tail::run(arguments, &connection.following_client(environment)?).await,
             Command::Cursor(command) => command.run(&client()?).await,
             Command::Checkpoint(command) => command.run(&client()?).await,
+            Command::Resync(arguments) if arguments.follow => {
+                resync::run(arguments, &connection.following_client(environment)?, environment).await
+            }
             Command::Resync(arguments) => resync::run(arguments, &client()?, environment).await,
             Command::Writer(command) => command.run(&client()?).await,
             Command::Group(command) => command.run(&client()?, environment).await,

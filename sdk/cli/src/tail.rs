@@ -1,21 +1,17 @@
 //! `quipu tail`: follows a log.
 
 use std::io::{BufWriter, Write as _};
-use std::time::Duration;
 
 use clap::Args;
 use futures_util::FutureExt as _;
 use quipu_output::counted;
-use quipu_sdk::{Client, Environment, ReaderConfig};
+use quipu_sdk::{Client, ReaderConfig};
 
-use super::failure::{Failure, with_causes};
+use super::failure::Failure;
 use super::read::{Position, Trimmed};
 use super::record::Format;
 use super::{report, stdout};
 use crate::log_argument::{self, LogArgument};
-
-/// Pause between attempts, after the client has given up for the first time.
-const PAUSE: Duration = Duration::from_secs(1);
 
 /// Print records as they are appended.
 ///
@@ -42,11 +38,11 @@ pub(crate) struct TailArguments {
     format: Format,
 }
 
-pub(crate) async fn run(arguments: TailArguments, client: &Client, environment: &Environment) -> Result<(), Failure> {
-    stdout::unless_closed(print(arguments, client, environment)).await
+pub(crate) async fn run(arguments: TailArguments, client: &Client) -> Result<(), Failure> {
+    stdout::unless_closed(print(arguments, client)).await
 }
 
-async fn print(arguments: TailArguments, client: &Client, environment: &Environment) -> Result<(), Failure> {
+async fn print(arguments: TailArguments, client: &Client) -> Result<(), Failure> {
     let on_trimmed = arguments.on_trimmed.into();
     let config = ReaderConfig { from: arguments.from.0, follow: true, on_trimmed, ..ReaderConfig::default() };
     let mut reader = client.reader(&arguments.name.parse::<LogArgument>()?, config)?;
@@ -72,11 +68,6 @@ async fn print(arguments: TailArguments, client: &Client, environment: &Environm
                 return Err(Failure::Refused(
                     "the reader stopped at the log's end instead of waiting: this is a bug of quipu".to_owned(),
                 ));
-            }
-            Err(error) if error.is_retryable() => {
-                output.flush()?;
-                report(&format!("{}; still trying", with_causes(&error)));
-                environment.clock.sleep(PAUSE).await;
             }
             Err(error) => {
                 output.flush()?;

@@ -223,7 +223,8 @@ impl AssignedLog {
             ..ReaderConfig::default()
         };
         let reader = Reader::new(Arc::clone(&self.cluster), crate::LogRef::new(self.name(), self.target.id), config);
-        LogState::Reading(Box::new(LogReader::new(reader)))
+        // Records of other logs would hide that this one is unavailable.
+        LogState::Reading(Box::new(LogReader::new(reader.with_time_limit())))
     }
 }
 

@@ -53,6 +53,8 @@ pub struct Reader {
     /// The log's end in the first response. Without `follow`, the reader continues at least to this
     /// offset, even on other streams.
     until: Option<Offset>,
+    /// Highest end of the log in any response.
+    end: Option<Offset>,
     on_trimmed: OnTrimmed,
     /// Offset of the first trimmed record, until the next position is known.
     skipped_from: Option<Offset>,
@@ -98,6 +100,7 @@ impl Reader {
             opening: None,
             stream: None,
             until: None,
+            end: None,
             cluster,
         }
     }
@@ -109,6 +112,12 @@ impl Reader {
         self
     }
 
+    /// Makes this reader return an error after `retry_timeout`, even if it follows its log.
+    pub(crate) fn with_time_limit(mut self) -> Self {
+        self.opener.iter_mut().for_each(StreamOpener::limit_time);
+        self
+    }
+
     /// Size of the batches whose records were returned, also in part, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.decoder.as_ref().map_or(0, RecordDecoder::bytes)
@@ -117,9 +126,15 @@ impl Reader {
     /// Returns the next record. Returns `None` at the log's end if `follow` is false, and after
     /// `max_records`.
     ///
-    /// Retries failures, and returns an error after `retry_timeout` without progress. Dropping the
-    /// future loses nothing. After a [retryable](ReadError::is_retryable) error, call it again: the
-    /// reader continues where it was.
+    /// Retries failures. Without `follow`, returns an error after `retry_timeout` without progress.
+    /// With `follow`, retries have no time limit, even before the first response:
+    /// [`Client::silence`](crate::Client::silence) shows an outage. Dropping the future loses nothing,
+    /// so that the caller can set a limit of its own.
+    ///
+    /// After a [retryable](ReadError::is_retryable) error, call it again: the reader continues where it
+    /// was. With `follow`, the only such errors are [`TooStale`](ReadError::TooStale) and
+    /// [`NotYetApplied`](ReadError::NotYetApplied): the chosen `node` has exceeded `max_age` or
+    /// `after_wait`.
     pub async fn next(&mut self) -> Result<Option<ReadRecord>, ReadError> {
         loop {
             if self.done {
@@ -156,6 +171,13 @@ impl Reader {
     /// the first offset are known. [`Client::reader_at`](crate::Client::reader_at) continues there.
     pub fn position(&self) -> Option<Position> {
         Some(Position { log: self.log_id?, next: self.next_offset()? })
+    }
+
+    /// Returns the highest end of the log in any response so far; `None` before the first one. Its
+    /// distance from [`position`](Self::position) is the reader's lag as of that response. Only
+    /// [`next`](Self::next) processes responses.
+    pub const fn end(&self) -> Option<Offset> {
+        self.end
     }
 
     /// Offset of the next record; `None` until it is known.
@@ -304,6 +326,8 @@ impl Reader {
         }
         self.staleness = answer.staleness.map(FromMessage::of);
         self.until.get_or_insert(Offset::new(answer.end));
+        // The replica of a later stream may lag behind.
+        self.end = self.end.max(Some(Offset::new(answer.end)));
         let (start, max_records) = (Offset::new(answer.start), self.max_records);
         let decoder = self.decoder.get_or_insert_with(|| RecordDecoder::new(start, max_records));
         decoder.add(answer.batches.into_iter().map(PlacedBatch::into_bytes));

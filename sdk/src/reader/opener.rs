@@ -22,6 +22,8 @@ pub(super) struct StreamOpener {
     config: ReaderConfig,
     consistency: Consistency,
     retry: RetryLoop,
+    /// True if `retry_timeout` ends the attempts to open a stream.
+    has_time_limit: bool,
     /// Position that was found for [`ReadFrom::End`] or [`ReadFrom::Time`]. It must not move if the stream
     /// is lost before its first response.
     place: Option<Offset>,
@@ -58,6 +60,7 @@ impl StreamOpener {
             cluster,
             log,
             log_id,
+            has_time_limit: !config.follow,
             config,
             consistency,
             retry,
@@ -77,6 +80,11 @@ impl StreamOpener {
         }
     }
 
+    /// See [`Reader::with_time_limit`](super::Reader::with_time_limit).
+    pub(super) fn limit_time(&mut self) {
+        self.has_time_limit = true;
+    }
+
     /// Sets the number of bytes that the reader has received, for the reports of its session.
     pub(super) fn set_received(&mut self, bytes: u64) {
         self.session.iter_mut().for_each(|(_, received)| *received = bytes);
@@ -89,8 +97,16 @@ impl StreamOpener {
         position: Option<Offset>,
         remaining: Option<u64>,
     ) -> (Self, Result<OpenStream, ReadError>) {
-        let opened = self.find_and_open(position, remaining).await;
-        (self, opened)
+        loop {
+            let opened = self.find_and_open(position, remaining).await;
+            match opened {
+                Err(ReadError::Request(error)) if error.is_retryable() && !self.has_time_limit => {
+                    tracing::debug!(log = %self.log, %error, "no read stream was opened");
+                }
+                opened => return (self, opened),
+            }
+            self.cluster.back_off().await;
+        }
     }
 
     async fn find_and_open(

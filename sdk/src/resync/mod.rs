@@ -183,7 +183,8 @@ impl ResyncSession {
     /// Returns the next event; `None` after [`CaughtUp`](ResyncEvent::CaughtUp) if `follow` is false.
     ///
     /// Continues after failures of nodes. Dropping the future loses nothing. After a
-    /// [retryable](ResyncError::is_retryable) error, call it again.
+    /// [retryable](ResyncError::is_retryable) error, call it again. While the session is
+    /// [live](ResyncPhase::Live), it retries without a time limit and returns no such error.
     pub async fn next(&mut self) -> Result<Option<ResyncEvent>, ResyncError> {
         loop {
             match &mut self.step {

@@ -286,6 +286,65 @@ async fn reader_continues_after_an_error_if_it_is_called_again() {
     assert!(failures > 0);
 }
 
+/// Returns a client whose operations give up after one round of attempts.
+fn impatient(cluster: &FakeCluster) -> Client {
+    let config = ClientConfig { retry_timeout: Duration::ZERO, ..cluster.client_config() };
+    Client::new(config, system::environment()).expect("a good configuration")
+}
+
+#[tokio::test]
+async fn following_reader_retries_without_a_time_limit_and_waits_between_attempts() {
+    let cluster = filled(1).await;
+    cluster.on_read(unavailable().take(10).chain([OnRead::BreakAfter(1)]).chain(unavailable().take(10)));
+    let mut reader = reader(&impatient(&cluster), ReaderConfig { follow: true, ..ReaderConfig::default() });
+    let clock = system::environment().clock;
+    let began = clock.monotonic();
+    for value in ALL {
+        assert_eq!(next(&mut reader).await.1, value);
+    }
+    assert!(clock.monotonic() - began >= Duration::from_millis(200), "20 waits of at least 10 ms");
+}
+
+#[tokio::test]
+async fn following_reader_finds_its_start_after_an_outage() {
+    for (from, first) in [(ReadFrom::End, "k"), (ReadFrom::Time(Timestamp::new(0)), "a")] {
+        let cluster = filled(1).await;
+        cluster.fail_lookups(10);
+        let mut reader = reader(&impatient(&cluster), ReaderConfig { from, follow: true, ..ReaderConfig::default() });
+        let more = async {
+            cluster.until(|cluster| !cluster.reads().is_empty()).await;
+            cluster.fill(&["k"]);
+        };
+        let ((_, value), ()) = futures_util::future::join(next(&mut reader), more).await;
+        assert_eq!(value, first);
+    }
+}
+
+#[tokio::test]
+async fn following_reader_reports_that_its_chosen_node_is_too_old() {
+    let cluster = filled(1).await;
+    let (node, max_age) = (Some(NodeId::new(1)), Some(Duration::from_millis(50)));
+    let mut reader = reader(&cluster.client(), ReaderConfig { node, max_age, follow: true, ..ReaderConfig::default() });
+    cluster.on_read([OnRead::Refuse(v1::Error::too_stale(v1::TooStale::default()))]);
+    let error = reader.next().await.expect_err("it is too old");
+    assert!(matches!(error, ReadError::TooStale { .. }), "{error}");
+    assert_eq!(next(&mut reader).await, (0, "a".to_owned()));
+}
+
+#[tokio::test]
+async fn reader_knows_the_end_of_the_log_from_its_responses() {
+    let cluster = filled(1).await;
+    let mut reader = reader(&cluster.client(), ReaderConfig { follow: true, ..ReaderConfig::default() });
+    assert_eq!(reader.end(), None);
+    for _ in ALL {
+        next(&mut reader).await;
+        assert_eq!(reader.end(), Some(Offset::new(10)));
+    }
+    cluster.fill(&["k", "l"]);
+    next(&mut reader).await;
+    assert_eq!(reader.end(), Some(Offset::new(12)));
+}
+
 fn unavailable() -> impl Iterator<Item = OnRead> {
     std::iter::repeat_with(|| OnRead::Refuse(v1::Error::unavailable("an election")))
 }

@@ -257,13 +257,16 @@ fn command_reports_the_addresses_it_tries_before_it_gives_up() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let silent = listener.local_addr().expect("an address").to_string();
     // Nothing listens on port 1.
-    for address in ["127.0.0.1:1", silent.as_str()] {
-        let mut status = command(&[], &["status", "--bootstrap", address]);
-        let mut status = status.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("the binary runs");
+    let closed = "127.0.0.1:1";
+    let cases: [(&str, &[&str]); 3] =
+        [(closed, &["status"]), (silent.as_str(), &["status"]), (closed, &["tail", "orders", "--timeout", "1"])];
+    for (address, arguments) in cases {
+        let mut quipu = command(&[], &[arguments, &["--bootstrap", address][..]].concat());
+        let mut child = quipu.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("the binary runs");
         let mut line = String::new();
-        let stderr = status.stderr.take().expect("a pipe");
+        let stderr = child.stderr.take().expect("a pipe");
         BufReader::new(stderr).read_line(&mut line).expect("text");
-        status.kill().and_then(|()| status.wait()).expect("it ends");
+        child.kill().and_then(|()| child.wait()).expect("it ends");
         assert!(line.starts_with(&format!("quipu: still trying {address}: ")), "{line}");
     }
 }

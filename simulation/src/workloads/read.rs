@@ -73,9 +73,7 @@ pub(super) async fn tail(context: Context, log: usize, local: bool) {
             }
             Err(error) => {
                 context.complete(operation, failed_read(&context, &error));
-                if !error.is_retryable() {
-                    return;
-                }
+                return;
             }
         }
     }

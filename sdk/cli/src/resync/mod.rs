@@ -59,7 +59,7 @@ pub(crate) struct ResyncArguments {
     state: Option<PathBuf>,
     /// Follow the log until Ctrl-C, instead of ending at its present end.
     #[arg(long)]
-    follow: bool,
+    pub(crate) follow: bool,
     /// Do not save the position after records: your program writes DIR/position when it has applied
     /// them, as {"log":7,"next":42}. The position after a checkpoint is saved.
     #[arg(long)]

@@ -90,6 +90,8 @@ pub(crate) struct State {
     on_change: VecDeque<v1::Error>,
     /// Number of attempted changes.
     changes: usize,
+    /// Number of the next requests for offsets that fail.
+    failing_lookups: usize,
     /// Nodes that do not know any log yet.
     behind: Vec<usize>,
     stragglers: Vec<v1::AppendRequest>,
@@ -190,6 +192,11 @@ impl FakeCluster {
 
     pub(crate) fn on_change_clear(&self) {
         self.world.state().on_change.clear();
+    }
+
+    /// Makes the next `count` requests for the offsets of a log, or of a time, fail as unavailable.
+    pub(crate) fn fail_lookups(&self, count: usize) {
+        self.world.state().failing_lookups = count;
     }
 
     /// Returns the number of attempted changes.
@@ -347,6 +354,16 @@ impl World {
         drop(state);
         self.changed();
         answer
+    }
+
+    /// Returns an error if a request for offsets is to fail.
+    fn answer_of_lookup(&self) -> Result<(), v1::Error> {
+        let mut state = self.state();
+        if state.failing_lookups == 0 {
+            return Ok(());
+        }
+        state.failing_lookups -= 1;
+        Err(v1::Error::unavailable("an election"))
     }
 
     fn changed(&self) {

@@ -69,6 +69,7 @@ impl Records for Node {
 
     async fn offsets(&self, request: Request<v1::OffsetsRequest>) -> Result<Response<v1::OffsetsResponse>, Status> {
         let request = request.into_inner();
+        self.world.answer_of_lookup()?;
         if request.consistency() != v1::Consistency::Local {
             self.world.check_leader(self.node, &request.log, request.log_id)?;
         }
@@ -79,6 +80,7 @@ impl Records for Node {
 
     async fn offset_at(&self, request: Request<v1::OffsetAtRequest>) -> Result<Response<v1::OffsetAtResponse>, Status> {
         let request = request.into_inner();
+        self.world.answer_of_lookup()?;
         if request.consistency() != v1::Consistency::Local {
             self.world.check_leader(self.node, &request.log, request.log_id)?;
         }
