@@ -17,7 +17,7 @@ use std::time::Duration;
 use quipu_protocol::environment::BoxFuture;
 use quipu_sdk::{
     Consistency, Generation, GroupConfig, GroupError, GroupReader, GroupRecords, LogId, LogName, Offset, PositionError,
-    Positions,
+    Positions, ReadError, RequestError,
 };
 
 use super::{Context, value_of};
@@ -112,7 +112,7 @@ async fn turn(context: &Context, group: &str, member: u64, reader: &mut GroupRea
             }
         }
         // All addresses may belong to another cluster for a moment. The member then joins again.
-        Ok(Err(error)) if names_another_cluster(&error) => return false,
+        Ok(Err(error)) if context.shared.contact_first && names_another_cluster(&error) => return false,
         Ok(Err(error)) if !error.is_retryable() => {
             context.broken(Violation::new("members-can-go-on", format!("group {group}: {error:?}")));
             return false;
@@ -131,8 +131,12 @@ async fn turn(context: &Context, group: &str, member: u64, reader: &mut GroupRea
 }
 
 fn names_another_cluster(error: &GroupError) -> bool {
-    // Transparent errors and shared ones hide their types.
-    format!("{error:?}").contains("ClusterMismatch")
+    let request = match error {
+        GroupError::Request(error) | GroupError::Read { error: ReadError::Request(error), .. } => Some(error),
+        GroupError::Position { error: PositionError::Failed(source), .. } => source.downcast_ref::<RequestError>(),
+        _ => None,
+    };
+    matches!(request, Some(RequestError::ClusterMismatch { .. }))
 }
 
 /// Records a delivery.
