@@ -249,6 +249,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         holder: "primary".to_owned(),
         request_id: vec![7; 16].into(),
         log_id: 0,
+        ..Default::default()
     };
     let commit =
         v1::CursorCommit { cursor: "billing".to_owned(), position: 2, generation: 1, ..v1::CursorCommit::default() };
@@ -293,7 +294,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         (11, v1::DeleteLogRequest { name: "another".to_owned(), id: 0 }.encode_to_vec()),
         (12, v1::TrimRequest { log: LOG.to_owned(), to: 3, ..v1::TrimRequest::default() }.encode_to_vec()),
         (13, acquisition.encode_to_vec()),
-        (14, v1::DescribeWriterRequest { log: LOG.to_owned(), log_id: 0 }.encode_to_vec()),
+        (14, v1::DescribeWriterRequest { log: LOG.to_owned(), log_id: 0, ..Default::default() }.encode_to_vec()),
         (
             15,
             v1::ResolveRequest { log: LOG.to_owned(), producer_id: 1, ..v1::ResolveRequest::default() }.encode_to_vec(),
@@ -346,7 +347,7 @@ fn checkpoint_seeds() -> [Vec<u8>; 9] {
     let chunks = [data, list, root].map(|data| v1::Chunk { hash: Digest::of(&data).to_bytes(), data }).into();
     let (log, log_id) = (|| LOG.to_owned(), 0);
     [
-        v1::BeginUploadRequest { log: log(), log_id, offset: 3, request_id: 9 }.encode_to_vec(),
+        v1::BeginUploadRequest { log: log(), log_id, offset: 3, request_id: 9, ..Default::default() }.encode_to_vec(),
         v1::PutChunksRequest { log: log(), log_id, upload: 1, chunks }.encode_to_vec(),
         v1::CommitCheckpointRequest { log: log(), log_id, upload: 1, bytes: 5, root: hash.clone() }.encode_to_vec(),
         v1::ListCheckpointsRequest { log: log(), log_id }.encode_to_vec(),

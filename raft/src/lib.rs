@@ -37,15 +37,15 @@ pub use log::{
     AppendConditions, AppendError, Appended, BatchRefusal, CommandError, Cursor, CursorAction, CursorError, CursorHold,
     CursorTotals, CursorView, Hold, HoldPolicy, HoldState, HoldUsage, LogMachine, LogOptions, LogReplica, LogView,
     MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, MAX_HOLDER_BYTES, MAX_HOLDS,
-    REQUEST_ID_BYTES, ReadChunk, ReadError, Retained, Retention, SeekResult, TrimError, WeakReplica, WriterStatus,
-    check_batch, limits_timestamps, next_producer_id,
+    REQUEST_ID_BYTES, ReadChunk, ReadError, Retained, Retention, SeekResult, TrimError, WeakReplica, WriterLease,
+    WriterStatus, check_batch, limits_timestamps, next_producer_id,
 };
 pub use log_store::LogStore;
 pub use machine::{CompactionPoint, LoadError, Machine, MachineError, MachineStore, Raft, Row};
 pub use node::{CheckpointError, LogHandle, NodeConfig, PeersService, RaftNode};
 pub use types::{
-    Acquired, BatchOutcome, CheckpointRefusal, Command, CommandOutcome, CursorAnswer, CursorRefusal, Member, Reply,
-    Resolution, Trimmed, TypeConfig,
+    Acquired, BatchOutcome, CheckpointRefusal, Command, CommandOutcome, CursorAnswer, CursorRefusal, EpochMismatch,
+    Member, Reply, Resolution, Trimmed, TypeConfig,
 };
 
 /// Directives of a log filter that turn off two modules of openraft. They log an error for each

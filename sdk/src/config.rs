@@ -8,7 +8,7 @@ use std::time::Duration;
 use quipu_protocol::batch::Compression;
 use quipu_protocol::trace::TraceContext;
 use quipu_protocol::transport::AddressError;
-use quipu_protocol::{NodeId, Offset, Timestamp, WriterEpoch, v1};
+use quipu_protocol::{MAX_SESSION_MS, MIN_SESSION_MS, NodeId, Offset, Timestamp, WriterEpoch, v1};
 
 use crate::Barrier;
 
@@ -32,6 +32,10 @@ pub struct ClientConfig {
     /// Interval of probes on an idle connection. The connection is closed if a probe is not
     /// answered within the same time. Default: 5 s, at least 1 ms.
     pub keep_alive: Duration,
+    /// Time without heartbeats after which this client loses all its leaderships, and others take
+    /// over. It has to exceed the longest pause of the program, and four round trips to the cluster.
+    /// Default: 3 s, from 200 ms to 5 min.
+    pub session_timeout: Duration,
 }
 
 impl ClientConfig {
@@ -44,6 +48,7 @@ impl ClientConfig {
             retry_backoff: Duration::from_millis(20),
             retry_backoff_max: Duration::from_millis(500),
             keep_alive: Duration::from_secs(5),
+            session_timeout: Duration::from_secs(3),
         }
     }
 
@@ -55,6 +60,7 @@ impl ClientConfig {
         at_least("request_timeout", self.request_timeout, millisecond)?;
         at_least("retry_backoff", self.retry_backoff, millisecond)?;
         at_least("retry_backoff_max", self.retry_backoff_max, self.retry_backoff)?;
+        check_session("session_timeout", self.session_timeout)?;
         at_least("keep_alive", self.keep_alive, millisecond)
     }
 }
@@ -351,6 +357,11 @@ pub(crate) fn at_least(field: &'static str, actual: Duration, least: Duration) -
 
 pub(crate) fn at_most(field: &'static str, actual: Duration, most: Duration) -> Result<(), ConfigError> {
     if actual > most { Err(ConfigError::TooLong { field, actual, most }) } else { Ok(()) }
+}
+
+pub(crate) fn check_session(field: &'static str, timeout: Duration) -> Result<(), ConfigError> {
+    at_least(field, timeout, Duration::from_millis(MIN_SESSION_MS))?;
+    at_most(field, timeout, Duration::from_millis(MAX_SESSION_MS))
 }
 
 pub(crate) fn within(field: &'static str, actual: usize, least: usize, most: usize) -> Result<(), ConfigError> {

@@ -24,6 +24,9 @@
 //! # }
 //! ```
 //!
+//! To keep a state on several machines, implement [`StateMachine`] and start a [`Replica`]. To elect
+//! one of them as the leader, call [`Replica::campaign`].
+//!
 //! Guarantees:
 //!
 //! - When an append returns offsets, its records are on stable storage on a majority of the log's
@@ -44,6 +47,7 @@ mod client;
 mod cluster;
 mod config;
 mod cursors;
+mod election;
 mod errors;
 mod groups;
 mod holds;
@@ -53,6 +57,7 @@ mod logs;
 mod nodes;
 mod producer;
 mod reader;
+mod replica;
 mod requests;
 mod resync;
 mod settling;
@@ -68,10 +73,11 @@ pub use client::Client;
 pub use cluster::Silence;
 pub use config::{ClientConfig, ConfigError, Consistency, OnTrimmed, ProducerConfig, ReadFrom, ReaderConfig};
 pub use cursors::{Cursor, CursorCommit, CursorDescription, RenewingHold};
+pub use election::{WriterLease, WriterState, WriterWatch};
 pub use errors::{
     AlterLogError, AppendError, CheckpointError, ClientError, ClusterMismatch, CreateLogError, CursorError,
-    CursorRefusal, DeleteLogError, Divergence, FailedAttempt, GroupError, LogError, PositionError, ReadError,
-    RequestError, ResyncError, SendError, TrimError, WriterError,
+    CursorRefusal, DeleteLogError, Divergence, FailedAttempt, GroupError, LogError, Lost, PositionError, ProposeError,
+    ReadError, ReplicaError, RequestError, ResyncError, SendError, TrimError, WriterError,
 };
 pub use groups::{
     Committed, GroupConfig, GroupDescription, GroupMember, GroupReader, GroupRecords, GroupSummary, LogAssignment,
@@ -86,13 +92,17 @@ pub use logs::{
 pub use nodes::{ClusterStatus, JournalCounters, LogFilterChange, LowSpace, NodeState, NodeStatus, ServiceCounters};
 pub use producer::{Append, Delivery, Producer};
 pub use reader::{ReadRecord, Reader};
+pub use replica::{
+    BoxError, CheckpointPolicy, Image, Leadership, Progress, Replica, ReplicaBuilder, StateDivergence, StateMachine,
+    View,
+};
 pub use resync::{
     ResyncConfig, ResyncEvent, ResyncPhase, ResyncPlan, ResyncPosition, ResyncProgress, ResyncSession,
     SessionDescription,
 };
 pub use staleness::{Barrier, LocalOffsets, Staleness};
 pub use trims::Trimmed;
-pub use writers::{AcquiredWriter, Resolution, WriterDescription};
+pub use writers::{AcquireWriter, AcquiredWriter, Resolution, WriterDescription};
 
 pub use bytes::Bytes;
 pub use quipu_protocol::batch::{Codecs, Compression, Header, Record};

@@ -1,13 +1,35 @@
 //! Writer epochs of logs, and outcomes of appends.
 
-use bytes::Bytes;
-use quipu_protocol::v1::records_client::RecordsClient;
-use quipu_protocol::{LogId, Offset, OffsetRange, Timestamp, WriterEpoch, v1};
+use std::sync::Arc;
+use std::time::Duration;
 
-use crate::cluster::Target;
+use bytes::Bytes;
+use quipu_protocol::environment::BoxFuture;
+use quipu_protocol::v1::error::Kind;
+use quipu_protocol::v1::records_client::RecordsClient;
+use quipu_protocol::v1::writer_sessions_client::WriterSessionsClient;
+use quipu_protocol::{
+    LogId, LogName, Offset, OffsetRange, REMEMBERED_ACQUISITIONS, Timestamp, WriterEpoch, WriterSessionId, v1,
+};
+
+use crate::cluster::{CallError, Cluster, Target};
 use crate::requests::decode;
 use crate::wire::{MalformedResponse, TryFromMessage};
 use crate::{AppendId, Client, LogError, LogRef, WriterError};
+
+/// A request for a log's writer epoch, which is sent when it is awaited; see [`Client::acquire_writer`].
+#[derive(Clone)]
+#[must_use = "nothing is acquired until this is awaited"]
+pub struct AcquireWriter {
+    cluster: Arc<Cluster>,
+    log: LogName,
+    log_id: Option<LogId>,
+    holder: String,
+    request_id: Bytes,
+    if_epoch: Option<WriterEpoch>,
+    session: Option<WriterSessionId>,
+    attempt_timeout: Duration,
+}
 
 /// Result of acquiring a log's writer epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,39 +74,30 @@ impl Client {
     ///
     /// Retries until the outcome is known. A retry acquires no second epoch, and never affects a log
     /// that is created under the same name in the meantime.
-    pub async fn acquire_writer(
-        &self,
-        log: impl Into<LogRef<'_>>,
-        holder: &str,
-    ) -> Result<AcquiredWriter, WriterError> {
-        let random = &*self.cluster().environment.random;
-        let request_id: Bytes = [random.next(), random.next()].iter().flat_map(|half| half.to_be_bytes()).collect();
-        self.acquire_writer_as(log, holder, &request_id).await
-    }
-
-    /// Same as [`acquire_writer`](Self::acquire_writer), with a request id from the caller: 16
-    /// bytes that no other request has. After a crash, the caller may repeat the request. It gets
-    /// the same result if that is one of the log's last 64 acquisitions.
-    pub async fn acquire_writer_as(
-        &self,
-        log: impl Into<LogRef<'_>>,
-        holder: &str,
-        request_id: &[u8],
-    ) -> Result<AcquiredWriter, WriterError> {
-        let log: LogRef<'_> = log.into();
-        let name = log.name();
-        let id = log.settled(self.cluster()).await.map_err(|error| LogError::of(name, error))?;
-        let request_id = Bytes::copy_from_slice(request_id);
-        let request = || v1::AcquireWriterRequest {
-            log: name.to_string(),
+    ///
+    /// This also deposes a leader that has won a [campaign](Self::campaign). Its appends are fenced at
+    /// once, but its `may_answer` can stay true for one session timeout after this call has returned.
+    ///
+    /// ```no_run
+    /// # use quipu_sdk::{Client, LogName, WriterError};
+    /// # async fn example(client: &Client, log: &LogName) -> Result<(), WriterError> {
+    /// let seen = client.describe_writer(log).await?;
+    /// let writer = client.acquire_writer(log, "db-2").if_epoch(seen.epoch).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn acquire_writer<'a>(&self, log: impl Into<LogRef<'a>>, holder: &str) -> AcquireWriter {
+        let (log, cluster): (LogRef<'_>, _) = (log.into(), self.cluster());
+        AcquireWriter {
+            cluster: Arc::clone(cluster),
+            log: log.name().clone(),
+            log_id: log.id(),
             holder: holder.to_owned(),
-            request_id: request_id.clone(),
-            log_id: id.get(),
-        };
-        let call = |channel| async { RecordsClient::new(channel).acquire_writer(request()).await };
-        let answer = self.cluster().call(Target::Leader(name.clone()), call).await;
-        let v1::AcquireWriterResponse { epoch, end, .. } = answer.map_err(|error| WriterError::of(name, error))?.value;
-        Ok(AcquiredWriter { epoch: WriterEpoch::new(epoch), end: Offset::new(end), log: id })
+            request_id: cluster.request_id(),
+            if_epoch: None,
+            session: None,
+            attempt_timeout: cluster.config.request_timeout,
+        }
     }
 
     /// Returns a log's present writer, and its readable offsets. Includes every acquisition that
@@ -92,7 +105,7 @@ impl Client {
     pub async fn describe_writer(&self, log: impl Into<LogRef<'_>>) -> Result<WriterDescription, WriterError> {
         let log: LogRef<'_> = log.into();
         let log_id = log.id_on_wire();
-        let request = || v1::DescribeWriterRequest { log: log.name().to_string(), log_id };
+        let request = || v1::DescribeWriterRequest { log: log.name().to_string(), log_id, ..Default::default() };
         let call = |channel| async { RecordsClient::new(channel).describe_writer(request()).await };
         let answer = self.cluster().call(Target::Leader(log.name().clone()), call).await;
         let answer = answer.map_err(|error| LogError::of(log.name(), error))?;
@@ -122,6 +135,72 @@ impl Client {
         let call = |channel| async { RecordsClient::new(channel).resolve(request()).await };
         let answer = self.cluster().call(Target::Leader(log.clone()), call).await;
         decode(answer.map_err(|error| WriterError::of(log, error))?).map_err(WriterError::from)
+    }
+}
+
+impl AcquireWriter {
+    /// Acquires only if the log's epoch is still `epoch`; 0 stands for none. Otherwise fails with
+    /// [`WriterError::EpochMismatch`]. Of several clients that have seen the same epoch, one succeeds.
+    pub fn if_epoch(self, epoch: WriterEpoch) -> Self {
+        Self { if_epoch: Some(epoch), ..self }
+    }
+
+    /// Sets the request id: 16 bytes that no other request has. Default: random. After a crash, the
+    /// caller may repeat the request. It gets the same result if that is one of the log's last 64
+    /// acquisitions.
+    pub fn request_id(self, request_id: &[u8]) -> Self {
+        Self { request_id: Bytes::copy_from_slice(request_id), ..self }
+    }
+
+    /// Acquires the log's lease for `session` too.
+    pub(crate) fn with_lease(self, session: WriterSessionId) -> Self {
+        Self { session: Some(session), attempt_timeout: self.cluster.takeover_attempt(), ..self }
+    }
+
+    async fn send(self) -> Result<AcquiredWriter, WriterError> {
+        let Self { cluster, log, .. } = &self;
+        let named = self.log_id.map_or(log.into(), |id| LogRef::new(log, id));
+        let id = named.settled(cluster).await.map_err(|error| LogError::of(log, error))?;
+        let request = || v1::AcquireWriterRequest {
+            log: log.to_string(),
+            holder: self.holder.clone(),
+            request_id: self.request_id.clone(),
+            log_id: id.get(),
+            if_epoch: self.if_epoch.map(WriterEpoch::get),
+            session: self.session.map(Into::into),
+        };
+        let call = |channel| async { RecordsClient::new(channel).acquire_writer(request()).await };
+        cluster.silence.on_request(cluster.now());
+        let answer = cluster.call_within(self.attempt_timeout, Target::Leader(log.clone()), call).await;
+        let v1::AcquireWriterResponse { epoch, end, fenced_session, .. } =
+            answer.map_err(|error| self.error(error))?.value;
+        if let Some(session) = fenced_session {
+            let request = v1::ReportFenceRequest { session: Some(session) };
+            let call = |channel| async move { WriterSessionsClient::new(channel).report_fence(request).await };
+            let reported = cluster.call(Target::Shard(session.shard), call).await;
+            reported.map_err(|error| error.with_maybe_done(true).into_request_error())?;
+        }
+        Ok(AcquiredWriter { epoch: WriterEpoch::new(epoch), end: Offset::new(end), log: id })
+    }
+
+    fn error(&self, mut error: CallError) -> WriterError {
+        // The log would remember an earlier attempt that had succeeded, and no late one can.
+        if let CallError::Refused { refusal, maybe_done } = &mut error
+            && let (Some(Kind::EpochMismatch(mismatch)), Some(expected)) = (&refusal.error.kind, self.if_epoch)
+            && (1..=REMEMBERED_ACQUISITIONS as u64).contains(&mismatch.current_epoch.saturating_sub(expected.get()))
+        {
+            *maybe_done = false;
+        }
+        WriterError::of(&self.log, error)
+    }
+}
+
+impl IntoFuture for AcquireWriter {
+    type Output = Result<AcquiredWriter, WriterError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.send())
     }
 }
 

@@ -31,6 +31,7 @@ use quipu_protocol::v1::operator_server::OperatorServer;
 use quipu_protocol::v1::reader_groups_server::ReaderGroupsServer;
 use quipu_protocol::v1::records_server::RecordsServer;
 use quipu_protocol::v1::resync_server::ResyncServer;
+use quipu_protocol::v1::writer_sessions_server::WriterSessionsServer;
 use quipu_raft::node::{self, Fatal, Gauge, NodeStartError, Recovered, RecoveryError};
 use quipu_raft::{GroupOptions, LogOptions, NodeConfig, RaftNode};
 use quipu_storage::journal::JournalConfig;
@@ -43,7 +44,7 @@ use crate::config::{ServerConfig, Settings};
 use crate::exporter::Exporter;
 use crate::grpc::{
     CheckpointsService, ClusterCheck, ClusterService, CursorsService, MAX_MESSAGE_BYTES, OperatorService,
-    ReaderGroupsService, RecordsService, ResyncService,
+    ReaderGroupsService, RecordsService, ResyncService, WriterSessionsService,
 };
 use crate::health::Health;
 use crate::http::{self, Http, HttpState};
@@ -203,6 +204,7 @@ impl Server {
             .add_service(records.max_decoding_message_size(MAX_MESSAGE_BYTES))
             .add_service(cluster)
             .add_service(ReaderGroupsServer::new(ReaderGroupsService::new(Arc::clone(&shared))))
+            .add_service(WriterSessionsServer::new(WriterSessionsService::new(Arc::clone(&shared))))
             .add_service(CursorsServer::new(CursorsService::new(Arc::clone(&shared))))
             .add_service(CheckpointsServer::new(CheckpointsService::new(Arc::clone(&shared))))
             .add_service(ResyncServer::new(ResyncService::new(Arc::clone(&shared))))

@@ -17,6 +17,8 @@
 //! Generations fence a member that has lost a log. The generation rises with every change, and a
 //! log is always reassigned at a higher one. The log refuses positions under a lower generation
 //! than the highest that it has received.
+//!
+//! Coordinators also store the sessions of clients that lead logs: see `writer_sessions`.
 
 mod apply;
 mod assignment;
@@ -24,7 +26,9 @@ mod commands;
 mod heartbeats;
 mod matching;
 mod replica;
+mod session_timers;
 mod state;
+mod writer_sessions;
 
 pub use assignment::{LogAssignment, SharedLog, plan};
 pub use commands::{Matched, NewMember, encode};
@@ -33,6 +37,9 @@ pub use replica::{
     CoordinatorError, CoordinatorReplica, GroupDescription, GroupSummary, MemberAssignment, MemberDescription,
 };
 pub use state::{GroupCoordinator, Member, ReaderGroup};
+pub use writer_sessions::WriterSession;
+
+pub use quipu_protocol::{MAX_SESSION_MS, MIN_SESSION_MS};
 
 use crate::machine::CompactionPoint;
 pub use crate::types::coordinator_outcomes::{CoordinatorAnswer, Refused};
@@ -50,10 +57,9 @@ pub const MAX_LOGS_IN_ALL: usize = 100_000;
 /// Maximum length of a member's name in bytes.
 pub const MAX_CLIENT_BYTES: usize = 256;
 
-/// Shortest session timeout in ms.
-pub const MIN_SESSION_MS: u64 = 1_000;
-/// Longest session timeout in ms.
-pub const MAX_SESSION_MS: u64 = 300_000;
+/// Maximum number of writer sessions of a coordinator.
+pub const MAX_WRITER_SESSIONS: usize = 20_000;
+
 /// Default session timeout in ms.
 pub const DEFAULT_SESSION_MS: u64 = 6_000;
 

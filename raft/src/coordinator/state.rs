@@ -7,6 +7,7 @@ use prost::Message;
 use quipu_protocol::{Generation, LogId, LogPattern, MemberId, ReaderGroupName, Timestamp, stored};
 
 use super::assignment::{LogAssignment, SharedLog, plan};
+use super::writer_sessions::WriterSessions;
 use super::{MAX_CLIENT_BYTES, MAX_SESSION_MS, MIN_SESSION_MS};
 use crate::machine::{GroupTime, MachineError};
 
@@ -22,6 +23,7 @@ pub struct GroupCoordinator {
     pub(super) next_member: u64,
     pub(super) generation: Generation,
     pub(super) groups: BTreeMap<ReaderGroupName, ReaderGroup>,
+    pub(super) sessions: WriterSessions,
 }
 
 /// A reader group.
@@ -65,7 +67,13 @@ const MAX_COUNTER: u64 = 1 << 62;
 
 impl Default for GroupCoordinator {
     fn default() -> Self {
-        Self { time: GroupTime::default(), next_member: 1, generation: Generation::default(), groups: BTreeMap::new() }
+        Self {
+            time: GroupTime::default(),
+            next_member: 1,
+            generation: Generation::default(),
+            groups: BTreeMap::new(),
+            sessions: WriterSessions::default(),
+        }
     }
 }
 
@@ -76,9 +84,10 @@ impl GroupCoordinator {
     }
 
     /// A coordinator without groups, in place of one whose state is lost. Its generations and the
-    /// numbers of its members begin after `last`.
+    /// numbers of its members and writer sessions begin after `last`.
     pub(crate) fn numbered_after(last: u64) -> Self {
-        Self { next_member: last + 1, generation: Generation::new(last), ..Self::default() }
+        let sessions = WriterSessions::numbered_after(last);
+        Self { next_member: last + 1, generation: Generation::new(last), sessions, ..Self::default() }
     }
 
     /// The last generation of any group.
@@ -89,7 +98,10 @@ impl GroupCoordinator {
     pub(super) fn to_snapshot(&self) -> Bytes {
         let groups = self.groups.iter().map(|(name, group)| group.to_stored(name));
         let (time, last_stamp) = self.time.snapshot();
+        let (last_session, sessions) = self.sessions.snapshot();
         let snapshot = stored::GroupCoordinator {
+            last_session,
+            sessions,
             time,
             last_stamp,
             next_member: self.next_member,
@@ -102,7 +114,11 @@ impl GroupCoordinator {
     pub(super) fn from_snapshot(snapshot: &Bytes) -> Result<Self, MachineError> {
         let bad = |reason: String| MachineError::new("a coordinator's snapshot", reason);
         let snapshot = stored::GroupCoordinator::decode(snapshot.clone()).map_err(|error| bad(error.to_string()))?;
-        for (what, number) in [("member", snapshot.next_member), ("generation", snapshot.generation)] {
+        for (what, number) in [
+            ("member", snapshot.next_member),
+            ("generation", snapshot.generation),
+            ("writer session", snapshot.last_session),
+        ] {
             if number > MAX_COUNTER {
                 return Err(bad(format!("its next {what} is {number}, which no cluster comes to")));
             }
@@ -125,6 +141,7 @@ impl GroupCoordinator {
             next_member: snapshot.next_member,
             generation: Generation::new(snapshot.generation),
             groups,
+            sessions: WriterSessions::from_snapshot(snapshot.last_session, &snapshot.sessions).map_err(bad)?,
         })
     }
 }

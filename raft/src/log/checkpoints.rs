@@ -24,6 +24,9 @@ use crate::types::{CheckpointAnswer, CheckpointRefusal, Hold};
 const MAX_UPLOADS: usize = 8;
 /// Log time after which an upload ends unless it is renewed, in ms.
 pub(crate) const UPLOAD_MS: i64 = 10 * 60 * 1_000;
+/// Log time without a renewal after which an exclusive upload may end another one, in ms. An upload
+/// in use is renewed after a tenth of [`UPLOAD_MS`].
+const ABANDONED_MS: i64 = UPLOAD_MS / 5;
 /// Upper bound of an id. Larger values are corrupt.
 const MAX_ID: u64 = 1 << 62;
 
@@ -125,7 +128,7 @@ impl Checkpoints {
 
     fn begin(
         &mut self,
-        stored::BeginUpload { offset, request_id }: stored::BeginUpload,
+        stored::BeginUpload { offset, request_id, unless_checkpoint_from }: stored::BeginUpload,
         range: OffsetRange,
         until: Timestamp,
     ) -> Result<CheckpointId, CheckpointRefusal> {
@@ -138,6 +141,9 @@ impl Checkpoints {
         if !(range.start()..=range.end()).contains(&offset) {
             return Err(CheckpointRefusal::OutOfRange(range));
         }
+        if let Some(from) = unless_checkpoint_from {
+            self.make_exclusive(Offset::new(from), until)?;
+        }
         if self.uploads.len() >= MAX_UPLOADS {
             point!("upload-displaced");
             let idlest = self.uploads.iter().min_by_key(|upload| upload.until).map(|upload| upload.id);
@@ -146,6 +152,20 @@ impl Checkpoints {
         self.last_id = CheckpointId::new(self.last_id.get() + 1);
         self.uploads.push(Upload { id: self.last_id, offset, request_id, until });
         Ok(self.last_id)
+    }
+
+    /// Ends all uploads for an exclusive one that lasts `until` then, unless it is not needed or
+    /// one of them is in use.
+    fn make_exclusive(&mut self, from: Offset, until: Timestamp) -> Result<(), CheckpointRefusal> {
+        if let Some(newest) = self.kept.last().filter(|newest| newest.offset >= from) {
+            return Err(CheckpointRefusal::NotNeeded(newest.id));
+        }
+        let is_in_use = |upload: &&Upload| upload.until.get() > until.get().saturating_sub(ABANDONED_MS);
+        if let Some(other) = self.uploads.iter().find(is_in_use) {
+            return Err(CheckpointRefusal::OtherUpload(other.id));
+        }
+        self.uploads.clear();
+        Ok(())
     }
 
     fn commit(

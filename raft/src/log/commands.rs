@@ -11,6 +11,7 @@
 //! | 3 | log time counts only time that passed while a leader was running; a producer id may first be used at any time |
 //! | 4 | an issued producer id that is forgotten stays refused, whatever the clocks show |
 //! | 5 | leases become cursors with holds |
+//! | 6 | acquisitions have conditions and sessions; uploads can be exclusive |
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use crate::clocks::{NodeClock, Stamp};
 use crate::types;
 
 /// Version of the rules for new commands, and the newest that can be applied.
-pub(super) const RULES: u32 = 5;
+pub(super) const RULES: u32 = 6;
 
 /// The first rules under which producer ids are refused that the catalog has not issued.
 pub(super) const RULES_REFUSING_UNISSUED_IDS: u32 = 1;

@@ -27,6 +27,7 @@ mod settings;
 mod times;
 mod view;
 mod writer;
+mod writer_requests;
 
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -50,9 +51,7 @@ use crate::clocks::NodeClock;
 use crate::group::{BarrierError, Group, GroupOptions, ProposeError, Role, Staleness, StartError, StopReason};
 use crate::machine::GroupTime;
 use crate::traces::Traces;
-use crate::types::{
-    Acquired, CheckpointAnswer, CheckpointRefusal, CursorAnswer, Reply, Resolution, Trimmed, TypeConfig,
-};
+use crate::types::{CheckpointAnswer, CheckpointRefusal, CursorAnswer, Reply, Resolution, Trimmed, TypeConfig};
 pub use crate::types::{Cursor, CursorHold, Hold, HoldState};
 
 pub(crate) use activity::{Activity, KeepAwake};
@@ -74,7 +73,7 @@ pub use retention::Retention;
 pub use seek::SeekResult;
 pub use settings::{BatchRefusal, check_batch, limits_timestamps};
 pub use view::LogView;
-pub use writer::{MAX_HOLDER_BYTES, REMEMBERED_ACQUISITIONS, REQUEST_ID_BYTES, WriterStatus};
+pub use writer::{MAX_HOLDER_BYTES, REQUEST_ID_BYTES, WriterLease, WriterStatus};
 
 /// An acknowledged append. A majority of the replicas has it on stable storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -366,21 +365,6 @@ impl LogReplica {
         Ok(self.inner.group.view(|log| (log.checkpoints().kept().to_vec(), log.range())))
     }
 
-    /// Raises the log's writer epoch for `holder`, and fences writers with older epochs. A
-    /// repeated `request_id` gets the same answer while it is among the last
-    /// [`REMEMBERED_ACQUISITIONS`].
-    ///
-    /// # Errors
-    /// After an unknown outcome, try again with the same request id.
-    pub async fn acquire_writer(&self, holder: String, request_id: Bytes) -> Result<Acquired, ProposeError> {
-        let command = LogCommand::AcquireWriter(stored::AcquireWriter { holder, request_id });
-        let command = self.inner.commands.now(command);
-        match self.inner.group.propose(command).await? {
-            Reply::Acquired(acquired) => Ok(acquired),
-            reply => unreachable!("an acquisition was answered by {reply:?}"),
-        }
-    }
-
     /// Settles the outcome of the append that begins with `append`'s sequence: if it was not
     /// applied, it never will be.
     ///
@@ -392,13 +376,6 @@ impl LogReplica {
             Reply::Resolved(resolution) => Ok(resolution),
             reply => unreachable!("a resolution was answered by {reply:?}"),
         }
-    }
-
-    /// Current writer and range of the log. Both include everything that was acknowledged before
-    /// the call. Only the leader can answer.
-    pub async fn writer(&self) -> Result<(WriterStatus, OffsetRange), BarrierError> {
-        self.barrier().await?;
-        Ok(self.inner.group.view(|log| (log.writer(), log.range())))
     }
 
     /// Executes a cursor command. Waiting commands are combined with the next append, or into one

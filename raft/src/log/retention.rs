@@ -423,7 +423,7 @@ mod tests {
         for (upload, offset) in [(1, 2), (2, 5)] {
             let root = Digest::of(b"root").to_bytes();
             let commit = stored::CommitCheckpoint { upload, bytes: 5, root, keep: 2, trim: false };
-            next(&mut log, command(Action::Begin(stored::BeginUpload { offset, request_id: 0 })));
+            next(&mut log, command(Action::Begin(stored::BeginUpload { offset, ..Default::default() })));
             next(&mut log, command(Action::Commit(commit)));
         }
         // Retention keeps the records from offset 7 on, and a hold may keep one byte more.

@@ -8,20 +8,20 @@
 //! An acquisition returns the epoch and the log's end in one step. All appends of older writers
 //! lie before that end.
 //!
+//! An acquisition with a session also gets the log's **lease**: its holder may answer as the leader
+//! while the session lasts. The lease stays after an acquisition without a session, so that the next
+//! candidate still waits for a holder that does not know of the fence.
+//!
 //! # Invariant
 //! Epochs are assigned only where commands are applied. Two requests never get the same epoch.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quipu_protocol::{Offset, Timestamp, WriterEpoch, stored};
+use quipu_protocol::{Offset, REMEMBERED_ACQUISITIONS, Timestamp, WriterEpoch, WriterSessionId, stored};
 
 use crate::machine::MachineError;
-use crate::types::{Acquired, BatchOutcome};
-
-/// Number of acquisitions that a log remembers. A repeated request among them gets its first
-/// answer.
-pub const REMEMBERED_ACQUISITIONS: usize = 64;
+use crate::types::{Acquired, BatchOutcome, EpochMismatch};
 
 /// Maximum length of a holder's name in bytes.
 pub const MAX_HOLDER_BYTES: usize = 256;
@@ -38,6 +38,17 @@ pub(crate) struct Writer {
     acquired_at: Timestamp,
     /// Last acquisitions, oldest first.
     recent: VecDeque<Acquisition>,
+    /// The lease, and the id of the request that has acquired it. Invariant: `lease.epoch <= epoch`.
+    lease: Option<(WriterLease, Bytes)>,
+}
+
+/// A writer epoch that was acquired with a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriterLease {
+    /// The epoch. A newer one may have been acquired without a session.
+    pub epoch: WriterEpoch,
+    /// The session. It may have ended.
+    pub session: WriterSessionId,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,23 +67,52 @@ pub struct WriterStatus {
     pub holder: String,
     /// Time of the acquisition, by the clock of the log's leader.
     pub acquired_at: Timestamp,
+    /// The log's lease, unless it has none.
+    pub lease: Option<WriterLease>,
 }
 
 impl Writer {
-    /// Raises the epoch for `holder`, or repeats the answer to an earlier attempt of the request.
-    pub(crate) fn acquire(&mut self, request_id: Bytes, holder: String, end: Offset, now: Timestamp) -> Acquired {
+    /// Raises the epoch, or repeats the answer to an earlier attempt of the request.
+    pub(crate) fn acquire(
+        &mut self,
+        request: stored::AcquireWriter,
+        end: Offset,
+        now: Timestamp,
+    ) -> Result<Acquired, EpochMismatch> {
+        let stored::AcquireWriter { holder, request_id, if_epoch, session } = request;
         if let Some(earlier) = self.recent.iter().rev().find(|earlier| earlier.request_id == request_id) {
             quipu_protocol::point!("writer-acquired-again");
-            return Acquired { epoch: earlier.epoch, end: earlier.end };
+            return Ok(self.acquired(earlier.epoch, earlier.end));
+        }
+        if if_epoch.is_some_and(|expected| expected != self.epoch.get()) {
+            quipu_protocol::point!("writer-epoch-mismatch");
+            return Err(EpochMismatch { current: self.epoch, holder: self.holder.clone() });
         }
         quipu_protocol::point!("writer-acquired");
         let epoch = WriterEpoch::new(self.epoch.get() + 1);
+        if let Some(session) = session {
+            self.lease = Some((WriterLease { epoch, session: session.into() }, request_id.clone()));
+        }
         if self.recent.len() == REMEMBERED_ACQUISITIONS {
             self.recent.pop_front();
         }
         self.recent.push_back(Acquisition { request_id, epoch, end });
         (self.epoch, self.holder, self.acquired_at) = (epoch, holder, now);
-        Acquired { epoch, end }
+        Ok(self.acquired(epoch, end))
+    }
+
+    fn acquired(&self, epoch: WriterEpoch, end: Offset) -> Acquired {
+        let fenced_session = self.lease().filter(|lease| lease.epoch < epoch).map(|lease| lease.session);
+        Acquired { epoch, end, fenced_session }
+    }
+
+    /// Ends the lease, if the request with this id has acquired it.
+    pub(crate) fn release(&mut self, request_id: &[u8]) {
+        self.lease.take_if(|(_, acquired_by)| acquired_by == request_id);
+    }
+
+    fn lease(&self) -> Option<WriterLease> {
+        self.lease.as_ref().map(|(lease, _)| *lease)
     }
 
     /// Reason to refuse an append under the epoch `claimed`, if there is one. An `exclusive` log
@@ -91,7 +131,12 @@ impl Writer {
     }
 
     pub(crate) fn status(&self) -> WriterStatus {
-        WriterStatus { epoch: self.epoch, holder: self.holder.clone(), acquired_at: self.acquired_at }
+        WriterStatus {
+            epoch: self.epoch,
+            holder: self.holder.clone(),
+            acquired_at: self.acquired_at,
+            lease: self.lease(),
+        }
     }
 
     /// Encodes the writer for a snapshot.
@@ -106,6 +151,11 @@ impl Writer {
             holder: self.holder.clone(),
             acquired_at: self.acquired_at.get(),
             recent: self.recent.iter().map(acquisition).collect(),
+            lease: self.lease.as_ref().map(|(lease, request_id)| stored::WriterLease {
+                epoch: lease.epoch.get(),
+                session: Some(lease.session.into()),
+                request_id: request_id.clone(),
+            }),
         })
     }
 
@@ -122,6 +172,13 @@ impl Writer {
         if let Some(wrong) = snapshot.recent.iter().find(|one| one.epoch > snapshot.epoch || one.end > end.get()) {
             return Err(refuse(format!("epoch {} was acquired at {}", wrong.epoch, wrong.end)));
         }
+        let lease = match snapshot.lease {
+            None => None,
+            Some(stored::WriterLease { epoch, session: Some(session), request_id }) if epoch <= snapshot.epoch => {
+                Some((WriterLease { epoch: WriterEpoch::new(epoch), session: session.into() }, request_id))
+            }
+            Some(lease) => return Err(refuse(format!("a lease of epoch {} and {:?}", lease.epoch, lease.session))),
+        };
         let acquisition = |one: stored::Acquisition| Acquisition {
             request_id: one.request_id,
             epoch: WriterEpoch::new(one.epoch),
@@ -132,6 +189,7 @@ impl Writer {
             holder: snapshot.holder,
             acquired_at: Timestamp::new(snapshot.acquired_at),
             recent: snapshot.recent.into_iter().map(acquisition).collect(),
+            lease,
         })
     }
 }
@@ -142,10 +200,46 @@ mod tests {
 
     const NOW: Timestamp = Timestamp::new(1_700_000_000_000);
 
-    fn acquire(writer: &mut Writer, request: u64, end: u64) -> (u64, u64) {
-        let request_id = Bytes::copy_from_slice(&u128::from(request).to_be_bytes());
-        let acquired = writer.acquire(request_id, format!("holder {request}"), Offset::new(end), NOW);
+    const SESSION: WriterSessionId = WriterSessionId { shard: 3, number: 9 };
+
+    fn request(number: u64) -> stored::AcquireWriter {
+        let request_id = Bytes::copy_from_slice(&u128::from(number).to_be_bytes());
+        stored::AcquireWriter { holder: format!("holder {number}"), request_id, ..Default::default() }
+    }
+
+    fn acquire(writer: &mut Writer, number: u64, end: u64) -> (u64, u64) {
+        let acquired = writer.acquire(request(number), Offset::new(end), NOW).unwrap();
         (acquired.epoch.get(), acquired.end.get())
+    }
+
+    fn campaign(writer: &mut Writer, number: u64, if_epoch: u64) -> Result<Acquired, EpochMismatch> {
+        let (if_epoch, session) = (Some(if_epoch), Some(SESSION.into()));
+        writer.acquire(stored::AcquireWriter { if_epoch, session, ..request(number) }, Offset::ZERO, NOW)
+    }
+
+    #[test]
+    fn only_one_of_two_acquisitions_with_the_same_condition_succeeds() {
+        let mut writer = Writer::default();
+        let first = campaign(&mut writer, 1, 0).unwrap();
+        let mismatch = EpochMismatch { current: first.epoch, holder: "holder 1".to_owned() };
+        assert_eq!(campaign(&mut writer, 2, 0), Err(mismatch.clone()));
+        assert_eq!(campaign(&mut writer, 3, 2), Err(mismatch));
+        assert_eq!(campaign(&mut writer, 1, 0), Ok(first), "a repetition is no mismatch");
+        assert_eq!(writer.refuses(epoch(1), true), None);
+    }
+
+    #[test]
+    fn lease_outlasts_a_plain_acquisition_until_its_own_release() {
+        let mut writer = Writer::default();
+        assert_eq!(campaign(&mut writer, 1, 0).unwrap().fenced_session, None);
+        assert_eq!(writer.acquire(request(2), Offset::ZERO, NOW).unwrap().fenced_session, Some(SESSION));
+        writer.release(&request(2).request_id);
+        assert_eq!(writer.lease(), Some(WriterLease { epoch: WriterEpoch::new(1), session: SESSION }));
+        assert_eq!(Writer::from_snapshot(writer.snapshot(), Offset::ZERO).unwrap(), writer);
+        writer.release(&request(1).request_id);
+        assert_eq!(writer.lease(), None);
+        campaign(&mut writer, 1, 0).unwrap();
+        assert_eq!(writer.lease(), None, "a late repetition does not bring it back");
     }
 
     fn epoch(epoch: u64) -> Option<WriterEpoch> {

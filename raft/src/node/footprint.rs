@@ -59,6 +59,7 @@ impl RaftNode {
             of("reader-groups", coordinator::MAX_GROUPS, |held| held.groups),
             of("reader-members", coordinator::MAX_MEMBERS_IN_ALL, |held| held.members),
             of("reader-logs", coordinator::MAX_LOGS_IN_ALL, |held| held.logs),
+            of("writer-sessions", coordinator::MAX_WRITER_SESSIONS, |held| held.writer_sessions),
         ];
         gauges.into_iter().flatten().collect()
     }

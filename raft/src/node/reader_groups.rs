@@ -1,4 +1,4 @@
-//! Finds the coordinator that stores a reader group, and this node's replica of it.
+//! Finds the coordinator that stores a reader group or a writer session, and this node's replica of it.
 
 use quipu_protocol::peer::catalog_reply::Outcome;
 use quipu_protocol::{LogId, NodeAddress, ReaderGroupName};
@@ -11,7 +11,7 @@ use crate::coordinator::CoordinatorReplica;
 /// This node has no usable replica of the coordinator that stores a reader group.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CoordinatorLookupError {
-    /// The cluster has never had a reader group.
+    /// The cluster has never had a reader group or a writer session.
     #[error("there is no reader group yet")]
     None,
     /// The coordinator has its replicas on other nodes.
@@ -37,9 +37,17 @@ impl RaftNode {
     /// # Errors
     /// Name the nodes with a replica, if they are known.
     pub async fn coordinator_of(&self, group: &ReaderGroupName) -> Result<CoordinatorReplica, CoordinatorLookupError> {
+        self.coordinator_of_shard(group.stable_hash()).await
+    }
+
+    /// This node's replica of the coordinator that `shard` selects.
+    ///
+    /// # Errors
+    /// Name the nodes with a replica, if they are known.
+    pub async fn coordinator_of_shard(&self, shard: u64) -> Result<CoordinatorReplica, CoordinatorLookupError> {
         let coordinators = self.inner().coordinators().await?;
         // There are few, and at least one.
-        let number = group.stable_hash() % (coordinators.len() as u64).max(1);
+        let number = shard % (coordinators.len() as u64).max(1);
         self.coordinator(&coordinators, usize::try_from(number).unwrap_or_default()).await
     }
 
@@ -49,6 +57,14 @@ impl RaftNode {
     /// # Errors
     /// Name the nodes with a replica, if they are known.
     pub async fn coordinator_for(&self, group: &ReaderGroupName) -> Result<CoordinatorReplica, CoordinatorLookupError> {
+        self.coordinator_for_shard(group.stable_hash()).await
+    }
+
+    /// Like [`coordinator_for`](Self::coordinator_for), for the coordinator that `shard` selects.
+    ///
+    /// # Errors
+    /// Name the nodes with a replica, if they are known.
+    pub async fn coordinator_for_shard(&self, shard: u64) -> Result<CoordinatorReplica, CoordinatorLookupError> {
         let inner = self.inner();
         let coordinators = inner.view(Catalog::coordinators).unwrap_or_default();
         let asked = if coordinators.is_empty() {
@@ -62,7 +78,7 @@ impl RaftNode {
             inner.refresh().await
         };
         asked.map_err(|error| starting(error.to_string()))?;
-        self.coordinator_of(group).await
+        self.coordinator_of_shard(shard).await
     }
 
     /// This node's replica of the coordinator with this number, from 0 on, and the number of

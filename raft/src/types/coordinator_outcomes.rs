@@ -14,7 +14,9 @@ pub enum CoordinatorAnswer {
         /// Session timeout in ms. A member without heartbeats for so long is removed.
         session_ms: u64,
     },
-    /// Number of members or logs that were changed.
+    /// Number of a new writer session.
+    Opened(u64),
+    /// Number of members, logs or sessions that were changed.
     Done(usize),
     /// Nothing was changed.
     Refused(Refused),

@@ -88,6 +88,17 @@ pub struct Acquired {
     pub epoch: WriterEpoch,
     /// End of the log at the acquisition. Appends under older epochs lie before it.
     pub end: Offset,
+    /// Session of a lease with an older epoch. Its client may not know of the fence.
+    pub fenced_session: Option<quipu_protocol::WriterSessionId>,
+}
+
+/// The log's writer epoch is not the one that an acquisition expects. Nothing was changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EpochMismatch {
+    /// The log's epoch; 0 if it has none.
+    pub current: WriterEpoch,
+    /// Name of its holder.
+    pub holder: String,
 }
 
 /// Final outcome of an append.
@@ -228,6 +239,12 @@ pub enum CheckpointRefusal {
     /// The checkpoint to delete is still an upload.
     #[error("its upload is still running, and can only be aborted")]
     NotCommitted,
+    /// An exclusive upload cannot begin, because this one is running.
+    #[error("its upload is running, and another one was to be the only one")]
+    OtherUpload(CheckpointId),
+    /// An exclusive upload need not begin, because of this checkpoint.
+    #[error("it is recent enough, and no other one is needed")]
+    NotNeeded(CheckpointId),
     /// It would be deleted at once. Its upload has ended.
     #[error("the log keeps {keep} checkpoints (keep_checkpoints), and has as many with higher offsets")]
     Superseded {

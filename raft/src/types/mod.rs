@@ -16,7 +16,7 @@ pub use crate::command::Command;
 use crate::runtime::Runtime;
 pub use log_outcomes::{
     Acquired, BatchOutcome, CheckpointAnswer, CheckpointRefusal, CommandOutcome, Cursor, CursorAnswer, CursorHold,
-    CursorRefusal, Hold, HoldState, Resolution, Trimmed,
+    CursorRefusal, EpochMismatch, Hold, HoldState, Resolution, Trimmed,
 };
 
 openraft::declare_raft_types!(
@@ -71,6 +71,8 @@ pub enum Reply {
     Checkpoint(Result<CheckpointAnswer, CheckpointRefusal>),
     /// Acquired writer epoch.
     Acquired(Acquired),
+    /// The writer epoch was not acquired.
+    EpochMismatch(EpochMismatch),
     /// Final outcome of an append.
     Resolved(Resolution),
     /// The catalog's encoded response.

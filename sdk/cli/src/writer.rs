@@ -69,7 +69,7 @@ async fn acquire(arguments: AcquireArguments, client: &Client) -> Result<(), Fai
             let request_id = bytes_of(hex).ok_or_else(|| {
                 Failure::Usage(format!("invalid --request-id {hex:?}: expected 32 hexadecimal digits"))
             })?;
-            client.acquire_writer_as(&log, &arguments.holder, &request_id).await?
+            client.acquire_writer(&log, &arguments.holder).request_id(&request_id).await?
         }
     };
     let (epoch, end) = (acquired.epoch.get(), acquired.end.get());

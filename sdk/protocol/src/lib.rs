@@ -21,6 +21,7 @@ mod node_address;
 mod offset;
 mod read_response;
 pub mod refusals;
+mod sessions;
 pub mod transport;
 
 pub use checkpoint::Checkpoint;
@@ -39,6 +40,7 @@ pub use log_pattern::LogPattern;
 pub use names::{CursorName, LogName, NameError, ReaderGroupName, SessionName};
 pub use node_address::NodeAddress;
 pub use offset::{Offset, OffsetRange, Position};
+pub use sessions::{MAX_SESSION_MS, MIN_SESSION_MS, REMEMBERED_ACQUISITIONS, WriterSessionId};
 
 /// The code generated from `proto/quipu` by the crate quipu-codegen, in the order of its packages.
 mod generated {

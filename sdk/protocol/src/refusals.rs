@@ -217,6 +217,14 @@ refusals! {
         status: FailedPrecondition, retry: Never, changed: Nothing,
         message: format!("that writer epoch was never acquired: the log's is {current}");
 
+    /// The writer epoch is not the one that an acquisition expects.
+    epoch_mismatch(current: WriterEpoch, holder: &str) => EpochMismatch {
+            current_epoch: current.get(),
+            holder: holder.to_owned(),
+        },
+        status: Aborted, retry: Never, changed: Nothing,
+        message: format!("the log's writer epoch is {current}, not the expected one");
+
     /// The log requires a writer epoch.
     writer_required() => WriterRequired {},
         status: FailedPrecondition, retry: Never, changed: Nothing,
@@ -412,6 +420,7 @@ pub(crate) fn one_of_each_kind() -> Vec<v1::Error> {
         v1::Error::out_of_sequence(producer, Sequence::new(3), Sequence::new(5)),
         v1::Error::fenced(WriterEpoch::new(3), "db-2"),
         v1::Error::epoch_ahead(WriterEpoch::new(3)),
+        v1::Error::epoch_mismatch(WriterEpoch::new(3), "db-2"),
         v1::Error::writer_required(),
         v1::Error::offset_mismatch(Offset::new(9)),
         v1::Error::cursor_refused("c", Reason::Fenced(v1::CursorFenced { generation: 4 })),

@@ -13,7 +13,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quipu_protocol::chunk_list::ChunkSize;
+use quipu_protocol::v1::checkpoint_refused::Reason;
 use quipu_protocol::v1::checkpoints_client::CheckpointsClient;
+use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{Checkpoint, CheckpointId, LogId, LogName, Offset, OffsetRange, v1};
 
 use crate::cluster::{CallError, Cluster, NodeResponse, Target};
@@ -90,11 +92,42 @@ impl Checkpoints {
     /// Begins the upload of a state that includes the records before `offset`. The log keeps its
     /// records from there on, as long as the upload and then the checkpoint exist.
     pub async fn upload(&self, offset: Offset) -> Result<CheckpointUpload, CheckpointError> {
-        let (log_id, request_id) = (self.log_id().await?, self.cluster.environment.random.next().max(1));
-        let request = || v1::BeginUploadRequest { log: self.log.to_string(), log_id, offset: offset.get(), request_id };
-        let call = |channel| async { CheckpointsClient::new(channel).begin_upload(request()).await };
-        let answer = self.cluster.call(self.leader(), call).await;
-        let answer = answer.map_err(|error| CheckpointError::of_harmless(&self.log, error))?;
+        let begun = self.begin(self.log_id().await?, offset, None).await;
+        begun.map_err(|error| CheckpointError::of_harmless(&self.log, error))
+    }
+
+    /// Begins the log's only upload. Returns `None` if the log has a checkpoint at or after `unless_from`.
+    pub(crate) async fn upload_exclusively(
+        &self,
+        offset: Offset,
+        unless_from: Offset,
+    ) -> Result<Option<CheckpointUpload>, CheckpointError> {
+        let is_not_needed =
+            |kind: &Kind| matches!(kind, Kind::CheckpointRefused(it) if it.reason() == Reason::NotNeeded);
+        match self.begin(self.log_id().await?, offset, Some(unless_from)).await {
+            Ok(upload) => Ok(Some(upload)),
+            Err(CallError::Refused { refusal, .. }) if refusal.error.kind.as_ref().is_some_and(is_not_needed) => {
+                Ok(None)
+            }
+            Err(error) => Err(CheckpointError::of_harmless(&self.log, error)),
+        }
+    }
+
+    async fn begin(
+        &self,
+        log_id: u64,
+        offset: Offset,
+        unless_from: Option<Offset>,
+    ) -> Result<CheckpointUpload, CallError> {
+        let request = v1::BeginUploadRequest {
+            log: self.log.to_string(),
+            log_id,
+            offset: offset.get(),
+            request_id: self.cluster.environment.random.next().max(1),
+            unless_checkpoint_from: unless_from.map(Offset::get),
+        };
+        let call = |channel| async { CheckpointsClient::new(channel).begin_upload(request.clone()).await };
+        let answer = self.cluster.call(self.leader(), call).await?;
         Ok(CheckpointUpload::new(self.clone(), CheckpointId::new(answer.value.upload)))
     }
 

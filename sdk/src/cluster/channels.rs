@@ -60,6 +60,11 @@ impl Channels {
         Ok(Channel::new(channel(&self.environment, address, options)?, self.binding.clone()))
     }
 
+    /// Returns a new connection to `address`, which nothing else uses.
+    pub(super) fn dedicated(&self, address: &str) -> Result<Channel, AddressError> {
+        self.open(address, self.options)
+    }
+
     /// Returns the shared connection to `address`.
     pub(super) fn shared(&self, address: &str) -> Result<Channel, AddressError> {
         let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);

@@ -23,15 +23,18 @@ pub(crate) enum Target {
     Follower(LogName),
     /// The coordinator of this reader group.
     Coordinator(ReaderGroupName),
+    /// The coordinator of the writer sessions with this shard.
+    Shard(u32),
     /// This node.
     Node(NodeId),
 }
 
-/// A log or reader group, whose leader can be cached.
+/// A log, reader group or shard, whose leader can be cached.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum LeaderKey {
     Log(LogName),
     ReaderGroup(ReaderGroupName),
+    Shard(u32),
 }
 
 impl Target {
@@ -40,6 +43,7 @@ impl Target {
         match self {
             Self::Leader(log) => Some(LeaderKey::Log(log.clone())),
             Self::Coordinator(group) => Some(LeaderKey::ReaderGroup(group.clone())),
+            Self::Shard(shard) => Some(LeaderKey::Shard(*shard)),
             Self::Any | Self::Follower(_) | Self::Node(_) => None,
         }
     }

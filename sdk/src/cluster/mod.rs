@@ -5,6 +5,7 @@
 //!      │       Binding        the cluster's id, sent with each call
 //!      │       Channels       one connection per address
 //!      │       SilenceTimer   time without an answer
+//!      │       WriterSession  heartbeats for all leaderships
 //!      └─ RetryLoop           retries of one operation
 //!           ├─ RetryRound     nodes that were tried in this round   (pure)
 //!           └─ Backoff        waits between rounds                  (pure)
@@ -24,6 +25,7 @@ mod new_leader;
 mod retry;
 mod round;
 mod silence;
+mod writer_session;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -41,6 +43,7 @@ pub(crate) use directory::Target;
 pub(crate) use retry::RetryLoop;
 pub use silence::Silence;
 pub(crate) use silence::SilenceTimer;
+pub(crate) use writer_session::{SessionState, WriterSession};
 
 pub(crate) use crate::errors::{CallError, Refusal};
 use crate::{ClientConfig, ClusterMismatch, ConfigError};
@@ -63,6 +66,7 @@ pub(crate) struct Cluster {
     /// Limits the searches for new leaders.
     searches: Semaphore,
     pub(crate) silence: Arc<SilenceTimer>,
+    writer_session: Mutex<writer_session::SharedSession>,
 }
 
 /// State of the search for the cluster's nodes.
@@ -108,6 +112,7 @@ impl Cluster {
             discovering,
             searches,
             silence,
+            writer_session: Mutex::default(),
         }))
     }
 
@@ -152,6 +157,31 @@ impl Cluster {
                 }
             }
         }
+    }
+
+    /// Same as [`call_within`](Self::call_within), without a limit for all attempts. For requests that
+    /// change nothing.
+    pub(crate) async fn call_until_answered<T, F>(
+        self: &Arc<Self>,
+        limit: Duration,
+        target: Target,
+        request: impl Fn(Channel) -> F,
+    ) -> Result<NodeResponse<T>, CallError>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        loop {
+            match self.call_within(limit, target.clone(), &request).await {
+                Err(CallError::GivenUp(error)) if error.is_retryable() => self.back_off().await,
+                answer => return answer.map_err(|error| error.with_maybe_done(false)),
+            }
+        }
+    }
+
+    /// Returns a request id: 16 random bytes.
+    pub(crate) fn request_id(&self) -> bytes::Bytes {
+        let random = &*self.environment.random;
+        [random.next(), random.next()].iter().flat_map(|half| half.to_be_bytes()).collect()
     }
 
     /// One attempt at one node, within `limit`.

@@ -40,6 +40,12 @@ operation_error! {
             /// Id of the upload.
             id: CheckpointId,
         },
+        /// A replica cannot write a checkpoint now, because another upload is running.
+        #[error("upload {id} is running: wait for it, or abort it")]
+        OtherUpload {
+            /// Id of that upload.
+            id: CheckpointId,
+        },
         /// The log has as many checkpoints with higher offsets as it keeps.
         #[error("the log keeps only checkpoints with higher offsets: see its keep_checkpoints")]
         Superseded,
@@ -77,7 +83,8 @@ impl CheckpointError {
                 (Reason::AlreadyCommitted, id) => Some(Self::AlreadyCommitted { id }),
                 (Reason::NotCommitted, id) => Some(Self::NotCommitted { id }),
                 (Reason::Superseded, _) => Some(Self::Superseded),
-                (Reason::Unspecified, _) => None,
+                (Reason::OtherUpload, id) => Some(Self::OtherUpload { id }),
+                (Reason::NotNeeded | Reason::Unspecified, _) => None,
             },
             _ => None,
         }

@@ -1,7 +1,7 @@
 //! Errors of the operations on whole logs.
 
 use quipu_protocol::v1::error::Kind;
-use quipu_protocol::{LogName, v1};
+use quipu_protocol::{LogName, WriterEpoch, v1};
 
 use super::operation::operation_error;
 use super::{CallError, Refusal, RequestError};
@@ -133,12 +133,22 @@ fn named(holds: &[Hold], more: u64) -> String {
 
 operation_error! {
     /// Error of acquiring a writer epoch, or of resolving an append.
-    WriterError on a log {}
+    WriterError on a log {
+        /// The log's epoch is not the one of [`if_epoch`](crate::AcquireWriter::if_epoch).
+        #[error("the log's writer epoch is {current}, not the expected one; its holder is {holder:?}")]
+        EpochMismatch {
+            /// The log's epoch; 0 if it has none.
+            current: WriterEpoch,
+            /// Name of its holder; empty if there is none.
+            holder: String,
+        },
+    }
 }
 
 impl WriterError {
-    const fn refused(_: &LogName, _: &Kind) -> Option<Self> {
-        None
+    fn refused(_: &LogName, kind: &Kind) -> Option<Self> {
+        let Kind::EpochMismatch(v1::EpochMismatch { current_epoch, holder }) = kind else { return None };
+        Some(Self::EpochMismatch { current: WriterEpoch::new(*current_epoch), holder: holder.clone() })
     }
 }
 

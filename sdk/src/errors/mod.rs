@@ -11,6 +11,7 @@ mod logs;
 mod operation;
 mod read;
 mod refusal;
+mod replica;
 mod request;
 
 pub use append::{AppendError, SendError};
@@ -20,6 +21,7 @@ pub use groups::{GroupError, PositionError};
 pub use logs::{AlterLogError, CreateLogError, DeleteLogError, LogError, TrimError, WriterError};
 pub use read::ReadError;
 pub(crate) use refusal::{CallError, Refusal};
+pub use replica::{Lost, ProposeError, ReplicaError};
 pub use request::{ClusterMismatch, FailedAttempt, RequestError};
 
 use crate::ConfigError;
@@ -84,7 +86,9 @@ client_errors! {
     GroupError,
     LogError,
     PositionError,
+    ProposeError,
     ReadError,
+    ReplicaError,
     RequestError,
     ResyncError,
     SendError,

@@ -67,7 +67,7 @@ pub struct GroupConfig {
     /// Name of the member in descriptions of the group, 1 to 256 bytes. Default: `reader`.
     pub client: String,
     /// Session timeout. A member that sends no heartbeat for this time is removed, and its logs are
-    /// reassigned. Default: 6 s, from 1 s to 5 min.
+    /// reassigned. Default: 6 s, from 200 ms to 5 min.
     pub session: Duration,
     /// Joins even if no log matches the pattern yet. Default: false.
     pub wait_for_logs: bool,
@@ -90,8 +90,7 @@ impl Default for GroupConfig {
 impl GroupConfig {
     fn validate(&self) -> Result<(), ConfigError> {
         crate::config::within("client", self.client.len(), 1, 256)?;
-        crate::config::at_least("session", self.session, Duration::from_secs(1))?;
-        crate::config::at_most("session", self.session, Duration::from_secs(300))
+        crate::config::check_session("session", self.session)
     }
 }
 

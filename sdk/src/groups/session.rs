@@ -15,7 +15,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use quipu_protocol::environment::Task;
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::v1::reader_groups_client::ReaderGroupsClient;
@@ -195,8 +194,7 @@ impl Membership {
     }
 
     async fn join(&mut self) -> Result<(), GroupError> {
-        let random = &*self.cluster.environment.random;
-        let request_id: Bytes = [random.next(), random.next()].iter().flat_map(|half| half.to_be_bytes()).collect();
+        let request_id = self.cluster.request_id();
         let request = || v1::JoinReaderGroupRequest {
             group: self.group.to_string(),
             pattern: self.pattern.to_string(),

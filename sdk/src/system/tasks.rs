@@ -11,4 +11,13 @@ impl Spawn for TokioTasks {
     fn spawn(&self, _name: &'static str, future: BoxFuture<'static, ()>) -> Task {
         Task::new(tokio::spawn(future))
     }
+
+    #[expect(clippy::disallowed_methods, reason = "the environment is where tasks are started")]
+    fn spawn_blocking(&self, _name: &'static str, job: Box<dyn FnOnce() + Send>) {
+        tokio::task::spawn_blocking(job);
+    }
+
+    fn has_threads(&self) -> bool {
+        true
+    }
 }

@@ -18,7 +18,7 @@ fn cursor(cluster: &FakeCluster) -> Cursor {
 
 /// Replaces the log by another one of the same name while `call` is being retried, since its
 /// outcome is unknown.
-async fn meets_another_log<T>(cluster: &FakeCluster, call: impl Future<Output = T>) -> T {
+async fn meets_another_log<T>(cluster: &FakeCluster, call: impl IntoFuture<Output = T>) -> T {
     cluster.on_change(std::iter::repeat_n(v1::Error::outcome_unknown("the leader was lost"), 1_000));
     let before = cluster.changes();
     let replaced = async {
@@ -79,10 +79,10 @@ async fn retried_acquisition_never_reaches_a_new_log_of_the_same_name() {
     assert!(matches!(&error, WriterError::UnknownLog { log: gone, maybe_done: true } if *gone == log), "{error}");
     assert!(!error.has_no_side_effects() && !error.is_retryable());
 
-    let acquired = client.acquire_writer_as(&log, "db-1", &[7; 16]).await.expect("acquired");
+    let acquired = client.acquire_writer(&log, "db-1").request_id(&[7; 16]).await.expect("acquired");
     cluster.replace_log();
     let meant = LogRef::new(&log, acquired.log);
-    let error = client.acquire_writer_as(meant, "db-1", &[7; 16]).await.expect_err("another log's");
+    let error = client.acquire_writer(meant, "db-1").request_id(&[7; 16]).await.expect_err("another log's");
     assert!(matches!(&error, WriterError::UnknownLog { maybe_done: false, .. }) && error.has_no_side_effects());
     assert!(matches!(client.describe_writer(meant).await, Err(WriterError::UnknownLog { maybe_done: false, .. })));
     assert_eq!(cluster.marks(), 0, "the new log is as it was");

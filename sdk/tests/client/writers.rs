@@ -48,9 +48,9 @@ async fn acquisition_goes_to_the_leader_and_returns_the_end() {
     let client = cluster.client();
     let first = client.acquire_writer(&log(), "db-1").await.expect("acquired");
     assert_eq!((first.epoch, first.end), (WriterEpoch::new(1), Offset::new(2)));
-    let second = client.acquire_writer_as(&log(), "db-2", &[7; 16]).await.expect("acquired");
+    let second = client.acquire_writer(&log(), "db-2").request_id(&[7; 16]).await.expect("acquired");
     assert_eq!(second.epoch, WriterEpoch::new(2), "each call is a request of its own");
-    let again = client.acquire_writer_as(&log(), "db-2", &[7; 16]).await.expect("acquired before");
+    let again = client.acquire_writer(&log(), "db-2").request_id(&[7; 16]).await.expect("acquired before");
     assert_eq!(again, second);
     let writer = client.describe_writer(&log()).await.expect("described");
     assert_eq!((writer.epoch, writer.holder.as_str(), writer.range), (second.epoch, "db-2", range(0, 2)));

@@ -1,7 +1,7 @@
 //! The service `quipu.v1.Checkpoints`.
 
 use quipu_protocol::v1::checkpoints_server::Checkpoints;
-use quipu_protocol::{CheckpointId, Digest, Offset, v1};
+use quipu_protocol::{CheckpointId, Digest, stored, v1};
 use tonic::{Request, Response, Status};
 
 use super::{log_ref, resync};
@@ -25,9 +25,9 @@ impl Checkpoints for CheckpointsService {
         request: Request<v1::BeginUploadRequest>,
     ) -> Result<Response<v1::BeginUploadResponse>, Status> {
         let _busy = self.shared.active_requests.token();
-        let v1::BeginUploadRequest { log, log_id, offset, request_id } = request.into_inner();
-        let (log, upload) =
-            checkpoints::begin(&self.shared, log_ref(&log, log_id)?, Offset::new(offset), request_id).await?;
+        let v1::BeginUploadRequest { log, log_id, offset, request_id, unless_checkpoint_from } = request.into_inner();
+        let begin = stored::BeginUpload { offset, request_id, unless_checkpoint_from };
+        let (log, upload) = checkpoints::begin(&self.shared, log_ref(&log, log_id)?, begin).await?;
         Ok(Response::new(v1::BeginUploadResponse { upload: upload.get(), log_id: log.get() }))
     }
 

@@ -14,6 +14,7 @@ mod reader_groups;
 mod records;
 mod reports;
 mod resync;
+mod writer_sessions;
 mod writers;
 
 use quipu_protocol::{LogId, LogName, v1};
@@ -30,6 +31,7 @@ pub(crate) use other_cluster::ClusterCheck;
 pub(crate) use reader_groups::ReaderGroupsService;
 pub(crate) use records::RecordsService;
 pub(crate) use resync::ResyncService;
+pub(crate) use writer_sessions::WriterSessionsService;
 
 /// Size limit of a received message, bytes: the largest batch and the fields around it.
 pub(crate) const MAX_MESSAGE_BYTES: usize = MAX_BATCH_BYTES + MESSAGE_OVERHEAD_BYTES;

@@ -113,6 +113,14 @@ impl Records for RecordsService {
         Ok(Response::new(writers::acquire(&self.shared, request.into_inner()).await.map_err(status)?))
     }
 
+    async fn release_writer(
+        &self,
+        request: Request<v1::ReleaseWriterRequest>,
+    ) -> Result<Response<v1::ReleaseWriterResponse>, Status> {
+        let _busy = self.shared.active_requests.token();
+        Ok(Response::new(writers::release(&self.shared, request.into_inner()).await.map_err(status)?))
+    }
+
     async fn describe_writer(
         &self,
         request: Request<v1::DescribeWriterRequest>,

@@ -1,26 +1,44 @@
 //! Writer epochs and resolved appends of the service `quipu.v1.Records`.
 
 use quipu_protocol::batch::Producer;
-use quipu_protocol::{ProducerEpoch, ProducerId, Sequence, v1};
-use quipu_raft::Resolution;
+use quipu_protocol::{ProducerEpoch, ProducerId, Sequence, WriterSessionId, stored, v1};
+use quipu_raft::{Resolution, WriterStatus};
 
 use super::log_ref;
-use crate::services::{SharedNode, writers};
+use crate::services::{SharedNode, wait, writers};
 
 pub(super) async fn acquire(
     shared: &SharedNode,
     request: v1::AcquireWriterRequest,
 ) -> Result<v1::AcquireWriterResponse, v1::Error> {
-    let v1::AcquireWriterRequest { log, holder, request_id, log_id } = request;
-    let (log, acquired) = writers::acquire(shared, log_ref(&log, log_id)?, holder, request_id).await?;
-    Ok(v1::AcquireWriterResponse { epoch: acquired.epoch.get(), end: acquired.end.get(), log_id: log.get() })
+    let v1::AcquireWriterRequest { log, holder, request_id, log_id, if_epoch, session } = request;
+    let session = session.map(|session| WriterSessionId::from(session).into());
+    let request = stored::AcquireWriter { holder, request_id, if_epoch, session };
+    let (log, acquired) = writers::acquire(shared, log_ref(&log, log_id)?, request).await?;
+    Ok(v1::AcquireWriterResponse {
+        epoch: acquired.epoch.get(),
+        end: acquired.end.get(),
+        log_id: log.get(),
+        fenced_session: acquired.fenced_session.map(Into::into),
+    })
+}
+
+pub(super) async fn release(
+    shared: &SharedNode,
+    request: v1::ReleaseWriterRequest,
+) -> Result<v1::ReleaseWriterResponse, v1::Error> {
+    writers::release(shared, log_ref(&request.log, request.log_id)?, request.request_id).await?;
+    Ok(v1::ReleaseWriterResponse {})
 }
 
 pub(super) async fn describe(
     shared: &SharedNode,
     request: v1::DescribeWriterRequest,
 ) -> Result<v1::DescribeWriterResponse, v1::Error> {
-    let (log, writer, range) = writers::describe(shared, log_ref(&request.log, request.log_id)?).await?;
+    let v1::DescribeWriterRequest { log, log_id, wait_ms, known_epoch, known_has_lease } = request;
+    let is_known =
+        |writer: &WriterStatus| (writer.epoch.get(), writer.lease.is_some()) == (known_epoch, known_has_lease);
+    let (log, writer, range) = writers::describe(shared, log_ref(&log, log_id)?, is_known, wait(wait_ms)?).await?;
     Ok(v1::DescribeWriterResponse {
         epoch: writer.epoch.get(),
         holder: writer.holder,
@@ -28,6 +46,9 @@ pub(super) async fn describe(
         start: range.start().get(),
         end: range.end().get(),
         log_id: log.get(),
+        lease: writer
+            .lease
+            .map(|lease| v1::WriterLease { epoch: lease.epoch.get(), session: Some(lease.session.into()) }),
     })
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quipu_protocol::chunk_list::MAX_CHUNKS_PER_CALL;
 use quipu_protocol::v1::checkpoint_refused::Reason;
 use quipu_protocol::v1::session::Phase;
-use quipu_protocol::{Checkpoint, CheckpointId, Digest, LogId, Offset, OffsetRange, v1};
+use quipu_protocol::{Checkpoint, CheckpointId, Digest, LogId, Offset, OffsetRange, stored, v1};
 use quipu_raft::{CheckpointError, CheckpointRefusal};
 
 use super::log::{Log, LogRef};
@@ -15,15 +15,17 @@ use super::{SharedNode, background, error_mapping};
 pub(crate) async fn begin(
     shared: &SharedNode,
     log: LogRef,
-    offset: Offset,
-    request_id: u64,
+    request: stored::BeginUpload,
 ) -> Result<(LogId, CheckpointId), v1::Error> {
     let log = Log::find(shared, log).await?;
-    match shared.node.begin_upload(log.replica()?, offset, request_id).await {
+    match shared.node.begin_upload(log.replica()?, request).await {
         Ok(upload) => Ok((log.id(), upload)),
         Err(CheckpointError::Refused(CheckpointRefusal::OutOfRange(range))) => {
-            Err(v1::Error::out_of_range(offset, range))
+            Err(v1::Error::out_of_range(Offset::new(request.offset), range))
         }
+        Err(
+            error @ CheckpointError::Refused(CheckpointRefusal::OtherUpload(id) | CheckpointRefusal::NotNeeded(id)),
+        ) => Err(refused(Some(&log), id, error)),
         Err(error) => Err(refused(Some(&log), CheckpointId::default(), error)),
     }
 }
@@ -100,6 +102,8 @@ fn refused(led: Option<&Log>, id: CheckpointId, error: CheckpointError) -> v1::E
                 CheckpointRefusal::Gone | CheckpointRefusal::OutOfRange(_) => Reason::Gone,
                 CheckpointRefusal::AlreadyCommitted => Reason::AlreadyCommitted,
                 CheckpointRefusal::NotCommitted => Reason::NotCommitted,
+                CheckpointRefusal::OtherUpload(_) => Reason::OtherUpload,
+                CheckpointRefusal::NotNeeded(_) => Reason::NotNeeded,
                 CheckpointRefusal::Superseded { .. } => Reason::Superseded,
             };
             v1::Error::checkpoint_refused(id, reason, refusal)

@@ -29,6 +29,7 @@ pub(crate) mod staleness;
 mod traced_append;
 pub(crate) mod trims;
 pub(crate) mod windows;
+pub(crate) mod writer_sessions;
 pub(crate) mod writers;
 
 use std::sync::Arc;
@@ -75,3 +76,12 @@ pub(crate) fn shutting_down() -> v1::Error {
 }
 
 pub(crate) type SharedNode = Arc<Shared>;
+
+/// Checks and converts a request's field `wait_ms`.
+pub(crate) fn wait(wait_ms: u32) -> Result<std::time::Duration, v1::Error> {
+    const MAX_WAIT_MS: u32 = 60_000;
+    if wait_ms > MAX_WAIT_MS {
+        return Err(v1::Error::too_large("wait_ms", MAX_WAIT_MS.into(), wait_ms.into()));
+    }
+    Ok(std::time::Duration::from_millis(wait_ms.into()))
+}

@@ -127,7 +127,7 @@ pub(crate) async fn list(
 }
 
 /// Converts the error of a lookup. `None` if there is no reader group at all.
-fn of_lookup(error: CoordinatorLookupError) -> Option<v1::Error> {
+pub(super) fn of_lookup(error: CoordinatorLookupError) -> Option<v1::Error> {
     match error {
         CoordinatorLookupError::None => None,
         CoordinatorLookupError::NoReplicaHere { replicas } => Some(error_mapping::not_leader(None, replicas)),
@@ -139,7 +139,7 @@ fn of_lookup(error: CoordinatorLookupError) -> Option<v1::Error> {
 }
 
 /// Converts errors of a coordinator that the request has not caused.
-fn of_coordinator(node: &RaftNode, replica: &CoordinatorReplica, error: CoordinatorError) -> v1::Error {
+pub(super) fn of_coordinator(node: &RaftNode, replica: &CoordinatorReplica, error: CoordinatorError) -> v1::Error {
     let elsewhere = |leader: Option<(ReplicaId, NodeId)>| {
         let leader = leader.and_then(|(_, leader)| node.peer(leader));
         error_mapping::not_leader(leader, node.coordinator_replicas(replica.group().key().group))

@@ -10,9 +10,6 @@ use quipu_raft::LogHandle;
 
 use super::{Shared, error_mapping, shutting_down};
 
-/// Maximum time to wait for a replica.
-const MAX_WAIT: Duration = Duration::from_secs(60);
-
 /// Consistency of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Consistency {
@@ -49,10 +46,7 @@ impl ReadConditions {
         wait_ms: u32,
         max_age_ms: Option<u64>,
     ) -> Result<Self, v1::Error> {
-        let wait = Duration::from_millis(wait_ms.into());
-        if wait > MAX_WAIT {
-            return Err(v1::Error::too_large("wait_ms", MAX_WAIT.as_secs() * 1000, wait_ms.into()));
-        }
+        let wait = super::wait(wait_ms)?;
         if max_age_ms.is_some() && consistency != Consistency::Local {
             return Err(v1::Error::invalid_argument("max_age_ms", "only local reads have an age"));
         }

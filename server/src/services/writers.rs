@@ -1,40 +1,61 @@
 //! Writer epochs, and appends whose outcome is unknown.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quipu_protocol::batch::Producer;
-use quipu_protocol::{LogId, OffsetRange, v1};
-use quipu_raft::{Acquired, MAX_HOLDER_BYTES, REQUEST_ID_BYTES, Resolution, WriterStatus};
+use quipu_protocol::{LogId, OffsetRange, stored, v1};
+use quipu_raft::{Acquired, EpochMismatch, MAX_HOLDER_BYTES, REQUEST_ID_BYTES, Resolution, WriterStatus};
 
-use super::SharedNode;
 use super::log::{Log, LogRef};
+use super::{SharedNode, shutting_down};
 
 /// Raises a log's writer epoch.
 pub(crate) async fn acquire(
     shared: &SharedNode,
     log: LogRef,
-    holder: String,
-    request_id: Bytes,
+    request: stored::AcquireWriter,
 ) -> Result<(LogId, Acquired), v1::Error> {
-    if holder.is_empty() || holder.len() > MAX_HOLDER_BYTES {
-        let reason = format!("it has {} bytes: expected 1 to {MAX_HOLDER_BYTES}", holder.len());
+    if request.holder.is_empty() || request.holder.len() > MAX_HOLDER_BYTES {
+        let reason = format!("it has {} bytes: expected 1 to {MAX_HOLDER_BYTES}", request.holder.len());
         return Err(v1::Error::invalid_argument("holder", reason));
     }
+    check_request_id(&request.request_id)?;
+    if request.session.is_some() && request.if_epoch.is_none() {
+        return Err(v1::Error::invalid_argument("if_epoch", "it is required with a session"));
+    }
+    let log = Log::find(shared, log).await?;
+    match log.replica()?.acquire_writer(request).await.map_err(|error| log.refused(error))? {
+        Ok(acquired) => Ok((log.id(), acquired)),
+        Err(EpochMismatch { current, holder }) => Err(v1::Error::epoch_mismatch(current, &holder)),
+    }
+}
+
+/// Ends a log's lease, if the request with this id has acquired it.
+pub(crate) async fn release(shared: &SharedNode, log: LogRef, request_id: Bytes) -> Result<(), v1::Error> {
+    check_request_id(&request_id)?;
+    let log = Log::find(shared, log).await?;
+    log.replica()?.release_writer(request_id).await.map_err(|error| log.refused(error))
+}
+
+fn check_request_id(request_id: &[u8]) -> Result<(), v1::Error> {
     if request_id.len() != REQUEST_ID_BYTES {
         let reason = format!("it has {} bytes: expected {REQUEST_ID_BYTES}", request_id.len());
         return Err(v1::Error::invalid_argument("request_id", reason));
     }
-    let log = Log::find(shared, log).await?;
-    let acquired = log.replica()?.acquire_writer(holder, request_id).await.map_err(|error| log.refused(error))?;
-    Ok((log.id(), acquired))
+    Ok(())
 }
 
-/// Returns a log's writer and its readable range.
+/// Returns a log's writer and its readable range. Waits up to `wait` while the writer `is_known`.
 pub(crate) async fn describe(
     shared: &SharedNode,
     log: LogRef,
+    is_known: impl Fn(&WriterStatus) -> bool,
+    wait: Duration,
 ) -> Result<(LogId, WriterStatus, OffsetRange), v1::Error> {
     let log = Log::find(shared, log).await?;
-    let (writer, range) = log.replica()?.writer().await.map_err(|error| log.unanswered(error))?;
+    let described = shared.shutdown.run_until_cancelled(log.replica()?.writer_unless(is_known, wait)).await;
+    let (writer, range) = described.ok_or_else(shutting_down)?.map_err(|error| log.unanswered(error))?;
     Ok((log.id(), writer, range))
 }
 

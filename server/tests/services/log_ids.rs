@@ -25,6 +25,7 @@ async fn change(node: &Node, log_id: u64) -> Vec<Result<(), Status>> {
         holder: "db-1".to_owned(),
         request_id: Bytes::from_static(&[7; 16]),
         log_id,
+        ..Default::default()
     };
     // The producer has not appended.
     let resolve =
@@ -49,7 +50,7 @@ async fn fill(node: &Node) {
 
 /// Start of the log, epoch of its writer, and its configuration.
 async fn state(node: &Node) -> (u64, u64, v1::LogConfig) {
-    let request = v1::DescribeWriterRequest { log: LOG.to_owned(), log_id: 0 };
+    let request = v1::DescribeWriterRequest { log: LOG.to_owned(), log_id: 0, ..Default::default() };
     let writer = within(node.records().describe_writer(request)).await.expect("is described").into_inner();
     (writer.start, writer.epoch, summary(node).await.1)
 }

@@ -33,7 +33,7 @@ fn stamped(batch: Bytes, id: i64, sequence: i32) -> Bytes {
 
 fn asks(log: &str, holder: &str, request_id: &[u8]) -> v1::AcquireWriterRequest {
     let (log, holder, request_id) = (log.to_owned(), holder.to_owned(), Bytes::copy_from_slice(request_id));
-    v1::AcquireWriterRequest { log, holder, request_id, log_id: 0 }
+    v1::AcquireWriterRequest { log, holder, request_id, log_id: 0, ..Default::default() }
 }
 
 impl Node {
@@ -53,7 +53,7 @@ impl Node {
     }
 
     async fn writer(&self) -> v1::DescribeWriterResponse {
-        let request = v1::DescribeWriterRequest { log: LOG.to_owned(), log_id: 0 };
+        let request = v1::DescribeWriterRequest { log: LOG.to_owned(), log_id: 0, ..Default::default() };
         within(self.records().describe_writer(request)).await.expect("is described").into_inner()
     }
 
@@ -201,7 +201,7 @@ async fn unknown_log_has_no_writer_and_no_appends() {
     let node = Node::with_log().await;
     let (log, other) = ("nowhere".to_owned(), node.writer().await.log_id + 1);
     let resolve = v1::ResolveRequest { log: log.clone(), producer_id: 1 << 50, ..v1::ResolveRequest::default() };
-    let describe = |log, log_id| v1::DescribeWriterRequest { log, log_id };
+    let describe = |log, log_id| v1::DescribeWriterRequest { log, log_id, ..Default::default() };
     let statuses = [
         node.acquires(asks("nowhere", "db-1", &[1; 16])).await.map(drop),
         within(node.records().describe_writer(describe(log.clone(), 0))).await.map(drop),

@@ -1,6 +1,7 @@
 //! Replica of a coordinator, and the members' requests to its leader.
 
 mod maintenance;
+mod sessions;
 
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,6 +17,7 @@ use quipu_storage::Kv;
 use quipu_storage::journal::{Journal, ReplicaKey};
 
 use super::heartbeats::HeartbeatTracker;
+use super::session_timers::SessionTimers;
 use super::{
     CoordinatorAnswer, GroupCoordinator, LogAssignment, MAX_GROUP_LOGS, Matched, Member, NewMember, ReaderGroup,
     Refused, commands,
@@ -50,6 +52,7 @@ pub(super) struct Shared {
     pub(super) environment: Environment,
     stamps: NodeClock,
     heartbeats: Arc<Mutex<HeartbeatTracker>>,
+    timers: Arc<Mutex<SessionTimers>>,
 }
 
 /// Logs that are assigned to a member.
@@ -139,8 +142,12 @@ impl CoordinatorReplica {
     {
         let group = Group::start(key, GroupCoordinator::default(), journal, kv, environment, network, options).await?;
         let environment = environment.clone();
-        let shared = Shared { group, catalog, environment, stamps, heartbeats: Arc::default() };
-        let maintenance = shared.environment.tasks.spawn("coordinator", Box::pin(maintenance::run(shared.clone())));
+        let shared = Shared { group, catalog, environment, stamps, heartbeats: Arc::default(), timers: Arc::default() };
+        let running = shared.clone();
+        let maintenance = async move {
+            futures_util::future::join(maintenance::run(running.clone()), running.expire_sessions()).await;
+        };
+        let maintenance = shared.environment.tasks.spawn("coordinator", Box::pin(maintenance));
         Ok(Self { inner: Arc::new(Inner { shared, _maintenance: maintenance }) })
     }
 
@@ -149,12 +156,13 @@ impl CoordinatorReplica {
         &self.inner.shared.group
     }
 
-    /// Numbers of reader groups, members and logs.
+    /// Numbers of reader groups, members, logs and writer sessions.
     pub(crate) fn held(&self) -> CoordinatorFootprint {
         self.group().view(|coordinator| CoordinatorFootprint {
             groups: coordinator.groups().len(),
             members: coordinator.groups().values().map(|group| group.members.len()).sum(),
             logs: coordinator.groups().values().map(|group| group.logs.len()).sum(),
+            writer_sessions: coordinator.sessions.count(),
         })
     }
 
@@ -176,7 +184,7 @@ impl CoordinatorReplica {
                 Ok((member, generation, session_ms))
             }
             CoordinatorAnswer::Refused(refused) => Err(refused.into()),
-            CoordinatorAnswer::Done(_) => unreachable!("a join was answered like another command"),
+            answer => unreachable!("a join was answered by {answer:?}"),
         }
     }
 
@@ -295,12 +303,13 @@ impl CoordinatorReplica {
     }
 }
 
-/// Numbers of a coordinator's reader groups, members and shared logs.
+/// Numbers of a coordinator's reader groups, members, shared logs and writer sessions.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CoordinatorFootprint {
     pub(crate) groups: usize,
     pub(crate) members: usize,
     pub(crate) logs: usize,
+    pub(crate) writer_sessions: usize,
 }
 
 /// A reader group in a listing.
@@ -395,7 +404,7 @@ impl Shared {
         match self.propose(command).await? {
             CoordinatorAnswer::Done(count) => Ok(count),
             CoordinatorAnswer::Refused(refused) => Err(refused.into()),
-            CoordinatorAnswer::Joined { .. } => unreachable!("a command was answered like a join"),
+            answer => unreachable!("a command was answered by {answer:?}"),
         }
     }
 

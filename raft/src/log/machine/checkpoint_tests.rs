@@ -19,10 +19,12 @@ impl Story {
     }
 
     fn begin(&mut self, offset: u64, request_id: u64) -> Result<u64, CheckpointRefusal> {
-        self.act(Action::Begin(stored::BeginUpload { offset, request_id })).map(|answer| match answer {
-            CheckpointAnswer::Running(id) => id.get(),
-            answer => panic!("{answer:?}"),
-        })
+        self.act(Action::Begin(stored::BeginUpload { offset, request_id, unless_checkpoint_from: None })).map(
+            |answer| match answer {
+                CheckpointAnswer::Running(id) => id.get(),
+                answer => panic!("{answer:?}"),
+            },
+        )
     }
 
     /// Commits an upload while the log keeps two checkpoints.

@@ -415,9 +415,13 @@ impl Machine for LogMachine {
                 self.leases.release(&holder, grant);
                 Ok(Reply::None)
             }
-            Some(Command::AcquireWriter(stored::AcquireWriter { holder, request_id })) => {
+            Some(Command::AcquireWriter(request)) => {
                 let now = self.time.by_clock(self.time.now());
-                Ok(Reply::Acquired(self.writer.acquire(request_id, holder, self.end, now)))
+                Ok(self.writer.acquire(request, self.end, now).map_or_else(Reply::EpochMismatch, Reply::Acquired))
+            }
+            Some(Command::ReleaseWriter(stored::ReleaseWriter { request_id })) => {
+                self.writer.release(&request_id);
+                Ok(Reply::None)
             }
             Some(Command::Resolve(append)) => {
                 let epoch = i16::try_from(append.producer_epoch).map_err(|error| refuse(&error))?;

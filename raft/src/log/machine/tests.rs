@@ -165,7 +165,7 @@ pub(super) fn run(machine: &mut LogMachine, index: u64, command: stored::log_com
 
 fn acquire(machine: &mut LogMachine, index: u64, request: u8) -> (u64, u64) {
     let request_id = Bytes::from(vec![request; 16]);
-    let acquire = stored::AcquireWriter { holder: format!("db-{request}"), request_id };
+    let acquire = stored::AcquireWriter { holder: format!("db-{request}"), request_id, ..Default::default() };
     match run(machine, index, stored::log_command::Command::AcquireWriter(acquire)) {
         Reply::Acquired(acquired) => (acquired.epoch.get(), acquired.end.get()),
         reply => panic!("{reply:?}"),

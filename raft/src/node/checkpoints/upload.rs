@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_protocol::peer::secure_chunks_request::{Chunks, Kept, Part, Whole};
 use quipu_protocol::stored::checkpoint_command::Action;
-use quipu_protocol::{Checkpoint, CheckpointId, Digest, KEPT_CHECKPOINTS, LogId, Offset, ReplicaId, point, stored};
+use quipu_protocol::{Checkpoint, CheckpointId, Digest, KEPT_CHECKPOINTS, LogId, ReplicaId, point, stored};
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::{OwnedRwLockWriteGuard, mpsc};
 
@@ -33,11 +33,10 @@ impl RaftNode {
     pub async fn begin_upload(
         &self,
         log: &LogReplica,
-        offset: Offset,
-        request_id: u64,
+        request: stored::BeginUpload,
     ) -> Result<CheckpointId, CheckpointError> {
         check_space(log)?;
-        match log.run_checkpoint(Action::Begin(stored::BeginUpload { offset: offset.get(), request_id })).await?? {
+        match log.run_checkpoint(Action::Begin(request)).await?? {
             CheckpointAnswer::Running(id) => Ok(id),
             answer => unreachable!("the begin of an upload was answered by {answer:?}"),
         }

@@ -19,12 +19,13 @@ use anyhow::{Context as _, bail};
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
 
-const PROTOS: [&str; 11] = [
+const PROTOS: [&str; 12] = [
     "quipu/v1/log_config.proto",
     "quipu/v1/error.proto",
     "quipu/v1/cursors.proto",
     "quipu/v1/resync.proto",
     "quipu/v1/checkpoints.proto",
+    "quipu/v1/writer_sessions.proto",
     "quipu/v1/records.proto",
     "quipu/v1/cluster.proto",
     "quipu/v1/operator.proto",

@@ -12,6 +12,19 @@ pub trait Spawn: Send + Sync + 'static {
     /// Starts `future`. `name` is for diagnostics. The task is aborted when its [`Task`] is
     /// dropped, unless it is detached.
     fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task;
+
+    /// Starts `job`, which may compute or block for long. It cannot be aborted.
+    ///
+    /// The default runs it as a task, which suits a simulator: no time passes meanwhile.
+    fn spawn_blocking(&self, name: &'static str, job: Box<dyn FnOnce() + Send>) {
+        self.spawn(name, Box::pin(async { job() })).detach();
+    }
+
+    /// Returns true if tasks continue while a job of [`spawn_blocking`](Self::spawn_blocking) runs.
+    /// Only then may a job wait for a task.
+    fn has_threads(&self) -> bool {
+        false
+    }
 }
 
 /// A running task. Dropping it aborts the task at its next await.
@@ -37,6 +50,12 @@ impl Task {
             Some(handle) => handle.await.is_ok(),
             None => true,
         }
+    }
+
+    /// Aborts the task, and waits until it has been dropped.
+    pub async fn abort(self) {
+        self.handle.as_ref().inspect(|handle| handle.abort());
+        self.join().await;
     }
 
     /// Polls whether the task has ended. Returns the error once, if it panicked or was aborted.

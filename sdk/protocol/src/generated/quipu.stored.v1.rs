@@ -68,7 +68,7 @@ pub struct LogCommand {
     /// leader's copy of the catalog; 0 if unknown.
     #[prost(int64, tag = "101")]
     pub next_producer: i64,
-    #[prost(oneof = "log_command::Command", tags = "2, 3, 4, 5, 51, 52, 53")]
+    #[prost(oneof = "log_command::Command", tags = "2, 3, 4, 5, 6, 51, 52, 53")]
     pub command: ::core::option::Option<log_command::Command>,
 }
 /// Nested message and enum types in `LogCommand`.
@@ -83,6 +83,8 @@ pub mod log_command {
         AcquireWriter(super::AcquireWriter),
         #[prost(message, tag = "5")]
         Resolve(super::Resolve),
+        #[prost(message, tag = "6")]
+        ReleaseWriter(super::ReleaseWriter),
         /// Before rules 5 only.
         #[prost(message, tag = "51")]
         ReleaseLease(super::ReleaseLease),
@@ -150,6 +152,9 @@ pub struct BeginUpload {
     /// Identifies repetitions while the upload lasts; 0 for none.
     #[prost(uint64, tag = "2")]
     pub request_id: u64,
+    /// Since rules 6. See quipu.v1.BeginUploadRequest.
+    #[prost(uint64, optional, tag = "3")]
+    pub unless_checkpoint_from: ::core::option::Option<u64>,
 }
 /// Turns an upload into a checkpoint. A majority has fsynced its chunks before this is proposed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -406,6 +411,25 @@ pub struct AcquireWriter {
     pub holder: ::prost::alloc::string::String,
     /// Unique id of the request, 16 bytes.
     #[prost(bytes = "bytes", tag = "2")]
+    pub request_id: ::prost::bytes::Bytes,
+    /// Since rules 6: refused unless this is the log's epoch.
+    #[prost(uint64, optional, tag = "3")]
+    pub if_epoch: ::core::option::Option<u64>,
+    /// Since rules 6: session of the new lease. Unset: the log's lease stays.
+    #[prost(message, optional, tag = "4")]
+    pub session: ::core::option::Option<WriterSessionId>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriterSessionId {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+}
+/// Ends the log's lease, if this request has acquired it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseWriter {
+    #[prost(bytes = "bytes", tag = "1")]
     pub request_id: ::prost::bytes::Bytes,
 }
 /// Settles the outcome of one append of a producer. If its batch was not appended, it
@@ -763,6 +787,19 @@ pub struct Writer {
     /// The last acquisitions, oldest first, for repeated requests.
     #[prost(message, repeated, tag = "4")]
     pub recent: ::prost::alloc::vec::Vec<Acquisition>,
+    /// Unset if there is none.
+    #[prost(message, optional, tag = "5")]
+    pub lease: ::core::option::Option<WriterLease>,
+}
+/// The last acquisition with a session, unless it was released.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriterLease {
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    #[prost(message, optional, tag = "2")]
+    pub session: ::core::option::Option<WriterSessionId>,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub request_id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Acquisition {
@@ -875,7 +912,7 @@ pub struct CoordinatorCommand {
     /// Since rules 1. See LogCommand.
     #[prost(uint64, tag = "100")]
     pub steady_ms: u64,
-    #[prost(oneof = "coordinator_command::Command", tags = "2, 3, 4, 5, 6")]
+    #[prost(oneof = "coordinator_command::Command", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
     pub command: ::core::option::Option<coordinator_command::Command>,
 }
 /// Nested message and enum types in `CoordinatorCommand`.
@@ -892,6 +929,12 @@ pub mod coordinator_command {
         TakeLogs(super::TakeLogs),
         #[prost(message, tag = "6")]
         MatchLogs(super::MatchLogs),
+        #[prost(message, tag = "7")]
+        OpenSession(super::OpenWriterSession),
+        #[prost(message, tag = "8")]
+        EndSessions(super::EndWriterSessions),
+        #[prost(message, tag = "9")]
+        ReportFence(super::ReportFence),
     }
 }
 /// Adds a member to a reader group. Creates the group if it does not exist.
@@ -976,6 +1019,37 @@ pub struct MatchLogs {
     #[prost(string, tag = "3")]
     pub pattern: ::prost::alloc::string::String,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenWriterSession {
+    /// Time without heartbeats after which it expires, ms.
+    #[prost(uint64, tag = "1")]
+    pub timeout_ms: u64,
+}
+/// Ends sessions that were closed, or have expired.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndWriterSessions {
+    #[prost(uint64, repeated, tag = "1")]
+    pub numbers: ::prost::alloc::vec::Vec<u64>,
+    /// Term of the leader that found them expired. Nothing changes if the entry has another
+    /// one. 0 for closed sessions.
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+}
+/// Counts a fenced writer epoch of a session.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportFence {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriterSession {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(uint64, tag = "2")]
+    pub timeout_ms: u64,
+    #[prost(uint64, tag = "3")]
+    pub fences: u64,
+}
 /// State of a coordinator, as in its snapshots.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GroupCoordinator {
@@ -989,6 +1063,11 @@ pub struct GroupCoordinator {
     pub generation: u64,
     #[prost(message, repeated, tag = "4")]
     pub groups: ::prost::alloc::vec::Vec<ReaderGroup>,
+    /// Number of the last writer session.
+    #[prost(uint64, tag = "5")]
+    pub last_session: u64,
+    #[prost(message, repeated, tag = "6")]
+    pub sessions: ::prost::alloc::vec::Vec<WriterSession>,
     /// See LogState.
     #[prost(int64, optional, tag = "100")]
     pub last_stamp: ::core::option::Option<i64>,

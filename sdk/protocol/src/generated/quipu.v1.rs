@@ -12,7 +12,7 @@ pub struct Error {
     /// Kind, for programs. Unset if the client does not know the kind yet.
     #[prost(
         oneof = "error::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 24, 70, 71, 72, 73, 40, 50, 51, 52, 60, 80"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 24, 25, 70, 71, 72, 73, 40, 50, 51, 52, 60, 80"
     )]
     pub kind: ::core::option::Option<error::Kind>,
 }
@@ -65,6 +65,8 @@ pub mod error {
         WriterRequired(super::WriterRequired),
         #[prost(message, tag = "24")]
         OffsetMismatch(super::OffsetMismatch),
+        #[prost(message, tag = "25")]
+        EpochMismatch(super::EpochMismatch),
         #[prost(message, tag = "70")]
         UnknownReaderGroup(super::UnknownReaderGroup),
         #[prost(message, tag = "71")]
@@ -311,6 +313,16 @@ pub struct EpochAhead {
     #[prost(uint64, tag = "1")]
     pub current_epoch: u64,
 }
+/// The log's writer epoch is not the one that an acquisition expects. Nothing was changed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EpochMismatch {
+    /// Present epoch; 0 if there is none.
+    #[prost(uint64, tag = "1")]
+    pub current_epoch: u64,
+    /// Name of its holder.
+    #[prost(string, tag = "2")]
+    pub holder: ::prost::alloc::string::String,
+}
 /// The log requires a writer epoch, and the append has none. Nothing was changed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WriterRequired {}
@@ -492,6 +504,10 @@ pub mod checkpoint_refused {
         AlreadyCommitted = 4,
         /// DeleteCheckpoint: the id belongs to a running upload, which continues.
         NotCommitted = 5,
+        /// Exclusive BeginUpload: the id belongs to a running upload.
+        OtherUpload = 6,
+        /// Exclusive BeginUpload: the id belongs to a checkpoint that is recent enough.
+        NotNeeded = 7,
     }
     impl Reason {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -506,6 +522,8 @@ pub mod checkpoint_refused {
                 Self::ChunkMissing => "REASON_CHUNK_MISSING",
                 Self::AlreadyCommitted => "REASON_ALREADY_COMMITTED",
                 Self::NotCommitted => "REASON_NOT_COMMITTED",
+                Self::OtherUpload => "REASON_OTHER_UPLOAD",
+                Self::NotNeeded => "REASON_NOT_NEEDED",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -517,6 +535,8 @@ pub mod checkpoint_refused {
                 "REASON_CHUNK_MISSING" => Some(Self::ChunkMissing),
                 "REASON_ALREADY_COMMITTED" => Some(Self::AlreadyCommitted),
                 "REASON_NOT_COMMITTED" => Some(Self::NotCommitted),
+                "REASON_OTHER_UPLOAD" => Some(Self::OtherUpload),
+                "REASON_NOT_NEEDED" => Some(Self::NotNeeded),
                 _ => None,
             }
         }
@@ -2079,6 +2099,10 @@ pub struct BeginUploadRequest {
     /// Random number. A repeated request gets the same upload, while that lasts. 0 for none.
     #[prost(uint64, tag = "4")]
     pub request_id: u64,
+    /// Makes the upload exclusive. It is rejected if the log has a checkpoint at or after this
+    /// offset, or an upload that was renewed in the last 2 minutes. Other uploads are ended.
+    #[prost(uint64, optional, tag = "5")]
+    pub unless_checkpoint_from: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BeginUploadResponse {
@@ -2999,6 +3023,700 @@ pub mod checkpoints_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Id of a session. Never reused.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriterSessionId {
+    /// Selects the coordinator.
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    /// Number within the coordinator, from 1.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenWriterSessionRequest {
+    /// Any number. Random ones spread the sessions over the coordinators.
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    /// Time without heartbeats after which the session expires, ms, from 200 to 300,000.
+    #[prost(uint64, tag = "2")]
+    pub timeout_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenWriterSessionResponse {
+    #[prost(message, optional, tag = "1")]
+    pub session: ::core::option::Option<WriterSessionId>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriterHeartbeatRequest {
+    #[prost(message, optional, tag = "1")]
+    pub session: ::core::option::Option<WriterSessionId>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchWriterSessionRequest {
+    #[prost(message, optional, tag = "1")]
+    pub session: ::core::option::Option<WriterSessionId>,
+    /// Maximum time to wait, ms, up to 60,000.
+    #[prost(uint32, tag = "2")]
+    pub wait_ms: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriterSessionState {
+    /// False if the session has ended. It never becomes alive again.
+    #[prost(bool, tag = "1")]
+    pub alive: bool,
+    /// Number of reported fences. After it has changed, the client must not answer as the
+    /// leader of any log until DescribeWriter has confirmed its epoch there.
+    #[prost(uint64, tag = "2")]
+    pub fences: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportFenceRequest {
+    #[prost(message, optional, tag = "1")]
+    pub session: ::core::option::Option<WriterSessionId>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportFenceResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CloseWriterSessionRequest {
+    #[prost(message, optional, tag = "1")]
+    pub session: ::core::option::Option<WriterSessionId>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CloseWriterSessionResponse {}
+/// Generated client implementations.
+pub mod writer_sessions_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Sessions of clients that lead logs. A client binds writer epochs to its session (see
+    /// AcquireWriterRequest.session), and one heartbeat keeps all of them. Another client may
+    /// take over once the session has ended.
+    ///
+    /// Calls are for the leader of the coordinator that stores the session; other nodes return
+    /// its address (NotLeader), as for logs. Heartbeats are not written to any disk.
+    #[derive(Debug, Clone)]
+    pub struct WriterSessionsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl WriterSessionsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> WriterSessionsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> WriterSessionsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            WriterSessionsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Opens a session. A repeated request opens another one, which expires.
+        pub async fn open(
+            &mut self,
+            request: impl tonic::IntoRequest<super::OpenWriterSessionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OpenWriterSessionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.WriterSessions/Open",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.WriterSessions", "Open"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Renews a session. Answered after a majority has confirmed the coordinator's leader.
+        /// If the answer is `alive`, the session does not expire earlier than its timeout after
+        /// the request was sent, as measured by the clocks of the nodes.
+        pub async fn heartbeat(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WriterHeartbeatRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WriterSessionState>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.WriterSessions/Heartbeat",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.WriterSessions", "Heartbeat"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns at once if a session has ended, otherwise when it ends or after `wait_ms`.
+        pub async fn watch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WatchWriterSessionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WriterSessionState>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.WriterSessions/Watch",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.WriterSessions", "Watch"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reports that a writer epoch of a session was fenced: raises its `fences`. May be
+        /// repeated.
+        pub async fn report_fence(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportFenceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportFenceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.WriterSessions/ReportFence",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.WriterSessions", "ReportFence"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Ends a session at once. For its own client only, which must not answer as a leader
+        /// from the moment of the call. May be repeated.
+        pub async fn close(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CloseWriterSessionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CloseWriterSessionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.WriterSessions/Close",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.WriterSessions", "Close"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod writer_sessions_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with WriterSessionsServer.
+    #[async_trait]
+    pub trait WriterSessions: std::marker::Send + std::marker::Sync + 'static {
+        /// Opens a session. A repeated request opens another one, which expires.
+        async fn open(
+            &self,
+            request: tonic::Request<super::OpenWriterSessionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OpenWriterSessionResponse>,
+            tonic::Status,
+        >;
+        /// Renews a session. Answered after a majority has confirmed the coordinator's leader.
+        /// If the answer is `alive`, the session does not expire earlier than its timeout after
+        /// the request was sent, as measured by the clocks of the nodes.
+        async fn heartbeat(
+            &self,
+            request: tonic::Request<super::WriterHeartbeatRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WriterSessionState>,
+            tonic::Status,
+        >;
+        /// Returns at once if a session has ended, otherwise when it ends or after `wait_ms`.
+        async fn watch(
+            &self,
+            request: tonic::Request<super::WatchWriterSessionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WriterSessionState>,
+            tonic::Status,
+        >;
+        /// Reports that a writer epoch of a session was fenced: raises its `fences`. May be
+        /// repeated.
+        async fn report_fence(
+            &self,
+            request: tonic::Request<super::ReportFenceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportFenceResponse>,
+            tonic::Status,
+        >;
+        /// Ends a session at once. For its own client only, which must not answer as a leader
+        /// from the moment of the call. May be repeated.
+        async fn close(
+            &self,
+            request: tonic::Request<super::CloseWriterSessionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CloseWriterSessionResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Sessions of clients that lead logs. A client binds writer epochs to its session (see
+    /// AcquireWriterRequest.session), and one heartbeat keeps all of them. Another client may
+    /// take over once the session has ended.
+    ///
+    /// Calls are for the leader of the coordinator that stores the session; other nodes return
+    /// its address (NotLeader), as for logs. Heartbeats are not written to any disk.
+    #[derive(Debug)]
+    pub struct WriterSessionsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> WriterSessionsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for WriterSessionsServer<T>
+    where
+        T: WriterSessions,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/quipu.v1.WriterSessions/Open" => {
+                    #[allow(non_camel_case_types)]
+                    struct OpenSvc<T: WriterSessions>(pub Arc<T>);
+                    impl<
+                        T: WriterSessions,
+                    > tonic::server::UnaryService<super::OpenWriterSessionRequest>
+                    for OpenSvc<T> {
+                        type Response = super::OpenWriterSessionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::OpenWriterSessionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as WriterSessions>::open(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = OpenSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.WriterSessions/Heartbeat" => {
+                    #[allow(non_camel_case_types)]
+                    struct HeartbeatSvc<T: WriterSessions>(pub Arc<T>);
+                    impl<
+                        T: WriterSessions,
+                    > tonic::server::UnaryService<super::WriterHeartbeatRequest>
+                    for HeartbeatSvc<T> {
+                        type Response = super::WriterSessionState;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WriterHeartbeatRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as WriterSessions>::heartbeat(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = HeartbeatSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.WriterSessions/Watch" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchSvc<T: WriterSessions>(pub Arc<T>);
+                    impl<
+                        T: WriterSessions,
+                    > tonic::server::UnaryService<super::WatchWriterSessionRequest>
+                    for WatchSvc<T> {
+                        type Response = super::WriterSessionState;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WatchWriterSessionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as WriterSessions>::watch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.WriterSessions/ReportFence" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportFenceSvc<T: WriterSessions>(pub Arc<T>);
+                    impl<
+                        T: WriterSessions,
+                    > tonic::server::UnaryService<super::ReportFenceRequest>
+                    for ReportFenceSvc<T> {
+                        type Response = super::ReportFenceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportFenceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as WriterSessions>::report_fence(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportFenceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.WriterSessions/Close" => {
+                    #[allow(non_camel_case_types)]
+                    struct CloseSvc<T: WriterSessions>(pub Arc<T>);
+                    impl<
+                        T: WriterSessions,
+                    > tonic::server::UnaryService<super::CloseWriterSessionRequest>
+                    for CloseSvc<T> {
+                        type Response = super::CloseWriterSessionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CloseWriterSessionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as WriterSessions>::close(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CloseSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for WriterSessionsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "quipu.v1.WriterSessions";
+    impl<T> tonic::server::NamedService for WriterSessionsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcquireWriterRequest {
     #[prost(string, tag = "1")]
@@ -3012,7 +3730,38 @@ pub struct AcquireWriterRequest {
     /// See AppendRequest.
     #[prost(uint64, tag = "4")]
     pub log_id: u64,
+    /// Rejected as EpochMismatch unless this is the log's epoch; 0 stands for none.
+    #[prost(uint64, optional, tag = "5")]
+    pub if_epoch: ::core::option::Option<u64>,
+    /// Binds the epoch to this session, and replaces the log's lease. Requires `if_epoch`.
+    /// The caller must have seen that the log has no lease at that epoch, or that the
+    /// session of the lease has ended.
+    #[prost(message, optional, tag = "6")]
+    pub session: ::core::option::Option<WriterSessionId>,
 }
+/// A writer epoch that was acquired with a session. Its holder may answer as the log's
+/// leader until the session ends or it releases the lease. An acquisition without a session
+/// leaves the lease in place, since its holder may not know of the fence yet.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriterLease {
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    #[prost(message, optional, tag = "2")]
+    pub session: ::core::option::Option<WriterSessionId>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseWriterRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    /// See AppendRequest.
+    #[prost(uint64, tag = "2")]
+    pub log_id: u64,
+    /// Id of the request that has acquired the lease. Another lease is not released.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub request_id: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseWriterResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcquireWriterResponse {
     /// New epoch, from 1.
@@ -3024,6 +3773,10 @@ pub struct AcquireWriterResponse {
     /// The log's id.
     #[prost(uint64, tag = "3")]
     pub log_id: u64,
+    /// Session of a lease with an older epoch. Pass it to WriterSessions.ReportFence: its
+    /// client stops answering as the leader within one session timeout after that.
+    #[prost(message, optional, tag = "4")]
+    pub fenced_session: ::core::option::Option<WriterSessionId>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeWriterRequest {
@@ -3032,6 +3785,14 @@ pub struct DescribeWriterRequest {
     /// See AppendRequest.
     #[prost(uint64, tag = "2")]
     pub log_id: u64,
+    /// Maximum time to wait while the log has the following epoch and lease, ms, up to 60,000.
+    /// The answer includes everything that was acknowledged before the request.
+    #[prost(uint32, tag = "3")]
+    pub wait_ms: u32,
+    #[prost(uint64, tag = "4")]
+    pub known_epoch: u64,
+    #[prost(bool, tag = "5")]
+    pub known_has_lease: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeWriterResponse {
@@ -3051,6 +3812,9 @@ pub struct DescribeWriterResponse {
     /// The log's id.
     #[prost(uint64, tag = "6")]
     pub log_id: u64,
+    /// Unset if there is none.
+    #[prost(message, optional, tag = "7")]
+    pub lease: ::core::option::Option<WriterLease>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResolveRequest {
@@ -3642,7 +4406,33 @@ pub mod records_client {
                 .insert(GrpcMethod::new("quipu.v1.Records", "AcquireWriter"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the holder of a log's writer epoch.
+        /// Ends the lease of an acquisition, so that another client can take over at once. The
+        /// epoch stays. May be repeated.
+        pub async fn release_writer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReleaseWriterRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseWriterResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Records/ReleaseWriter",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Records", "ReleaseWriter"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the holder of a log's writer epoch, at once or after a change.
         pub async fn describe_writer(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeWriterRequest>,
@@ -3766,7 +4556,16 @@ pub mod records_server {
             tonic::Response<super::AcquireWriterResponse>,
             tonic::Status,
         >;
-        /// Returns the holder of a log's writer epoch.
+        /// Ends the lease of an acquisition, so that another client can take over at once. The
+        /// epoch stays. May be repeated.
+        async fn release_writer(
+            &self,
+            request: tonic::Request<super::ReleaseWriterRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseWriterResponse>,
+            tonic::Status,
+        >;
+        /// Returns the holder of a log's writer epoch, at once or after a change.
         async fn describe_writer(
             &self,
             request: tonic::Request<super::DescribeWriterRequest>,
@@ -4154,6 +4953,51 @@ pub mod records_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AcquireWriterSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Records/ReleaseWriter" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReleaseWriterSvc<T: Records>(pub Arc<T>);
+                    impl<
+                        T: Records,
+                    > tonic::server::UnaryService<super::ReleaseWriterRequest>
+                    for ReleaseWriterSvc<T> {
+                        type Response = super::ReleaseWriterResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReleaseWriterRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Records>::release_writer(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReleaseWriterSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -5875,7 +6719,7 @@ pub struct JoinReaderGroupRequest {
     /// Name of the client, 1 to 256 bytes, shown in descriptions of the group.
     #[prost(string, tag = "3")]
     pub client: ::prost::alloc::string::String,
-    /// Session timeout, ms, from 1,000 to 300,000: a member that sends no heartbeat for this
+    /// Session timeout, ms, from 200 to 300,000: a member that sends no heartbeat for this
     /// time is removed. 0 for 6,000.
     #[prost(uint64, tag = "4")]
     pub session_ms: u64,

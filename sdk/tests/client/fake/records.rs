@@ -105,26 +105,33 @@ impl Records for Node {
         &self,
         request: Request<v1::AcquireWriterRequest>,
     ) -> Result<Response<v1::AcquireWriterResponse>, Status> {
-        let v1::AcquireWriterRequest { log, holder, request_id, log_id } = request.into_inner();
+        let v1::AcquireWriterRequest { log, holder, request_id, log_id, .. } = request.into_inner();
         self.world.answer_of_change()?;
         self.world.check_leader(self.node, &log, log_id)?;
         let mut state = self.world.state();
         let log = state.find(&log, log_id)?;
         let (epoch, end) = log.acquire(request_id, &holder);
-        Ok(Response::new(v1::AcquireWriterResponse { epoch, end, log_id: log.id }))
+        Ok(Response::new(v1::AcquireWriterResponse { epoch, end, log_id: log.id, fenced_session: None }))
+    }
+
+    async fn release_writer(
+        &self,
+        _: Request<v1::ReleaseWriterRequest>,
+    ) -> Result<Response<v1::ReleaseWriterResponse>, Status> {
+        Err(Status::unimplemented("leases are tested with real nodes"))
     }
 
     async fn describe_writer(
         &self,
         request: Request<v1::DescribeWriterRequest>,
     ) -> Result<Response<v1::DescribeWriterResponse>, Status> {
-        let v1::DescribeWriterRequest { log, log_id } = request.into_inner();
+        let v1::DescribeWriterRequest { log, log_id, .. } = request.into_inner();
         self.world.check_leader(self.node, &log, log_id)?;
         let mut state = self.world.state();
         let log = state.find(&log, log_id)?;
         let (epoch, holder) = (log.writer.epoch, log.writer.holder.clone());
         let (start, end, log_id) = (log.start, log.end, log.id);
-        Ok(Response::new(v1::DescribeWriterResponse { epoch, holder, acquired_at: 0, start, end, log_id }))
+        Ok(Response::new(v1::DescribeWriterResponse { epoch, holder, acquired_at: 0, start, end, log_id, lease: None }))
     }
 
     async fn resolve(&self, request: Request<v1::ResolveRequest>) -> Result<Response<v1::ResolveResponse>, Status> {

@@ -1,0 +1,168 @@
+//! Requests about writer sessions, and their expiry by a coordinator's leader.
+//!
+//! A client may answer as a leader for one timeout after it *sent* an acknowledged heartbeat:
+//!
+//! ```text
+//!   client   sent ─────────────────────────── acknowledged ─────── sent + timeout
+//!   leader         arrived ─ a majority confirms ─ timer restarts ───────────────── expiry
+//! ```
+//!
+//! This leader's timer ends later. Any later leader is elected after the confirmation has begun, and
+//! then waits a whole timeout.
+
+use std::future::pending;
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use quipu_protocol::stored::coordinator_command::Command;
+use quipu_protocol::{Term, point, stored};
+
+use super::{CoordinatorError, CoordinatorReplica, Shared};
+use crate::coordinator::session_timers::{Confirmation, SessionTimers, Step};
+use crate::coordinator::writer_sessions::WriterSessions;
+use crate::coordinator::{CoordinatorAnswer, WriterSession};
+
+/// A leader that needs longer to confirm its majority may have been cut off.
+const PROMPT_CONFIRMATION: Duration = Duration::from_millis(100);
+/// Delay before a failed proposal is tried again.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+impl CoordinatorReplica {
+    /// Opens a writer session, and returns its number.
+    ///
+    /// # Errors
+    /// After an unknown outcome, open another one: an unused session expires.
+    pub async fn open_session(&self, timeout_ms: u64) -> Result<u64, CoordinatorError> {
+        match self.inner.shared.propose(Command::OpenSession(stored::OpenWriterSession { timeout_ms })).await? {
+            CoordinatorAnswer::Opened(number) => Ok(number),
+            CoordinatorAnswer::Refused(refused) => Err(refused.into()),
+            answer => unreachable!("the opening of a session was answered by {answer:?}"),
+        }
+    }
+
+    /// Receives a heartbeat of a writer session. Returns the session; `None` if it has ended.
+    pub async fn renew_session(&self, number: u64) -> Result<Option<WriterSession>, CoordinatorError> {
+        let shared = &self.inner.shared;
+        let term = shared.leads()?;
+        let renew = |timers: &mut SessionTimers, sessions: &WriterSessions, now| match sessions.get(number) {
+            Some(session) if !timers.on_heartbeat(number, session.timeout(), now) => {
+                Err(CoordinatorError::Unavailable {
+                    reason: "the session has expired, and its end is not committed yet",
+                })
+            }
+            session => Ok(session),
+        };
+        // The session must not expire while a slow majority confirms.
+        shared.timers(term, renew)??;
+        shared.barrier().await?;
+        shared.timers(term, renew)?
+    }
+
+    /// Returns a writer session after `wait`, or `None` as soon as it has ended.
+    pub async fn watch_session(&self, number: u64, wait: Duration) -> Result<Option<WriterSession>, CoordinatorError> {
+        let shared = &self.inner.shared;
+        shared.barrier().await?;
+        let mut applied = shared.group.applied();
+        let ended = async {
+            while shared.session(number).is_some() && shared.leads().is_ok() && applied.changed().await.is_ok() {}
+        };
+        let _ = shared.environment.clock.timeout(wait, ended).await;
+        Ok(shared.session(number))
+    }
+
+    /// Raises the [`fences`](WriterSession::fences) of a writer session, unless it has ended.
+    ///
+    /// # Errors
+    /// Reporting again is harmless, whatever the outcome of the first attempt.
+    pub async fn report_fence(&self, number: u64) -> Result<(), CoordinatorError> {
+        self.change_session(number, Command::ReportFence(stored::ReportFence { number })).await
+    }
+
+    /// Ends a writer session at once.
+    ///
+    /// # Errors
+    /// Closing again is harmless, whatever the outcome of the first attempt.
+    pub async fn close_session(&self, number: u64) -> Result<(), CoordinatorError> {
+        self.change_session(number, Command::EndSessions(stored::EndWriterSessions { numbers: vec![number], term: 0 }))
+            .await
+    }
+
+    /// Proposes `command`, unless the session has ended.
+    async fn change_session(&self, number: u64, command: Command) -> Result<(), CoordinatorError> {
+        let shared = &self.inner.shared;
+        shared.barrier().await?;
+        if shared.session(number).is_some() {
+            shared.done(command).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Shared {
+    /// Ends the writer sessions whose heartbeats have stopped. Runs until the replica stops.
+    pub(super) async fn expire_sessions(&self) {
+        let mut applied = self.group.applied();
+        loop {
+            applied.mark_unchanged();
+            let pause = match self.end_due_sessions().await {
+                Ok(pause) => pause,
+                Err(CoordinatorError::Stopped(_)) => return,
+                // A new leader always applies an entry, which wakes this task.
+                Err(_) => self.leads().is_ok().then_some(RETRY_DELAY),
+            };
+            let due = pause.map_or_else(|| Box::pin(pending()) as _, |pause| self.environment.clock.sleep(pause));
+            tokio::select! {
+                biased;
+                changed = applied.changed() => if changed.is_err() {
+                    return;
+                },
+                () = due => {}
+            }
+        }
+    }
+
+    /// Returns the time until the next check.
+    async fn end_due_sessions(&self) -> Result<Option<Duration>, CoordinatorError> {
+        let term = self.leads()?;
+        loop {
+            match self.timers(term, SessionTimers::check)? {
+                Step::Wait(pause) => return Ok(pause),
+                Step::Confirm => {
+                    let began = self.now();
+                    let confirmed = self.barrier().await;
+                    let confirmation = match confirmed {
+                        Ok(()) if self.now().saturating_sub(began) <= PROMPT_CONFIRMATION => Confirmation::Prompt,
+                        Ok(()) => Confirmation::Slow,
+                        Err(_) => Confirmation::Failed,
+                    };
+                    self.timers(term, |timers, sessions, now| timers.expire(sessions, confirmation, now))?;
+                    confirmed?;
+                }
+                Step::End(numbers) => {
+                    tracing::info!(?numbers, "ending writer sessions that miss heartbeats");
+                    point!("writer-session-expired");
+                    self.done(Command::EndSessions(stored::EndWriterSessions { numbers, term: term.get() })).await?;
+                    // The term may have changed.
+                    return Ok(Some(Duration::ZERO));
+                }
+            }
+        }
+    }
+
+    fn session(&self, number: u64) -> Option<WriterSession> {
+        self.group.view(|coordinator| coordinator.sessions.get(number))
+    }
+
+    /// Calls `change` with the timers of `term`, the sessions and the time. No entry is applied meanwhile.
+    fn timers<T>(
+        &self,
+        term: Term,
+        change: impl FnOnce(&mut SessionTimers, &WriterSessions, Duration) -> T,
+    ) -> Result<T, CoordinatorError> {
+        self.group.view(|coordinator| {
+            let mut timers = self.timers.lock().unwrap_or_else(PoisonError::into_inner);
+            let timers = timers.of_term(term).ok_or(CoordinatorError::NotLeader { leader: None })?;
+            Ok(change(timers, &coordinator.sessions, self.now()))
+        })
+    }
+}

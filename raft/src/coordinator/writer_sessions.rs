@@ -1,0 +1,136 @@
+//! Writer sessions in a coordinator's state. A log's lease names the session of its holder.
+//!
+//! ```text
+//!   open ─▶ alive ─┬▶ closed by its client
+//!                  └▶ expired: its heartbeats have stopped
+//! ```
+//!
+//! # Invariant
+//! A number is never reused, so that a session that has ended stays so.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quipu_protocol::{MAX_SESSION_MS, MIN_SESSION_MS, Term, point, stored};
+
+use super::{CoordinatorAnswer, MAX_WRITER_SESSIONS, Refused};
+
+/// The writer sessions of one coordinator.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct WriterSessions {
+    last: u64,
+    alive: BTreeMap<u64, WriterSession>,
+}
+
+/// A writer session that has not ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriterSession {
+    timeout_ms: u64,
+    /// Number of reports that one of its writer epochs was fenced.
+    pub fences: u64,
+}
+
+impl WriterSession {
+    /// Time without heartbeats after which it expires.
+    pub(super) fn timeout(self) -> Duration {
+        Duration::from_millis(self.timeout_ms)
+    }
+}
+
+impl WriterSessions {
+    /// No sessions. The numbers of new ones begin after `last`.
+    pub(super) fn numbered_after(last: u64) -> Self {
+        Self { last, alive: BTreeMap::new() }
+    }
+
+    pub(super) fn get(&self, number: u64) -> Option<WriterSession> {
+        self.alive.get(&number).copied()
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.alive.len()
+    }
+
+    /// The sessions with higher numbers than `number`, in order.
+    pub(super) fn after(&self, number: u64) -> impl Iterator<Item = (u64, WriterSession)> {
+        self.alive.range(number.saturating_add(1)..).map(|(number, session)| (*number, *session))
+    }
+
+    pub(super) fn open(&mut self, timeout_ms: u64) -> CoordinatorAnswer {
+        if self.alive.len() >= MAX_WRITER_SESSIONS {
+            let limit = MAX_WRITER_SESSIONS as u64;
+            return CoordinatorAnswer::Refused(Refused::TooMany { bound: "writer_sessions", limit, actual: limit + 1 });
+        }
+        self.last += 1;
+        let timeout_ms = timeout_ms.clamp(MIN_SESSION_MS, MAX_SESSION_MS);
+        self.alive.insert(self.last, WriterSession { timeout_ms, fences: 0 });
+        CoordinatorAnswer::Opened(self.last)
+    }
+
+    /// Applies `command`, whose entry has the term `term`.
+    pub(super) fn end(&mut self, command: &stored::EndWriterSessions, term: Term) -> CoordinatorAnswer {
+        // A leader between the two terms may have acknowledged heartbeats.
+        if command.term != 0 && command.term != term.get() {
+            return CoordinatorAnswer::Done(0);
+        }
+        point!("writer-session-ended");
+        CoordinatorAnswer::Done(command.numbers.iter().filter(|number| self.alive.remove(number).is_some()).count())
+    }
+
+    pub(super) fn report_fence(&mut self, number: u64) -> CoordinatorAnswer {
+        let Some(session) = self.alive.get_mut(&number) else { return CoordinatorAnswer::Done(0) };
+        session.fences = session.fences.saturating_add(1);
+        CoordinatorAnswer::Done(1)
+    }
+
+    /// Encodes the last number and the sessions for a snapshot.
+    pub(super) fn snapshot(&self) -> (u64, Vec<stored::WriterSession>) {
+        let stored =
+            |(number, WriterSession { timeout_ms, fences })| stored::WriterSession { number, timeout_ms, fences };
+        (self.last, self.after(0).map(stored).collect())
+    }
+
+    pub(super) fn from_snapshot(last: u64, sessions: &[stored::WriterSession]) -> Result<Self, String> {
+        let mut alive = BTreeMap::new();
+        for &stored::WriterSession { number, timeout_ms, fences } in sessions {
+            if !(1..=last).contains(&number) || !(MIN_SESSION_MS..=MAX_SESSION_MS).contains(&timeout_ms) {
+                return Err(format!("writer session {number} of {last} has a timeout of {timeout_ms} ms"));
+            }
+            alive.insert(number, WriterSession { timeout_ms, fences });
+        }
+        Ok(Self { last, alive })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expiry_counts_only_in_the_term_that_found_it() {
+        let mut sessions = WriterSessions::numbered_after(6);
+        assert_eq!([sessions.open(400), sessions.open(400)], [7, 8].map(CoordinatorAnswer::Opened));
+        let mut end =
+            |number, term| sessions.end(&stored::EndWriterSessions { numbers: vec![number], term }, Term::new(5));
+        assert_eq!([end(7, 3), end(7, 5), end(7, 5), end(8, 0)], [0, 1, 0, 1].map(CoordinatorAnswer::Done));
+        assert_eq!(sessions.open(400), CoordinatorAnswer::Opened(9));
+    }
+
+    #[test]
+    fn snapshot_round_trips_and_an_invalid_one_is_refused() {
+        let mut sessions = WriterSessions::default();
+        sessions.open(400);
+        sessions.report_fence(1);
+        let (last, stored) = sessions.snapshot();
+        assert_eq!(WriterSessions::from_snapshot(last, &stored), Ok(sessions));
+        WriterSessions::from_snapshot(0, &stored).unwrap_err();
+        WriterSessions::from_snapshot(last, &[stored::WriterSession { timeout_ms: 0, ..stored[0] }]).unwrap_err();
+    }
+
+    #[test]
+    fn number_of_sessions_is_limited() {
+        let mut sessions = WriterSessions::default();
+        (0..MAX_WRITER_SESSIONS).for_each(|_| drop(sessions.open(400)));
+        assert!(matches!(sessions.open(400), CoordinatorAnswer::Refused(Refused::TooMany { .. })));
+    }
+}

@@ -1,0 +1,48 @@
+//! Ids of writer sessions, and the bounds of all session timeouts.
+
+use std::fmt;
+
+use crate::{stored, v1};
+
+/// Shortest session timeout in ms, of a writer or of a member of a reader group.
+pub const MIN_SESSION_MS: u64 = 200;
+/// Longest session timeout in ms.
+pub const MAX_SESSION_MS: u64 = 300_000;
+
+/// Number of acquisitions of its writer epoch that a log remembers. A repeated request among them
+/// gets its first answer.
+pub const REMEMBERED_ACQUISITIONS: usize = 64;
+
+/// Id of the session of a client that leads logs. Never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct WriterSessionId {
+    /// Selects the coordinator that stores it.
+    pub shard: u32,
+    /// Number within that coordinator, from 1.
+    pub number: u64,
+}
+
+/// `SHARD/NUMBER`.
+impl fmt::Display for WriterSessionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.shard, self.number)
+    }
+}
+
+macro_rules! conversions {
+    ($($package:ident),*) => {$(
+        impl From<WriterSessionId> for $package::WriterSessionId {
+            fn from(WriterSessionId { shard, number }: WriterSessionId) -> Self {
+                Self { shard, number }
+            }
+        }
+
+        impl From<$package::WriterSessionId> for WriterSessionId {
+            fn from($package::WriterSessionId { shard, number }: $package::WriterSessionId) -> Self {
+                Self { shard, number }
+            }
+        }
+    )*};
+}
+
+conversions!(v1, stored);

@@ -1,0 +1,48 @@
+//! Elections of a log's writer.
+//!
+//! ```text
+//!   watch the log's lease, and its session ─▶ vacant at epoch e ─▶ acquire if the epoch is still e
+//!        ▲                                                            │ mismatch     │ won
+//!        └────────────────────────────────────────────────────────────┘              ▼
+//!                                         release ◀─ fenced, expired, resigned ◀─ hold
+//! ```
+//!
+//! The log decides who leads, and a coordinator decides if the leader is alive. A candidate writes
+//! nothing while it waits.
+//!
+//! # Invariant
+//! At most one lease of a log may answer at a time. A lease is replaced only after its holder has
+//! released it, or its session has ended. In both cases the holder has stopped answering before.
+
+mod lease;
+mod watch;
+
+pub(crate) use lease::LeaseState;
+pub use lease::WriterLease;
+pub use watch::{WriterState, WriterWatch};
+
+use crate::{Client, LogRef, WriterError};
+
+impl Client {
+    /// Waits until this client leads `log` under `name`, 1 to 256 bytes that others see. For a program
+    /// with a [`Replica`](crate::Replica), [`Replica::campaign`](crate::Replica::campaign) does more.
+    ///
+    /// A candidate never deposes a leader whose session is alive. It does fence a writer that has called
+    /// [`acquire_writer`](Self::acquire_writer) itself. Retries have no time limit. Dropping the future
+    /// ends the campaign. The log stays awake while it has a candidate or a leader.
+    pub async fn campaign(&self, log: impl Into<LogRef<'_>>, name: &str) -> Result<WriterLease, WriterError> {
+        let mut watch = self.watch_writer(log);
+        loop {
+            let (log, epoch) = watch.vacancy().await?;
+            if let Some(lease) = WriterLease::acquire(self, log, name, epoch).await? {
+                return Ok(lease);
+            }
+        }
+    }
+
+    /// Observes the writer of a log. Unless the log is named [by its id](LogRef::new), the first answer
+    /// binds the watch to the log that has the name then.
+    pub fn watch_writer<'a>(&self, log: impl Into<LogRef<'a>>) -> WriterWatch {
+        WriterWatch::new(self.cluster(), log.into())
+    }
+}

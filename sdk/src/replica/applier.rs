@@ -1,0 +1,208 @@
+//! Changes the state: applies records and restores checkpoints, on a thread for blocking work.
+//!
+//! # Invariant
+//! A valid state includes exactly the records before its `next`. Reads and outputs see it only after
+//! the state machine's `commit`.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join;
+use quipu_protocol::environment::Clock;
+use quipu_protocol::{LogId, Offset, Timestamp, point};
+use tokio::sync::mpsc;
+
+use super::blocking::{self, PipeReader};
+use super::{Image, Shared, StateMachine, View};
+use crate::{CheckpointDownload, CheckpointError, ReadRecord, ReplicaError, ResyncPosition};
+
+/// Time after which a series of `apply` calls ends, so that reads and outputs get their turn.
+const SERIES_TIME: Duration = Duration::from_millis(10);
+
+/// The only writer of a replica's state.
+pub(super) struct Applier<M: StateMachine> {
+    shared: Arc<Shared<M>>,
+    /// Position of the state; `None` while it is empty.
+    pub(super) position: Option<ResyncPosition>,
+    /// Number of records between two comparisons, and the receiver of the fingerprints.
+    comparisons: Option<(u64, mpsc::Sender<(Offset, Image)>)>,
+    /// Number and size of the records since a checkpoint was restored or due.
+    pub(super) since_checkpoint: (u64, u64),
+}
+
+/// Result of a series of `apply` calls.
+struct Series<O> {
+    outputs: Vec<(Timestamp, O)>,
+    /// Size of the keys and values.
+    bytes: u64,
+    /// Position after it; `None` if it is empty.
+    position: Option<ResyncPosition>,
+    /// Error of the record after it.
+    undecodable: Option<ReplicaError>,
+}
+
+impl<M: StateMachine> Applier<M> {
+    pub(super) const fn new(
+        shared: Arc<Shared<M>>,
+        position: Option<ResyncPosition>,
+        comparisons: Option<(u64, mpsc::Sender<(Offset, Image)>)>,
+    ) -> Self {
+        Self { shared, position, comparisons, since_checkpoint: (0, 0) }
+    }
+
+    /// Offset of the next record to apply.
+    pub(super) fn next(&self) -> Offset {
+        self.position.map_or(Offset::ZERO, |position| position.next)
+    }
+
+    /// Applies `records`, which begin at [`next`](Self::next).
+    pub(super) async fn apply(&mut self, mut records: VecDeque<ReadRecord>) -> Result<(), ReplicaError> {
+        while !records.is_empty() {
+            let (log, clock) = (self.shared.log_id, Arc::clone(&self.shared.environment().clock));
+            let until =
+                self.comparisons.as_ref().map(|(every, _)| self.next().advance(every - self.next().get() % every));
+            let fingerprints = self.comparisons.as_ref().map(|(_, fingerprints)| fingerprints.clone());
+            let mut view = self.shared.view.write(&*self.shared.environment().clock).await;
+            let job = blocking::start(self.shared.environment(), move || {
+                let series = view.apply(&mut records, log, until, &*clock)?;
+                // A replica that hashes too slowly leaves offsets out.
+                if let Some(Ok(place)) =
+                    fingerprints.as_ref().filter(|_| until == Some(view.next)).map(mpsc::Sender::try_reserve)
+                {
+                    place.send((view.next, view.machine.fingerprint()));
+                }
+                Ok::<_, ReplicaError>((series, records))
+            });
+            let Some(applied) = job.await else { return Err(self.panicked().await) };
+            let series;
+            (series, records) = applied?;
+            self.position = series.position.or(self.position);
+            self.since_checkpoint.0 += series.outputs.len() as u64;
+            self.since_checkpoint.1 += series.bytes;
+            self.shared.on_applied(self.next());
+            self.shared.waiters().on_applied(series.outputs);
+            series.undecodable.map_or(Ok(()), Err)?;
+        }
+        Ok(())
+    }
+
+    /// Replaces the state by a checkpoint. Calls `on_chunk` during the download.
+    ///
+    /// # Errors
+    /// After [`ReplicaError::Checkpoint`], the state is invalid until another call succeeds.
+    pub(super) async fn restore(
+        &mut self,
+        download: &mut CheckpointDownload,
+        on_chunk: impl FnMut(),
+    ) -> Result<(), ReplicaError> {
+        let (environment, checkpoint) = (self.shared.environment(), *download.checkpoint());
+        let position = ResyncPosition { log: self.shared.log_id, next: checkpoint.offset, last_record: None };
+        let (chunks, input) = blocking::pipe(environment);
+        let mut view = self.shared.view.write(&*self.shared.environment().clock).await;
+        let job = move || {
+            let failed =
+                |source: super::BoxError| ReplicaError::Restore { checkpoint: checkpoint.id, source: source.into() };
+            let mut input = PipeReader::new(input);
+            view.is_valid = false;
+            view.machine.restore(&mut input).map_err(failed)?;
+            // The state machine may have stopped before the end, or have ignored an error.
+            io::copy(&mut input, &mut io::sink()).map_err(|error| failed(error.into()))?;
+            view.commit(position)
+        };
+        let downloading = self.download(download, chunks, on_chunk);
+        let (downloaded, restored) = if environment.tasks.has_threads() {
+            join(downloading, blocking::start(environment, job)).await
+        } else {
+            (downloading.await, blocking::start(environment, job).await)
+        };
+        downloaded?;
+        let Some(restored) = restored else { return Err(self.panicked().await) };
+        restored?;
+        point!("replica-restored");
+        (self.position, self.since_checkpoint) = (Some(position), (0, 0));
+        self.shared.on_checkpoint_at(position.next);
+        self.shared.waiters().skip_to(position.next);
+        self.shared.on_applied(position.next);
+        Ok(())
+    }
+
+    /// Sends the chunks of a checkpoint to a [`PipeReader`], while that exists.
+    async fn download(
+        &self,
+        download: &mut CheckpointDownload,
+        chunks: mpsc::Sender<Bytes>,
+        mut on_chunk: impl FnMut(),
+    ) -> Result<(), CheckpointError> {
+        loop {
+            on_chunk();
+            let chunk = match download.next().await {
+                Ok(Some(chunk)) if chunk.is_empty() => continue,
+                Ok(chunk) => chunk.unwrap_or_default(),
+                Err(error) if error.is_retryable() => {
+                    self.shared.client.cluster().back_off().await;
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            let is_end = chunk.is_empty();
+            if chunks.send(chunk).await.is_err() || is_end {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn panicked(&self) -> ReplicaError {
+        ReplicaError::Panicked { offset: self.shared.view.read().await.next }
+    }
+}
+
+impl<M: StateMachine> View<M> {
+    /// Applies and commits the first of `records`, at most `until` that offset.
+    fn apply(
+        &mut self,
+        records: &mut VecDeque<ReadRecord>,
+        log: LogId,
+        until: Option<Offset>,
+        clock: &dyn Clock,
+    ) -> Result<Series<M::Output>, ReplicaError> {
+        let mut series =
+            Series { outputs: Vec::with_capacity(records.len()), bytes: 0, position: None, undecodable: None };
+        let (deadline, mut last) = (clock.monotonic() + SERIES_TIME, None);
+        while let Some(record) = records.pop_front() {
+            assert_eq!(record.offset, self.next, "a record does not follow the state");
+            let command = match M::decode(&record) {
+                Ok(command) => command,
+                Err(source) => {
+                    series.undecodable =
+                        Some(ReplicaError::Undecodable { offset: record.offset, source: source.into() });
+                    break;
+                }
+            };
+            self.is_valid = false;
+            series.outputs.push((record.timestamp, self.machine.apply(command)));
+            series.bytes += size(&record) as u64;
+            (self.next, last) = (self.next.next(), Some(record));
+            if until == Some(self.next) || clock.monotonic() >= deadline {
+                break;
+            }
+        }
+        series.position = last.map(|last| ResyncPosition::after(log, &last));
+        series.position.map_or(Ok(()), |position| self.commit(position))?;
+        Ok(series)
+    }
+
+    fn commit(&mut self, position: ResyncPosition) -> Result<(), ReplicaError> {
+        let committed = self.machine.commit(position);
+        committed.map_err(|source| ReplicaError::Commit { next: position.next, source: source.into() })?;
+        (self.next, self.is_valid) = (position.next, true);
+        Ok(())
+    }
+}
+
+/// Size of a record's key and value.
+pub(super) fn size(record: &ReadRecord) -> usize {
+    [&record.key, &record.value].into_iter().flatten().map(Bytes::len).sum()
+}

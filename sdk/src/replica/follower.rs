@@ -1,0 +1,222 @@
+//! Feeds a replica's state with the records of its log.
+//!
+//! ```text
+//!   catch up (a resync session) ─▶ follow ─┬─ records from a reader
+//!        ▲                           │     └─ own commands, once they are acknowledged
+//!        └─ the next one is trimmed ─┘
+//! ```
+//!
+//! While a replica is the only writer, reading its commands back would double the traffic. It then
+//! closes its reader, until an acknowledgement leaves a gap, a read needs more, or its proposals pause.
+
+use std::collections::VecDeque;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use quipu_protocol::environment::BoxFuture;
+use quipu_protocol::{Offset, point};
+
+use super::applier::{Applier, size};
+use super::{CheckpointPolicy, Shared, StateMachine};
+use crate::{
+    CheckpointError, ReadError, ReadFrom, ReadRecord, Reader, ReaderConfig, ReplicaError, ResyncError, ResyncEvent,
+    ResyncSession,
+};
+
+/// Largest number and size of the records that are passed to the state machine together.
+const MAX_RECORDS: usize = 4_096;
+const MAX_BYTES: usize = 4 << 20;
+/// Pause of its own commands after which the only writer opens its reader again. It is noticed within
+/// twice this time.
+const OWN_PAUSE: Duration = Duration::from_millis(50);
+/// Time after which a reader is replaced that does not deliver records which are known to exist: its
+/// node may be silent. It doubles, since the records may be large.
+const FIRST_PATIENCE: Duration = Duration::from_millis(250);
+/// Number of downloads in a row that may miss a chunk. A checkpoint may lose them just before its
+/// deletion is known.
+const MAX_INCOMPLETE_DOWNLOADS: u32 = 5;
+
+/// The task that keeps a state up to date.
+pub(super) struct Follower<M: StateMachine> {
+    pub(super) shared: Arc<Shared<M>>,
+    pub(super) applier: Applier<M>,
+    pub(super) checkpoints: Option<CheckpointPolicy>,
+}
+
+/// Records that are applied together.
+#[derive(Default)]
+struct Records {
+    records: VecDeque<ReadRecord>,
+    bytes: usize,
+}
+
+impl Records {
+    fn push(&mut self, record: ReadRecord) {
+        self.bytes += size(&record);
+        self.records.push_back(record);
+    }
+
+    fn is_full(&self) -> bool {
+        self.records.len() >= MAX_RECORDS || self.bytes >= MAX_BYTES
+    }
+}
+
+impl<M: StateMachine> Follower<M> {
+    /// Runs until the replica stops. `session` was begun at the time `began`.
+    pub(super) async fn run(mut self, mut session: ResyncSession, mut began: Duration) {
+        let result: Result<std::convert::Infallible, ReplicaError> = async {
+            loop {
+                self.catch_up(session).await?;
+                self.shared.on_caught_up(began);
+                self.follow().await?;
+                point!("replica-fell-behind");
+                began = self.shared.now();
+                session = self.resync().await?;
+            }
+        }
+        .await;
+        let Err(error) = result;
+        tracing::error!(log = %self.shared.log, error = &error as &dyn std::error::Error, "a replica has stopped");
+        self.shared.stop(error);
+    }
+
+    async fn resync(&self) -> Result<ResyncSession, ResyncError> {
+        loop {
+            match self.shared.client.resync(self.shared.log(), self.applier.position, self.shared.resync.clone()).await
+            {
+                Err(error) if error.is_retryable() => {}
+                begun => return begun,
+            }
+            self.shared.client.cluster().back_off().await;
+        }
+    }
+
+    async fn catch_up(&mut self, mut session: ResyncSession) -> Result<(), ReplicaError> {
+        let mut incomplete_downloads = 0;
+        loop {
+            self.shared.report_resync(&mut session);
+            let (mut records, mut event) = (Records::default(), Some(session.next().await));
+            while let Some(Ok(Some(ResyncEvent::Record(record)))) = event {
+                records.push(record);
+                event = if records.is_full() { None } else { session.next().now_or_never() };
+            }
+            self.applier.apply(records.records).await?;
+            match event {
+                None | Some(Ok(Some(ResyncEvent::Record(_)))) => continue,
+                Some(Ok(None | Some(ResyncEvent::CaughtUp))) => return Ok(()),
+                Some(Ok(Some(ResyncEvent::Checkpoint(mut download)))) => {
+                    match self.applier.restore(&mut download, || self.shared.report_resync(&mut session)).await {
+                        Ok(()) => continue,
+                        Err(ReplicaError::Checkpoint(CheckpointError::Gone { .. })) => incomplete_downloads = 0,
+                        Err(ReplicaError::Checkpoint(CheckpointError::ChunkMissing { .. }))
+                            if incomplete_downloads < MAX_INCOMPLETE_DOWNLOADS =>
+                        {
+                            incomplete_downloads += 1;
+                        }
+                        Err(error) => return Err(error),
+                    }
+                }
+                Some(Err(error)) if error.is_retryable() => {}
+                Some(Err(error)) => return Err(error.into()),
+            }
+            self.shared.client.cluster().back_off().await;
+        }
+    }
+
+    /// Applies records as they are appended. Returns if the next one was trimmed.
+    async fn follow(&mut self) -> Result<(), ReplicaError> {
+        let mut source = Source { reader: Some(self.reader()?), check: None, patience: FIRST_PATIENCE };
+        loop {
+            self.request_checkpoint();
+            let (own, is_sole_writer) = {
+                let waiters = self.shared.waiters();
+                (waiters.own_records(), waiters.is_sole_writer())
+            };
+            if own.is_empty() {
+                match self.receive(&mut source).await {
+                    Err(ReplicaError::Resync(ResyncError::Read(ReadError::BelowStart { .. }))) => return Ok(()),
+                    received => received?,
+                }
+                continue;
+            }
+            if is_sole_writer && source.reader.take().is_some() {
+                point!("replica-sole-writer");
+                source.check = None;
+            }
+            self.applier.apply(own).await?;
+        }
+    }
+
+    /// Waits for records of the reader and applies them, or waits for another reason to continue.
+    async fn receive(&mut self, source: &mut Source) -> Result<(), ReplicaError> {
+        let next = self.applier.next();
+        let is_behind = self.shared.known_end() > next;
+        if source.reader.is_none() && is_behind && !self.shared.waiters().may_own_next() {
+            // An acknowledgement may have arrived just now.
+            if !self.shared.waiters().own_records().is_empty() {
+                return Ok(());
+            }
+            self.open(source)?;
+        }
+        if source.check.is_none() && (is_behind || source.reader.is_none()) {
+            let pause = if source.reader.is_some() { source.patience } else { OWN_PAUSE };
+            source.check = Some((self.shared.environment().clock.sleep(pause), next));
+        }
+        let Source { reader, check, .. } = source;
+        let mut read = tokio::select! {
+            biased;
+            read = async { if let Some(reader) = reader { reader.next().await } else { pending().await } } => Some(read),
+            () = self.shared.news.notified() => return Ok(()),
+            () = async { if let Some((pause, _)) = check { pause.await } else { pending().await } } => {
+                if check.take().is_some_and(|(_, before)| before == next) {
+                    source.patience = source.patience.saturating_mul(if reader.is_some() { 2 } else { 1 });
+                    self.open(source)?;
+                }
+                return Ok(());
+            }
+        };
+        let mut records = Records::default();
+        while let Some(Ok(Some(record))) = read {
+            // Own commands may be applied already.
+            if record.offset >= next {
+                records.push(record);
+            }
+            read = reader.as_mut().filter(|_| !records.is_full()).and_then(|reader| reader.next().now_or_never());
+        }
+        self.shared.raise_known_end(reader.as_ref().and_then(Reader::end).unwrap_or_default());
+        source.patience = FIRST_PATIENCE;
+        self.applier.apply(records.records).await?;
+        read.transpose().map(drop).map_err(|error| ResyncError::from(error).into())
+    }
+
+    fn open(&self, source: &mut Source) -> Result<(), ReplicaError> {
+        self.shared.waiters().expect_other_writers();
+        (source.reader, source.check) = (Some(self.reader()?), None);
+        Ok(())
+    }
+
+    fn reader(&self) -> Result<Reader, ReplicaError> {
+        let config =
+            ReaderConfig { from: ReadFrom::Offset(self.applier.next()), follow: true, ..ReaderConfig::default() };
+        Ok(self.shared.client.reader(self.shared.log(), config)?)
+    }
+
+    fn request_checkpoint(&mut self) {
+        let (records, bytes) = self.applier.since_checkpoint;
+        if self.checkpoints.is_some_and(|policy| records >= policy.records || bytes >= policy.bytes) {
+            self.applier.since_checkpoint = (0, 0);
+            self.shared.checkpoint_due.notify_one();
+        }
+    }
+}
+
+/// Source of the records of other writers.
+struct Source {
+    /// `None` while this replica is the only writer.
+    reader: Option<Reader>,
+    /// A new reader is opened if the state is still at this offset after this pause.
+    check: Option<(BoxFuture<'static, ()>, Offset)>,
+    patience: Duration,
+}

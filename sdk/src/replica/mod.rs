@@ -1,0 +1,331 @@
+//! Replicated state machines.
+//!
+//! ```text
+//!   propose ─▶ Proposer ═▶ the log ═▶ Follower ─▶ Applier ─▶ state ◀─ read, peek
+//!      ▲          │ offsets                          │ outputs  ├─▶ checkpoints
+//!      └──────────┴───────────── Waiters ◀───────────┘          └─▶ comparison
+//! ```
+//!
+//! Every replica is a client of the log, and knows no other replica. Any number of them may propose.
+
+mod applier;
+mod barriers;
+mod blocking;
+mod builder;
+mod checkpointing;
+mod comparison;
+mod follower;
+mod leadership;
+mod machine;
+mod progress;
+mod proposer;
+mod state_lock;
+mod waiters;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use quipu_protocol::environment::{Environment, Task};
+use quipu_protocol::{Checkpoint, LogId, LogName, Offset};
+use tokio::sync::{Notify, Semaphore, SetOnce, watch};
+
+pub use builder::ReplicaBuilder;
+pub use checkpointing::CheckpointPolicy;
+pub use comparison::StateDivergence;
+pub use leadership::Leadership;
+pub use machine::{BoxError, Image, StateMachine, View};
+pub use progress::Progress;
+
+use crate::election::LeaseState;
+use crate::{Client, LogError, LogRef, Lost, ProducerConfig, ProposeError, ReplicaError, ResyncConfig};
+use barriers::SharedCalls;
+use proposer::Proposer;
+use state_lock::{Locked, StateLock};
+use waiters::Waiters;
+
+/// Largest number of a replica's batches that are sent and not applied yet.
+const MAX_BATCHES: u8 = 64;
+
+/// A copy of a [`StateMachine`] that follows its log; see [`Client::replica`]. Cheap to clone. It stops
+/// when the last clone and the last [`Leadership`] are dropped.
+pub struct Replica<M: StateMachine> {
+    inner: Arc<Inner<M>>,
+}
+
+struct Inner<M: StateMachine> {
+    shared: Arc<Shared<M>>,
+    proposer: Proposer<M>,
+    tasks: Mutex<Vec<Task>>,
+}
+
+/// State that the handles and the tasks of a replica share.
+struct Shared<M: StateMachine> {
+    client: Client,
+    log: LogName,
+    log_id: LogId,
+    producer: ProducerConfig,
+    resync: ResyncConfig,
+    view: StateLock<View<M>>,
+    /// Highest offset that the state has reached. The state itself goes back if the checkpoint that it
+    /// restores is deleted, and an older one is left. No read sees that.
+    applied: watch::Sender<Offset>,
+    /// Highest end of the log in any response.
+    known_end: AtomicU64,
+    /// Wakes the follower after an acknowledgement or a barrier.
+    news: Notify,
+    waiters: Mutex<Waiters<M::Output>>,
+    /// [`MAX_BATCHES`] permits.
+    batches: Arc<Semaphore>,
+    /// Time of the request for a barrier, and its end.
+    barriers: SharedCalls<Result<(Duration, Offset), LogError>>,
+    progress: watch::Sender<Progress>,
+    /// Notified for each new receiver of the progress.
+    watched: Notify,
+    /// Monotonic time before which the state includes everything that was acknowledged.
+    current_at_micros: AtomicU64,
+    /// Offset at which a checkpoint was last restored, written or not needed.
+    checkpointed: AtomicU64,
+    checkpoint_due: Notify,
+    /// One permit, for the checkpoint that is being written.
+    upload: Semaphore,
+    divergence: SetOnce<StateDivergence>,
+    leases: Mutex<Vec<Weak<LeaseState>>>,
+    is_closing: AtomicBool,
+    stopped: SetOnce<ReplicaError>,
+}
+
+impl<M: StateMachine> Replica<M> {
+    /// Appends `command` as the value of a record, and returns the output of its `apply`. By then it is on
+    /// stable storage on a majority of the log's replicas, and applied here.
+    ///
+    /// A command is appended at most once. Concurrent commands share batches, in no promised order. If
+    /// the cluster does not answer, the call waits until the outcome is known. If the future is dropped,
+    /// the command may still be appended.
+    ///
+    /// # Errors
+    /// The command was not appended and never will be, unless the error is
+    /// [`OutputLost`](ProposeError::OutputLost) or [`OutcomeUnknown`](ProposeError::OutcomeUnknown).
+    pub async fn propose(&self, command: impl Into<Bytes>) -> Result<M::Output, ProposeError> {
+        self.inner.proposer.propose(None, command.into()).await
+    }
+
+    /// Same as [`propose`](Self::propose), but only if the log ends at `expected`. With the
+    /// [`next_offset`](View::next_offset) of a read, the command is applied to exactly the state that was
+    /// read, or fails with [`ProposeError::OffsetMismatch`].
+    pub async fn propose_at(&self, expected: Offset, command: impl Into<Bytes>) -> Result<M::Output, ProposeError> {
+        self.inner.proposer.propose(Some(expected), command.into()).await
+    }
+
+    /// Calls `look` with a state that includes every command that was acknowledged anywhere before this
+    /// call. Costs one [barrier](Client::barrier), which concurrent reads share.
+    ///
+    /// `look` runs on the caller's task, and commands wait for it.
+    pub async fn read<T>(&self, look: impl FnOnce(&View<M>) -> T) -> Result<T, ReplicaError> {
+        self.inner.shared.barrier().await?;
+        self.peek(look).await
+    }
+
+    /// Calls `look` with the local state, which may lack recent commands of other replicas. Sends no
+    /// request, but waits for an `apply` or a `restore` that is running.
+    ///
+    /// # Errors
+    /// Only if the replica has stopped in the middle of a change. Otherwise a stopped replica keeps its
+    /// last state.
+    pub async fn peek<T>(&self, look: impl FnOnce(&View<M>) -> T) -> Result<T, ReplicaError> {
+        let view = self.inner.shared.valid_view().await?;
+        Ok(look(&view))
+    }
+
+    /// Returns the progress, and its changes. While the receiver exists, a live replica reports four times
+    /// a second, and requests one barrier a second.
+    pub fn progress(&self) -> watch::Receiver<Progress> {
+        let shared = &self.inner.shared;
+        shared.report_lag();
+        let progress = shared.progress.subscribe();
+        shared.watched.notify_one();
+        progress
+    }
+
+    /// Waits until the replica is [live](Progress::Live).
+    pub async fn caught_up(&self) -> Result<(), ReplicaError> {
+        let shared = &self.inner.shared;
+        let mut progress = shared.progress.subscribe();
+        let live = async { drop(progress.wait_for(|progress| matches!(progress, Progress::Live { .. })).await) };
+        shared.unless_stopped(live).await
+    }
+
+    /// Waits until the replica has stopped, and returns the reason.
+    pub async fn stopped(&self) -> ReplicaError {
+        self.inner.shared.stopped.wait().await.clone()
+    }
+
+    /// Waits until another replica is found to have another state at the same offset. That is also logged
+    /// as an error. Both replicas continue. The later one finds it at once, the other one at its next
+    /// [comparison](ReplicaBuilder::compare_every).
+    pub async fn diverged(&self) -> StateDivergence {
+        self.inner.shared.divergence.wait().await.clone()
+    }
+
+    /// Writes a checkpoint of the local state, once the replica is live. Commands are applied meanwhile.
+    /// Returns the log's newest checkpoint instead if that includes as much. Dropping the future does not
+    /// end the upload.
+    ///
+    /// # Errors
+    /// [`CheckpointError::OtherUpload`](crate::CheckpointError::OtherUpload) while another one is being
+    /// written, and for up to 2 minutes after its writer has died.
+    pub async fn checkpoint(&self) -> Result<Checkpoint, ReplicaError> {
+        let shared = &self.inner.shared;
+        self.caught_up().await?;
+        loop {
+            if let Some(written) = shared.checkpoint(None).await? {
+                return Ok(written);
+            }
+            if let Some(newest) = shared.client.checkpoints(shared.log()).list().await?.pop() {
+                return Ok(newest);
+            }
+        }
+    }
+
+    /// Stops the replica, for all clones. It resigns a leadership, waits for proposals that were sent, and
+    /// aborts a checkpoint, each for up to `request_timeout`. The state is not changed after this call.
+    pub async fn close(&self) {
+        let shared = &self.inner.shared;
+        let (clock, limit) = (&shared.environment().clock, shared.client.cluster().config.request_timeout);
+        shared.is_closing.store(true, Ordering::SeqCst);
+        let leases: Vec<_> = lock(&shared.leases).iter().filter_map(Weak::upgrade).collect();
+        // A release that fails is retried in the background.
+        let _ = clock.timeout(limit, join_all(leases.iter().map(|lease| lease.resign()))).await;
+        let _idle = clock.timeout(limit, shared.batches.acquire_many(MAX_BATCHES.into())).await;
+        shared.stop(ReplicaError::Closed);
+        let tasks = std::mem::take(&mut *lock(&self.inner.tasks));
+        join_all(tasks.into_iter().map(Task::abort)).await;
+        drop(shared.view.read().await);
+        let _ = clock.timeout(limit, shared.upload.acquire()).await;
+    }
+
+    /// The log, with its id.
+    pub fn log(&self) -> LogRef<'_> {
+        self.inner.shared.log()
+    }
+}
+
+impl<M: StateMachine> Clone for Replica<M> {
+    fn clone(&self) -> Self {
+        Self { inner: Arc::clone(&self.inner) }
+    }
+}
+
+impl<M: StateMachine> Drop for Inner<M> {
+    fn drop(&mut self) {
+        self.shared.stop(ReplicaError::Closed);
+    }
+}
+
+impl<M: StateMachine> Shared<M> {
+    fn log(&self) -> LogRef<'_> {
+        LogRef::new(&self.log, self.log_id)
+    }
+
+    fn environment(&self) -> &Environment {
+        &self.client.cluster().environment
+    }
+
+    fn now(&self) -> Duration {
+        self.client.cluster().now()
+    }
+
+    fn waiters(&self) -> MutexGuard<'_, Waiters<M::Output>> {
+        lock(&self.waiters)
+    }
+
+    fn known_end(&self) -> Offset {
+        Offset::new(self.known_end.load(Ordering::Acquire))
+    }
+
+    fn raise_known_end(&self, end: Offset) {
+        self.known_end.fetch_max(end.get(), Ordering::AcqRel);
+    }
+
+    /// Lets the follower know that the log has records up to `end`.
+    fn on_end(&self, end: Offset) {
+        self.raise_known_end(end);
+        self.news.notify_one();
+    }
+
+    /// Requests the barriers that reads wait for.
+    async fn request_barriers(self: Arc<Self>) {
+        let request = || async {
+            let requested_at = self.now();
+            Ok((requested_at, self.client.barrier(self.log()).await?.end))
+        };
+        self.barriers.serve(request).await;
+    }
+
+    /// Waits until the state includes everything that was acknowledged before the call.
+    async fn barrier(&self) -> Result<(), ReplicaError> {
+        let (requested_at, end) = self.unless_stopped(self.barriers.join()).await??;
+        self.apply_until(end).await?;
+        self.on_current_at(requested_at);
+        Ok(())
+    }
+
+    /// Waits until the records before `end` are applied.
+    async fn apply_until(&self, end: Offset) -> Result<(), ReplicaError> {
+        if *self.applied.borrow() >= end {
+            return Ok(());
+        }
+        self.on_end(end);
+        let mut applied = self.applied.subscribe();
+        self.unless_stopped(async { drop(applied.wait_for(|next| *next >= end).await) }).await
+    }
+
+    fn on_applied(&self, next: Offset) {
+        self.applied.send_modify(|highest| *highest = next.max(*highest));
+    }
+
+    /// Locks the state for a read. After an interrupted restore, waits for the next one.
+    async fn valid_view(&self) -> Result<Locked<View<M>>, ReplicaError> {
+        loop {
+            let view = self.view.read().await;
+            if view.is_valid && view.next >= *self.applied.borrow() {
+                return Ok(view);
+            }
+            let mut applied = self.applied.subscribe();
+            drop(view);
+            let _ = self.unless_stopped(applied.changed()).await?;
+        }
+    }
+
+    async fn unless_stopped<T>(&self, future: impl Future<Output = T>) -> Result<T, ReplicaError> {
+        tokio::select! {
+            biased;
+            reason = self.stopped.wait() => Err(reason.clone()),
+            output = future => Ok(output),
+        }
+    }
+
+    /// Makes `lease` end with this replica.
+    fn add_lease(&self, lease: &Arc<LeaseState>) {
+        let mut leases = lock(&self.leases);
+        leases.retain(|lease| lease.strong_count() > 0);
+        leases.push(Arc::downgrade(lease));
+        self.stopped.get().inspect(|reason| lease.end(Lost::Stopped((*reason).clone())));
+    }
+
+    /// Stops the replica. The first reason stays.
+    fn stop(&self, reason: ReplicaError) {
+        if self.stopped.set(reason.clone()).is_err() {
+            return;
+        }
+        lock(&self.leases).iter().filter_map(Weak::upgrade).for_each(|lease| lease.end(Lost::Stopped(reason.clone())));
+        self.progress.send_replace(Progress::Stopped(reason));
+        self.waiters().stop();
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
