@@ -107,6 +107,9 @@ impl ClientCommand {
                 resync::run(arguments, &connection.following_client(environment)?, environment).await
             }
             Command::Resync(arguments) => resync::run(arguments, &client()?, environment).await,
+            Command::Writer(command @ writer::WriterCommand::Watch(_)) => {
+                command.run(&connection.following_client(environment)?).await
+            }
             Command::Writer(command) => command.run(&client()?).await,
             Command::Group(command) => command.run(&client()?, environment).await,
             Command::Status(arguments) => status::run(&arguments, &client()?).await,

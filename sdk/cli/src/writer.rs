@@ -4,27 +4,33 @@ use std::io::Write as _;
 
 use clap::{Args, Subcommand};
 use quipu_output as output;
-use quipu_sdk::Client;
+use quipu_sdk::{Client, WriterEpoch, WriterError, WriterState};
 use serde::Serialize;
 
 use super::failure::Failure;
+use super::stdout;
 use crate::log_argument::{self, LogArgument};
 
-/// Acquire a log's writer epoch, or show its holder.
+/// Acquire a log's writer epoch, or show or watch its holder.
 #[derive(Debug, Subcommand)]
 pub(crate) enum WriterCommand {
     Acquire(AcquireArguments),
     Show(ShowArguments),
+    Watch(WatchArguments),
 }
 
 /// Acquire a new writer epoch of a log, and fence all former holders.
 ///
 /// Prints the new epoch and the log's end at that moment. Appends under older epochs are rejected
 /// from then on. To append under the new epoch, pass it to quipu append --epoch.
+///
+/// This also deposes a leader that was elected in a campaign. Its appends are rejected at once, but
+/// it may answer reads for up to one session timeout. A candidate can then take the epoch back.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   quipu writer acquire accounts --holder db-2
+  quipu writer acquire accounts --holder db-2 --if-epoch 3
   quipu writer acquire accounts --holder db-2 --json      {\"epoch\":4,\"end\":1207}")]
 pub(crate) struct AcquireArguments {
     #[arg(help = log_argument::HELP)]
@@ -32,6 +38,10 @@ pub(crate) struct AcquireArguments {
     /// Name of the new holder: 1 to 256 bytes. Fenced writers see it in their errors.
     #[arg(long, value_name = "NAME")]
     holder: String,
+    /// Acquire only if the log's writer epoch is still this one; 0 stands for none. Otherwise nothing
+    /// is changed, and the exit code is 1. Default: acquire in any case.
+    #[arg(long, value_name = "EPOCH")]
+    if_epoch: Option<u64>,
     /// Id of this acquisition: 32 hexadecimal digits. If the call is repeated with the same id, for
     /// example after a crash, it returns the first result and fences nobody. A log remembers the
     /// last 64 ids. Default: random.
@@ -52,26 +62,54 @@ pub(crate) struct ShowArguments {
     json: bool,
 }
 
+/// Print the holder of a log's writer epoch, and each change.
+///
+/// Prints the epoch, its holder, and if that is the leader. A leader was elected in a campaign, has
+/// not resigned, and its session is alive. Changes that follow each other quickly may be printed as
+/// one. Runs until it is stopped, and continues after elections and failures of nodes.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quipu writer watch accounts
+  quipu writer watch accounts --json      {\"epoch\":4,\"holder\":\"db-2\",\"is_leader\":true}")]
+pub(crate) struct WatchArguments {
+    #[arg(help = log_argument::HELP)]
+    name: String,
+    /// Print one line of JSON for each change.
+    #[arg(long)]
+    json: bool,
+}
+
 impl WriterCommand {
     pub(crate) async fn run(self, client: &Client) -> Result<(), Failure> {
         match self {
             Self::Acquire(arguments) => acquire(arguments, client).await,
             Self::Show(arguments) => show(&arguments, client).await,
+            Self::Watch(arguments) => stdout::unless_closed(watch(&arguments, client)).await,
         }
     }
 }
 
 async fn acquire(arguments: AcquireArguments, client: &Client) -> Result<(), Failure> {
     let log: LogArgument = arguments.name.parse()?;
-    let acquired = match &arguments.request_id {
-        None => client.acquire_writer(&log, &arguments.holder).await?,
-        Some(hex) => {
-            let request_id = bytes_of(hex).ok_or_else(|| {
-                Failure::Usage(format!("invalid --request-id {hex:?}: expected 32 hexadecimal digits"))
-            })?;
-            client.acquire_writer(&log, &arguments.holder).request_id(&request_id).await?
+    let mut request = client.acquire_writer(&log, &arguments.holder);
+    if let Some(hex) = &arguments.request_id {
+        let request_id = bytes_of(hex)
+            .ok_or_else(|| Failure::Usage(format!("invalid --request-id {hex:?}: expected 32 hexadecimal digits")))?;
+        request = request.request_id(&request_id);
+    }
+    if let Some(epoch) = arguments.if_epoch {
+        request = request.if_epoch(WriterEpoch::new(epoch));
+    }
+    let acquired = request.await.map_err(|error| match (error, arguments.if_epoch) {
+        (WriterError::EpochMismatch { current, holder }, Some(expected)) => {
+            let held = if holder.is_empty() { String::new() } else { format!(" (held by {holder:?})") };
+            Failure::Refused(format!(
+                "the writer epoch of {log} is {current}{held}, and not {expected}: nothing was acquired"
+            ))
         }
-    };
+        (error, _) => Failure::from(error),
+    })?;
     let (epoch, end) = (acquired.epoch.get(), acquired.end.get());
     if arguments.json {
         output::print_json(&JsonAcquired { epoch, end })?;
@@ -106,6 +144,20 @@ async fn show(arguments: &ShowArguments, client: &Client) -> Result<(), Failure>
     Ok(())
 }
 
+async fn watch(arguments: &WatchArguments, client: &Client) -> Result<(), Failure> {
+    let log: LogArgument = arguments.name.parse()?;
+    let (mut changes, mut output) = (client.watch_writer(&log), std::io::stdout());
+    loop {
+        let WriterState { epoch, holder, is_leader } = changes.next().await?;
+        match (epoch.get(), is_leader) {
+            (epoch, _) if arguments.json => output::print_json(&JsonState { epoch, holder: &holder, is_leader })?,
+            (0, _) => writeln!(output, "{log} has no writer epoch yet")?,
+            (epoch, true) => writeln!(output, "{holder} holds writer epoch {epoch} of {log}, and is its leader")?,
+            (epoch, false) => writeln!(output, "{holder} holds writer epoch {epoch} of {log}, which has no leader")?,
+        }
+    }
+}
+
 /// Parses 32 hexadecimal digits.
 fn bytes_of(hex: &str) -> Option<[u8; 16]> {
     let is_hex = hex.len() == 32 && hex.bytes().all(|digit| digit.is_ascii_hexdigit());
@@ -125,6 +177,13 @@ struct JsonWriter<'a> {
     acquired_at_ms: i64,
     start: u64,
     end: u64,
+}
+
+#[derive(Serialize)]
+struct JsonState<'a> {
+    epoch: u64,
+    holder: &'a str,
+    is_leader: bool,
 }
 
 #[cfg(test)]

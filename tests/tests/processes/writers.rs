@@ -11,7 +11,7 @@ use quipu_sdk::{
 };
 use quipu_tests::{Cluster, Ledger, TIMEOUT, eventually};
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
 /// Time for which primaries compete. `QUIPU_FIGHT_SECONDS` changes it.
 const DURATION: Duration = Duration::from_secs(15);
@@ -116,6 +116,43 @@ async fn repeated_acquisition_returns_its_first_answer() {
     cluster.quipu(["writer", "show", "nowhere"]).is_refused().await.complains_of("there is no log nowhere");
     let shown = cluster.quipu(["writer", "show", "accounts", "--json"]).succeeds().await.json();
     assert_eq!((&shown["epoch"], &shown["holder"]), (&2.into(), &"db-2".into()), "{shown}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn conditional_acquisition_needs_the_present_epoch() {
+    let cluster = Cluster::start(1).await;
+    cluster.quipu(["log", "create", "accounts"]).succeeds().await;
+    let acquire = |holder, epoch| {
+        cluster.quipu(["writer", "acquire", "accounts", "--holder", holder, "--if-epoch", epoch, "--json"])
+    };
+    acquire("db-1", "1").is_refused().await.complains_of("the writer epoch of accounts is 0, and not 1");
+    acquire("db-1", "0").succeeds().await.prints("{\"epoch\":1,\"end\":0}\n");
+    acquire("db-2", "0").is_refused().await.complains_of("is 1 (held by \"db-1\"), and not 0");
+    acquire("db-2", "1").succeeds().await.prints("{\"epoch\":2,\"end\":0}\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_prints_each_writer_and_the_end_of_a_leadership() {
+    let cluster = Cluster::start(1).await;
+    let log = cluster.create("accounts").await;
+    let mut watch = cluster.quipu(["writer", "watch", "accounts", "--json"]).spawn();
+    let mut printed = BufReader::new(watch.stdout.take().expect("a pipe")).lines();
+    let mut next = async || {
+        let line = tokio::time::timeout(TIMEOUT, printed.next_line()).await.expect("the watch prints a change");
+        line.expect("a pipe").expect("a line")
+    };
+    assert_eq!(next().await, r#"{"epoch":0,"holder":"","is_leader":false}"#);
+    cluster.client().acquire_writer(&log, "db-1").await.expect("the epoch");
+    assert_eq!(next().await, r#"{"epoch":1,"holder":"db-1","is_leader":false}"#);
+    let lease = cluster.client().campaign(&log, "db-2").await.expect("the only candidate wins");
+    assert_eq!(next().await, r#"{"epoch":2,"holder":"db-2","is_leader":true}"#);
+    lease.resign().await.expect("the lease is released");
+    assert_eq!(next().await, r#"{"epoch":2,"holder":"db-2","is_leader":false}"#);
+
+    drop(printed);
+    let ended = tokio::time::timeout(TIMEOUT, watch.wait()).await.expect("it ends without a reader");
+    assert_eq!(ended.expect("a child can be awaited").code(), Some(0));
+    cluster.quipu(["writer", "watch", "nowhere"]).is_refused().await.complains_of("there is no log nowhere");
 }
 
 #[tokio::test(flavor = "multi_thread")]
