@@ -6,7 +6,8 @@ use std::io;
 
 use quipu_sdk::{
     AlterLogError, AppendError, CheckpointError, ConfigError, CreateLogError, CursorError, DeleteLogError, GroupError,
-    LogError, NameError, ReadError, RequestError, ResyncError, SendError, TrimError, WriterError,
+    LogError, NameError, ProposeError, ReadError, ReplicaError, RequestError, ResyncError, SendError, TrimError,
+    WriterError,
 };
 
 /// Exit codes of failures. Scripts rely on them.
@@ -211,6 +212,18 @@ impl From<SendError> for Failure {
 
 impl From<AppendError> for Failure {
     fn from(error: AppendError) -> Self {
+        Self::from_change(&error, error.is_retryable(), error.has_no_side_effects())
+    }
+}
+
+impl From<ReplicaError> for Failure {
+    fn from(error: ReplicaError) -> Self {
+        Self::from_change(&error, error.is_retryable(), error.has_no_side_effects())
+    }
+}
+
+impl From<ProposeError> for Failure {
+    fn from(error: ProposeError) -> Self {
         Self::from_change(&error, error.is_retryable(), error.has_no_side_effects())
     }
 }

@@ -29,6 +29,19 @@ async fn benchmark_of_many_logs_deletes_only_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn replica_benchmark_measures_every_pair_and_leaves_no_logs() {
+    let cluster = Cluster::start(1).await;
+    let bench =
+        cluster.quipu(["bench", "replica", "--pairs=2", "--duration=20ms", "--replicas=3", "--proposers=2", "--json"]);
+    let result = bench.succeeds().await.json();
+    for calls in ["writes", "reads"] {
+        assert_eq!(result[calls]["pairs"].as_array().map(Vec::len), Some(2), "{result}");
+        assert!(result[calls]["replica"]["per_second"].as_f64().is_some_and(|rate| rate > 0.0), "{result}");
+    }
+    assert!(cluster.client().list_logs().await.expect("the logs").is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn report_is_one_page_with_every_point_and_leaves_no_logs() {
     let cluster = Cluster::start(1).await;
     let file = cluster.directory().join("report.html");

@@ -1,9 +1,10 @@
-//! `quipu bench append`, `read`, `logs` and `report`, and the calculations of all benchmarks.
+//! `quipu bench append`, `read`, `logs`, `replica` and `report`, and the calculations of all benchmarks.
 
 mod append;
 mod latency;
 mod logs;
 mod read;
+mod replica;
 mod report;
 mod values;
 
@@ -17,6 +18,7 @@ pub use self::append::AppendArguments;
 pub use self::latency::Latencies;
 pub use self::logs::LogsArguments;
 pub use self::read::ReadArguments;
+pub use self::replica::ReplicaArguments;
 pub use self::report::ReportArguments;
 use crate::connection::ConnectionArguments;
 use crate::failure::Failure;
@@ -63,6 +65,20 @@ pub fn logs<'a>(
     environment: &'a Environment,
 ) -> LocalBoxFuture<'a, Result<(), Failure>> {
     Box::pin(async move { logs::run(&arguments, &connection.client(environment)?, environment).await })
+}
+
+/// Compares the calls of a replicated map with plain ones, and prints the result.
+///
+/// Boxed for the reason that [`ClientCommand::run`](crate::ClientCommand::run) names.
+///
+/// # Errors
+/// [`Failure`] of the first request that fails.
+pub fn replica<'a>(
+    arguments: ReplicaArguments,
+    connection: &'a ConnectionArguments,
+    environment: &'a Environment,
+) -> LocalBoxFuture<'a, Result<(), Failure>> {
+    Box::pin(async move { replica::run(&arguments, connection, environment).await })
 }
 
 /// Measures appends under several loads, and writes a page with charts.

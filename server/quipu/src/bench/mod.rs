@@ -4,12 +4,12 @@ mod disk;
 mod failover;
 
 use clap::Subcommand;
-use quipu_cli::bench::{self, AppendArguments, LogsArguments, ReadArguments, ReportArguments};
+use quipu_cli::bench::{self, AppendArguments, LogsArguments, ReadArguments, ReplicaArguments, ReportArguments};
 use quipu_cli::connection::ConnectionArguments;
 use quipu_cli::failure::Failure;
 use quipu_sdk::Environment;
 
-/// Measure appends, reads, many logs, failovers and disks.
+/// Measure appends, reads, many logs, replicated state, failovers and disks.
 ///
 /// The speed of the disks limits that of the cluster: compare with `quipu bench disk` on each node.
 #[derive(Debug, Subcommand)]
@@ -17,6 +17,7 @@ pub(crate) enum BenchCommand {
     Append(AppendArguments),
     Read(ReadArguments),
     Logs(LogsArguments),
+    Replica(ReplicaArguments),
     Report(ReportArguments),
     Failover(failover::FailoverArguments),
     Disk(disk::DiskArguments),
@@ -28,6 +29,7 @@ impl BenchCommand {
             Self::Append(arguments) => bench::append(arguments, connection, environment).await,
             Self::Read(arguments) => bench::read(arguments, connection, environment).await,
             Self::Logs(arguments) => bench::logs(arguments, connection, environment).await,
+            Self::Replica(arguments) => bench::replica(arguments, connection, environment).await,
             Self::Report(arguments) => bench::report(arguments, connection, environment).await,
             Self::Failover(arguments) => failover::run(arguments, environment).await,
             Self::Disk(arguments) => disk::run(&arguments, environment),
