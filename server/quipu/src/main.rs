@@ -102,7 +102,9 @@ impl Arguments {
         let command = command.mut_subcommand("config", |config| {
             ["check", "show"].iter().fold(hide(config), |config, name| config.mut_subcommand(name, hide))
         });
-        command.mut_subcommand("bench", |bench| bench.mut_subcommand("disk", hide).mut_subcommand("failover", hide))
+        command.mut_subcommand("bench", |bench| {
+            ["disk", "failover", "takeover"].iter().fold(bench, |bench, name| bench.mut_subcommand(name, hide))
+        })
     }
 }
 

@@ -34,7 +34,7 @@ fn page() -> String {
 }
 
 fn write_subcommands(page: &mut String, parent: &str, command: &Command) {
-    for subcommand in command.get_subcommands() {
+    for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
         let name = format!("{parent} {}", subcommand.get_name());
         let shown = subcommand.clone().mut_args(|argument| {
             let hidden = argument.is_hide_set() || argument.is_global_set();

@@ -76,6 +76,7 @@ fn help_lists_connection_options_only_for_commands_that_connect() {
         &["config", "show"],
         &["bench", "disk"],
         &["bench", "failover"],
+        &["bench", "takeover"],
     ] {
         let text = help(&[command, &["--help"]].concat());
         assert!(!text.contains("--bootstrap") && !text.contains("--timeout"), "{text}");

@@ -60,3 +60,25 @@ async fn writer_of_the_failover_benchmark_outlives_its_leader() {
     let result = Command::new(["bench", "failover", "--rounds=1", "--json", &directory, &port]).succeeds().await.json();
     assert!(result["rounds"] == 1 && result["signal"] == "SIGKILL", "{result}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn standby_takes_over_from_a_program_that_is_killed_with_a_node() {
+    let result = takeover(&["--rounds=2", "--session-ms=1000"]).await;
+    assert!(result["rounds"] == 2 && result["takeover_ms"].is_object(), "{result}");
+    assert!(result["leadership_changes"].as_u64().is_some_and(|changes| changes >= 2), "{result}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leadership_outlives_the_leaders_of_its_coordinator() {
+    // The session is longer than the pauses of a busy machine.
+    let result = takeover(&["--kill=node", "--rounds=3", "--session-ms=2000"]).await;
+    assert!(result["rounds"] == 3 && result["leadership_changes"] == 0, "{result}");
+}
+
+async fn takeover(arguments: &[&str]) -> serde_json::Value {
+    let scratch = Cluster::of(3).prepare();
+    let directory = format!("--data-dir={}", scratch.directory().join("bench").display());
+    let port = format!("--base-port={}", scratch.ports().first());
+    let fixed = ["bench", "takeover", "--json", directory.as_str(), port.as_str()];
+    Command::new(fixed.iter().chain(arguments)).succeeds().await.json()
+}

@@ -6,25 +6,19 @@
 //! ```
 
 use std::io::Write as _;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use quipu_cli::bench::{Latencies, progress_bar};
 use quipu_cli::failure::Failure;
-use quipu_cli::signals::Signals;
 use quipu_output::{self as output, counted};
-use quipu_sdk::{
-    Client, ClientConfig, Environment, LogConfig, LogName, NodeId, Offset, Producer, ProducerConfig, ReplicaState,
-};
+use quipu_sdk::{Client, ClientConfig, Environment, LogConfig, LogName, NodeId, Offset, Producer, ProducerConfig};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::local_cluster::{Directory, LocalCluster, LocalClusterConfig, free_ports};
+use super::cluster::{ClusterArguments, NODES, TIMEOUT, leader_of_all, restart};
+use crate::local_cluster::LocalCluster;
 
-const NODES: u16 = 3;
-/// Time limit for the start of a node, and for a round.
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for which the writer appends before the signal, and at least after it.
 const WRITING_TIME: Duration = Duration::from_millis(300);
 /// Pause between two checks of the replicas.
@@ -47,14 +41,8 @@ pub(crate) struct FailoverArguments {
     /// Number of failovers, from 1 to 10000.
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     rounds: u64,
-    /// Directory for the nodes' data (1.5 GiB) and logs, which must be empty or missing. It is not
-    /// removed. Default: a temporary directory, which is removed after success.
-    #[arg(long, value_name = "DIRECTORY")]
-    data_dir: Option<PathBuf>,
-    /// Port of the first node, from 1 to 65533. Default: the first of three consecutive free ports
-    /// from 7101 on.
-    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65_533))]
-    base_port: Option<u16>,
+    #[command(flatten)]
+    cluster: ClusterArguments,
     /// Print one line of JSON.
     #[arg(long)]
     json: bool,
@@ -82,17 +70,8 @@ impl Fault {
 }
 
 pub(super) async fn run(arguments: FailoverArguments, environment: &Environment) -> Result<(), Failure> {
-    let mut signals = Signals::listen().map_err(|error| Failure::system("listen for Ctrl-C", &error))?;
-    let mut directory = Directory::new(arguments.data_dir.clone(), "bench")?;
-    let waits = tokio::select! {
-        biased;
-        _ = signals.next() => return Err(Failure::Refused("stopped before the last round".to_owned())),
-        waits = measure(&arguments, directory.path.clone(), environment) => waits,
-    };
-    // After a failure, the nodes' logs are kept: they contain the cause.
-    directory.temporary &= waits.is_ok();
-    let path = directory.path.display();
-    let waits = waits.map_err(|failure| failure.context(format_args!("the benchmark failed (see {path}/*.log)")))?;
+    let measuring = async |cluster: LocalCluster| measure(&arguments, cluster, environment).await;
+    let waits = arguments.cluster.run(environment, measuring).await?;
 
     let (_, signal) = arguments.signal.signal();
     if arguments.json {
@@ -108,23 +87,10 @@ pub(super) async fn run(arguments: FailoverArguments, environment: &Environment)
 
 async fn measure(
     arguments: &FailoverArguments,
-    data_directory: PathBuf,
+    cluster: LocalCluster,
     environment: &Environment,
 ) -> Result<Latencies, Failure> {
-    let base_port = match arguments.base_port {
-        Some(port) => port,
-        None => free_ports(NODES, environment).await?,
-    };
-    let program = std::env::current_exe().map_err(|error| Failure::system("find the quipu binary", &error))?;
-    let config = LocalClusterConfig {
-        program,
-        nodes: NODES,
-        data_directory,
-        base_port,
-        base_http_port: None,
-        arguments: Vec::new(),
-    };
-    let mut bench = Bench::start(LocalCluster::new(config, environment.clone())?, environment).await?;
+    let mut bench = Bench::start(cluster, environment).await?;
     let (mut waits, bar) = (Latencies::new()?, progress_bar(arguments.rounds, "rounds"));
     for round in 1..=arguments.rounds {
         let wait = environment.clock.timeout(TIMEOUT, bench.round(arguments.signal)).await;
@@ -148,14 +114,7 @@ struct Bench<'a> {
 }
 
 impl<'a> Bench<'a> {
-    async fn start(mut cluster: LocalCluster, environment: &'a Environment) -> Result<Self, Failure> {
-        cluster.addresses_are_free().await?;
-        for node in cluster.nodes() {
-            cluster.start(node)?;
-        }
-        for node in cluster.nodes() {
-            cluster.wait_until_serving(node, TIMEOUT).await?;
-        }
+    async fn start(cluster: LocalCluster, environment: &'a Environment) -> Result<Self, Failure> {
         let client = Client::new(ClientConfig::new(cluster.addresses()), environment.clone())?;
         let log: LogName = "bench".parse()?;
         client.create_log(&log, LogConfig::default()).await?;
@@ -165,7 +124,7 @@ impl<'a> Bench<'a> {
 
     /// Fails the leader once, and returns the time of the slowest append.
     async fn round(&mut self, fault: Fault) -> Result<Duration, Failure> {
-        let leader = self.leader_of_all().await?;
+        let leader = self.wait_for_followers().await?;
         self.write().await?;
         self.cluster.signal(leader, fault.signal().0)?;
         let mut slowest = self.write().await?;
@@ -173,18 +132,14 @@ impl<'a> Bench<'a> {
         while fault == Fault::Term && self.client.describe_log(&self.log).await?.leader.is_none_or(|it| it == leader) {
             slowest = slowest.max(self.write().await?);
         }
-        self.cluster.kill(leader).await?;
-        self.cluster.start(leader)?;
-        self.cluster.wait_until_serving(leader, TIMEOUT).await?;
+        restart(&mut self.cluster, leader).await?;
         Ok(slowest)
     }
 
     /// Waits until all replicas have all records, and returns their leader.
-    async fn leader_of_all(&self) -> Result<NodeId, Failure> {
+    async fn wait_for_followers(&self) -> Result<NodeId, Failure> {
         loop {
-            let log = self.client.describe_log(&self.log).await?;
-            let all_follow = log.replicas.iter().all(|it| it.state == ReplicaState::Running && it.lag == 0);
-            if let Some(leader) = log.leader.filter(|_| all_follow) {
+            if let Some(leader) = leader_of_all(&self.client, &self.log).await? {
                 return Ok(leader);
             }
             self.environment.clock.sleep(CHECK_INTERVAL).await;

@@ -1,7 +1,9 @@
 //! `quipu bench`: benchmarks of clusters and disks.
 
+mod cluster;
 mod disk;
 mod failover;
+mod takeover;
 
 use clap::Subcommand;
 use quipu_cli::bench::{self, AppendArguments, LogsArguments, ReadArguments, ReplicaArguments, ReportArguments};
@@ -9,7 +11,7 @@ use quipu_cli::connection::ConnectionArguments;
 use quipu_cli::failure::Failure;
 use quipu_sdk::Environment;
 
-/// Measure appends, reads, many logs, replicated state, failovers and disks.
+/// Measure appends, reads, many logs, replicated state, failovers, takeovers and disks.
 ///
 /// The speed of the disks limits that of the cluster: compare with `quipu bench disk` on each node.
 #[derive(Debug, Subcommand)]
@@ -20,6 +22,9 @@ pub(crate) enum BenchCommand {
     Replica(ReplicaArguments),
     Report(ReportArguments),
     Failover(failover::FailoverArguments),
+    Takeover(takeover::TakeoverArguments),
+    #[command(hide = true)]
+    Candidate(takeover::candidate::CandidateArguments),
     Disk(disk::DiskArguments),
 }
 
@@ -32,6 +37,8 @@ impl BenchCommand {
             Self::Replica(arguments) => bench::replica(arguments, connection, environment).await,
             Self::Report(arguments) => bench::report(arguments, connection, environment).await,
             Self::Failover(arguments) => failover::run(arguments, environment).await,
+            Self::Takeover(arguments) => takeover::run(arguments, environment).await,
+            Self::Candidate(arguments) => Box::pin(takeover::candidate::run(arguments, environment)).await,
             Self::Disk(arguments) => disk::run(&arguments, environment),
         }
     }

@@ -1,7 +1,7 @@
 //! A cluster of real node processes on this machine.
 //!
-//! Starts, kills, awaits and stops `quipu serve` processes, for `quipu up`, `quipu demo` and
-//! `quipu bench failover`. Does not restart nodes: the caller decides that.
+//! Starts, kills, awaits and stops `quipu serve` processes, for `quipu up`, `quipu demo`,
+//! `quipu bench failover` and `takeover`. Does not restart nodes: the caller decides that.
 //!
 //! ```text
 //!   DIRECTORY/node-1      data of node 1, on 127.0.0.1:BASE_PORT; HTTP, if
