@@ -1,6 +1,6 @@
 //! Checkpoints together with the rest of a log: trims, time and snapshots.
 
-use quipu_protocol::Digest;
+use quipu_protocol::{CheckpointId, Digest};
 use stored::OnHolds;
 use stored::checkpoint_command::Action;
 use stored::log_command::Command;
@@ -19,12 +19,19 @@ impl Story {
     }
 
     fn begin(&mut self, offset: u64, request_id: u64) -> Result<u64, CheckpointRefusal> {
-        self.act(Action::Begin(stored::BeginUpload { offset, request_id, unless_checkpoint_from: None })).map(
-            |answer| match answer {
-                CheckpointAnswer::Running(id) => id.get(),
-                answer => panic!("{answer:?}"),
-            },
-        )
+        self.begin_as(stored::BeginUpload { offset, request_id, unless_checkpoint_from: None })
+    }
+
+    /// Begins an exclusive upload at the log's end, unless there is a checkpoint at or after `from`.
+    fn begin_exclusively(&mut self, from: u64, request_id: u64) -> Result<u64, CheckpointRefusal> {
+        self.begin_as(stored::BeginUpload { offset: 10, request_id, unless_checkpoint_from: Some(from) })
+    }
+
+    fn begin_as(&mut self, request: stored::BeginUpload) -> Result<u64, CheckpointRefusal> {
+        self.act(Action::Begin(request)).map(|answer| match answer {
+            CheckpointAnswer::Running(id) => id.get(),
+            answer => panic!("{answer:?}"),
+        })
     }
 
     /// Commits an upload while the log keeps two checkpoints.
@@ -118,6 +125,40 @@ fn upload_ends_without_renewals_or_when_eight_others_were_used_since() {
     assert_eq!(story.act(Action::Renew(2)), Err(CheckpointRefusal::Gone));
     story.pass(1);
     assert_eq!(story.log.checkpoints().running().iter().map(|id| id.get()).collect::<Vec<_>>(), [1, 9]);
+}
+
+#[test]
+fn exclusive_upload_is_refused_while_another_one_runs_but_may_be_repeated() {
+    let mut story = Story::new(RULES);
+    let other = |id| Err(CheckpointRefusal::OtherUpload(CheckpointId::new(id)));
+    assert_eq!([77, 77, 78].map(|request| story.begin_exclusively(10, request)), [Ok(1), Ok(1), other(1)]);
+    assert_eq!(story.begin(4, 0), Ok(2), "a plain upload is not refused");
+    story.act(Action::Abort(1)).unwrap();
+    assert_eq!(story.begin_exclusively(10, 78), other(2));
+    story.commit(2, false).unwrap();
+    assert_eq!(story.begin_exclusively(10, 78), Ok(3));
+}
+
+#[test]
+fn exclusive_upload_is_not_needed_if_a_checkpoint_is_recent_enough() {
+    let mut story = Story::new(RULES);
+    story.put(3, false);
+    story.put(5, false);
+    let not_needed = Err(CheckpointRefusal::NotNeeded(CheckpointId::new(2)));
+    assert_eq!([0, 5, 6].map(|from| story.begin_exclusively(from, 0)), [not_needed, not_needed, Ok(3)]);
+}
+
+#[test]
+fn exclusive_upload_ends_another_one_that_was_not_renewed_for_two_minutes() {
+    let mut story = Story::new(RULES);
+    story.begin_exclusively(10, 77).unwrap();
+    story.pass(60_000);
+    story.act(Action::Renew(1)).unwrap();
+    story.pass(119_999);
+    assert_eq!(story.begin_exclusively(10, 78), Err(CheckpointRefusal::OtherUpload(CheckpointId::new(1))));
+    story.pass(1);
+    assert_eq!(story.begin_exclusively(10, 78), Ok(2));
+    assert_eq!(story.commit(1, false), Err(CheckpointRefusal::Gone));
 }
 
 #[test]
