@@ -19,4 +19,5 @@ mod reads;
 mod refusals;
 mod staleness;
 mod traces;
+mod writer_sessions;
 mod writers;

@@ -85,6 +85,7 @@ async fn reflection_lists_the_public_services_only() {
         "quipu.v1.Operator",
         "quipu.v1.ReaderGroups",
         "quipu.v1.Records",
+        "quipu.v1.WriterSessions",
     ];
     assert_eq!(names, expected.map(str::to_owned).into());
     let symbol = MessageRequest::FileContainingSymbol("quipu.v1.Records".to_owned());

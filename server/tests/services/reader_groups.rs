@@ -177,7 +177,7 @@ async fn invalid_requests_of_members_are_refused_with_the_field_or_limit() {
         ("pattern", v1::JoinReaderGroupRequest { pattern: String::new(), ..joining(2) }),
         ("client", v1::JoinReaderGroupRequest { client: String::new(), ..joining(2) }),
         ("client", v1::JoinReaderGroupRequest { client: "c".repeat(257), ..joining(2) }),
-        ("session_ms", v1::JoinReaderGroupRequest { session_ms: 999, ..joining(2) }),
+        ("session_ms", v1::JoinReaderGroupRequest { session_ms: 199, ..joining(2) }),
         ("session_ms", v1::JoinReaderGroupRequest { session_ms: 300_001, ..joining(2) }),
         ("request_id", v1::JoinReaderGroupRequest { request_id: vec![1; 15].into(), ..joining(2) }),
     ] {
