@@ -1,5 +1,6 @@
 //! Polls the state of other processes, and reports tests that cannot run on this machine.
 
+use std::panic::Location;
 use std::time::Duration;
 
 /// Longest time that a test waits for an event. Much longer than needed, since the machine may be
@@ -27,6 +28,19 @@ pub async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Result<T, 
     match tokio::time::timeout(TIMEOUT, looking).await {
         Ok(seen) => seen,
         Err(_) => panic!("not reached within {TIMEOUT:?}: {what}. Last state: {last}"),
+    }
+}
+
+/// Waits for a future that has no time limit of its own.
+///
+/// # Panics
+/// If that takes longer than [`TIMEOUT`]. The message names the caller's line.
+#[track_caller]
+pub fn within<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    let (caller, future) = (Location::caller(), Box::pin(future));
+    async move {
+        let output = tokio::time::timeout(TIMEOUT, future).await;
+        output.unwrap_or_else(|_| panic!("{caller}: not finished within {TIMEOUT:?}"))
     }
 }
 
