@@ -174,13 +174,46 @@ pub fn seeds() -> Vec<Vec<u8>> {
             if how == 0 { snapshot_after::<LogMachine>(commands) } else { snapshot_after::<Catalog>(commands) };
         seeds.push(input(how | 2, &[&[snapshot], commands].concat()));
     }
+    let leaders = leader_commands(NOW);
+    seeds.push(input(0, &leaders));
+    seeds.push(input(2, &[&[snapshot_after::<LogMachine>(&leaders[..3])], &leaders[..]].concat()));
     let coordinators = coordinator_commands(NOW);
     seeds.push(input(4, &coordinators));
     seeds.push(input(6, &[&[snapshot_after::<GroupCoordinator>(&coordinators)], &coordinators[..]].concat()));
     seeds
 }
 
-/// Commands for members of a reader group: one joins, another one joins, one leaves.
+/// Commands to a log: a lease is acquired, contested, fenced and released. Two exclusive uploads begin.
+fn leader_commands(now: i64) -> Vec<Bytes> {
+    use stored::log_command::Command;
+    let session = Some(stored::WriterSessionId { shard: 2, number: 1 });
+    let acquire = |request: u8, if_epoch, session| {
+        let (holder, request_id) = ("leader".to_owned(), vec![request; 16].into());
+        Command::AcquireWriter(stored::AcquireWriter { holder, request_id, if_epoch, session })
+    };
+    let upload = |request_id| {
+        let begin = stored::BeginUpload { offset: 0, request_id, unless_checkpoint_from: Some(0) };
+        Command::Checkpoint(stored::CheckpointCommand {
+            action: Some(stored::checkpoint_command::Action::Begin(begin)),
+        })
+    };
+    let commands = [
+        acquire(1, Some(0), session),
+        acquire(2, Some(0), session),
+        acquire(3, None, None),
+        Command::ReleaseWriter(stored::ReleaseWriter { request_id: vec![1; 16].into() }),
+        upload(1),
+        upload(2),
+    ];
+    let encode = |command| {
+        let command = stored::LogCommand { stamp: now, rules: 6, command: Some(command), ..Default::default() };
+        Bytes::from(command.encode_to_vec())
+    };
+    commands.into_iter().map(encode).collect()
+}
+
+/// Commands for members of a reader group: two join, one leaves. Three writer sessions are opened: one is
+/// fenced, one expires, one is closed.
 fn coordinator_commands(now: i64) -> Vec<Bytes> {
     use stored::coordinator_command::Command;
     let matched = Some(stored::MatchedLogs { version: 1, logs: vec![1, 2, 5], left_out: 0 });
@@ -208,6 +241,12 @@ fn coordinator_commands(now: i64) -> Vec<Bytes> {
             pattern: "orders/*".to_owned(),
         }),
         Command::DropMembers(stored::DropMembers { group: group(), members: vec![1] }),
+        Command::OpenSession(stored::OpenWriterSession { timeout_ms: 400 }),
+        Command::OpenSession(stored::OpenWriterSession { timeout_ms: 3_000 }),
+        Command::OpenSession(stored::OpenWriterSession { timeout_ms: 0 }),
+        Command::ReportFence(stored::ReportFence { number: 1 }),
+        Command::EndSessions(stored::EndWriterSessions { numbers: vec![2], term: 1 }),
+        Command::EndSessions(stored::EndWriterSessions { numbers: vec![2, 3], term: 0 }),
     ];
     let stamp = Stamp { at: Timestamp::new(now), steady_ms: 1_000 };
     commands.into_iter().map(|command| coordinator::encode(stamp, command)).collect()

@@ -34,13 +34,13 @@ const APPEND_ONE: usize = 0;
 const APPEND: &str = "/quipu.v1.Records/Append";
 const READ: &str = "/quipu.v1.Records/Read";
 /// Later calls, so that the ones above keep their numbers.
-const MORE: [&str; 28] = [
+const MORE: [&str; 34] = [
     "/quipu.v1.Records/OffsetAt",
     "/quipu.v1.Cluster/AlterLog",
     "/quipu.v1.Cluster/DeleteLog",
     "/quipu.v1.Records/Trim",
     "/quipu.v1.Records/AcquireWriter",
-    "/quipu.v1.Records/DescribeWriter",
+    DESCRIBE_WRITER,
     "/quipu.v1.Records/Resolve",
     "/quipu.v1.Operator/ChangeLogFilter",
     "/quipu.v1.Cursors/CommitCursor",
@@ -63,8 +63,16 @@ const MORE: [&str; 28] = [
     "/quipu.v1.Resync/CountBytes",
     "/quipu.v1.Resync/ListSessions",
     "/quipu.v1.Checkpoints/AbortUpload",
+    "/quipu.v1.WriterSessions/Open",
+    "/quipu.v1.WriterSessions/Heartbeat",
+    WATCH_SESSION,
+    "/quipu.v1.WriterSessions/ReportFence",
+    "/quipu.v1.WriterSessions/Close",
+    "/quipu.v1.Records/ReleaseWriter",
 ];
 const HEARTBEAT: &str = "/quipu.v1.ReaderGroups/Heartbeat";
+const DESCRIBE_WRITER: &str = "/quipu.v1.Records/DescribeWriter";
+const WATCH_SESSION: &str = "/quipu.v1.WriterSessions/Watch";
 const FIRST_OF_MORE: usize = UNARY.len() + 2;
 
 /// Maximum number of messages that a client reads before it leaves.
@@ -106,7 +114,7 @@ fn call(node: &Node, input: &[u8]) {
             let called =
                 client.unary::<Bytes, Bytes, _>(Request::new(message), PathAndQuery::from_static(path), RawCodec);
             match *path {
-                HEARTBEAT | "/quipu.v1.Checkpoints/ReadChunk" => {
+                HEARTBEAT | DESCRIBE_WRITER | WATCH_SESSION | "/quipu.v1.Checkpoints/ReadChunk" => {
                     if let Some(answer) = poll_briefly(called).await {
                         typed(answer.map(drop));
                     }
@@ -328,7 +336,36 @@ pub fn seeds() -> Vec<Vec<u8>> {
         (16, v1::ChangeLogFilterRequest { filter: "info,quipu_raft=debug".to_owned() }.encode_to_vec()),
     ]);
     seeds.extend((28..).zip(checkpoint_seeds()));
+    seeds.extend(leadership_seeds());
     seeds.into_iter().map(|(how, message)| [&[how], &message[..]].concat()).collect()
+}
+
+/// The calls of a leader and of a candidate.
+fn leadership_seeds() -> [(u8, Vec<u8>); 9] {
+    let (log, log_id) = (|| LOG.to_owned(), 0);
+    let (session, request_id) = (Some(v1::WriterSessionId { shard: 2, number: 1 }), Bytes::from(vec![8; 16]));
+    let acquisition = v1::AcquireWriterRequest {
+        log: log(),
+        holder: "leader".to_owned(),
+        request_id: request_id.clone(),
+        log_id,
+        if_epoch: Some(1),
+        session,
+    };
+    let poll = v1::DescribeWriterRequest { log: log(), log_id, wait_ms: 5, known_epoch: 2, known_has_lease: true };
+    let upload =
+        v1::BeginUploadRequest { log: log(), log_id, offset: 3, request_id: 8, unless_checkpoint_from: Some(3) };
+    [
+        (37, v1::OpenWriterSessionRequest { shard: 2, timeout_ms: 400 }.encode_to_vec()),
+        (13, acquisition.encode_to_vec()),
+        (14, poll.encode_to_vec()),
+        (28, upload.encode_to_vec()),
+        (38, v1::WriterHeartbeatRequest { session }.encode_to_vec()),
+        (39, v1::WatchWriterSessionRequest { session, wait_ms: 5 }.encode_to_vec()),
+        (40, v1::ReportFenceRequest { session }.encode_to_vec()),
+        (41, v1::CloseWriterSessionRequest { session }.encode_to_vec()),
+        (42, v1::ReleaseWriterRequest { log: log(), log_id, request_id }.encode_to_vec()),
+    ]
 }
 
 fn session() -> v1::SessionReport {
