@@ -116,6 +116,7 @@ fn logs_of(job: &mut Job) -> [Option<&mut usize>; 2] {
         | Job::Hold { log, .. }
         | Job::Checkpoints { log, .. }
         | Job::Resync { log, .. }
+        | Job::Replica { log, .. }
         | Job::Trim { log, .. }
         | Job::Remember { log, .. }
         | Job::Fight { log, .. }

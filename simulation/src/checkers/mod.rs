@@ -20,6 +20,7 @@ pub mod linearizable;
 pub mod oracle;
 mod order;
 mod reference;
+pub(crate) mod replicas;
 mod text;
 
 #[cfg(test)]

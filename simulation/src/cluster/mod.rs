@@ -30,7 +30,7 @@ use crate::environment::Host;
 use crate::environment::clock::{Suspensions, now};
 use crate::environment::disk::{DiskBehaviour, SimulatedDisk};
 use crate::environment::kv::KvBehaviour;
-use crate::environment::network::{ClosedPorts, PassedAddresses, Resets};
+use crate::environment::network::{ClosedPorts, PassedAddresses};
 use crate::environment::pause::Pausable;
 use crate::environment::random::SeededRandom;
 use crate::event::{EventKind, Stop};
@@ -286,10 +286,10 @@ pub(crate) struct Cluster<'a> {
     /// Second processes by node number. Empty if no fault of the scenario starts them.
     second_processes: BTreeMap<u64, Arc<SecondProcess>>,
     seed: u64,
-    clients: u64,
-    /// Target of each address for clients, and their connections.
+    /// Hosts of the clients, by [`client_number`].
+    clients: BTreeMap<u64, Host>,
+    /// Target of each address for clients.
     passed: Arc<PassedAddresses>,
-    client_resets: Vec<Arc<Resets>>,
 }
 
 impl Cluster<'_> {
@@ -361,9 +361,8 @@ impl Cluster<'_> {
         };
         let links = Links::new(nodes.keys().map(|number| host_name(*number)));
         let random = Arc::new(SeededRandom::new(scenario.seed, RUN));
-        let (passed, client_resets) = (Arc::default(), Vec::new());
-        let (seed, clients) = (scenario.seed, 0);
-        Ok(Self { sim, nodes, links, random, suspensions, second_processes, seed, clients, passed, client_resets })
+        let (seed, clients, passed) = (scenario.seed, BTreeMap::new(), Arc::default());
+        Ok(Self { sim, nodes, links, random, suspensions, second_processes, seed, clients, passed })
     }
 
     /// Adds a host for a client and returns its name. The host runs `work`, and begins again after
@@ -373,15 +372,14 @@ impl Cluster<'_> {
         F: Fn(Host) -> Fut + 'static,
         Fut: Future<Output = ()> + 'static,
     {
-        let number = self.clients;
-        self.clients += 1;
-        let name = format!("{CLIENT}{number}");
+        let number = self.clients.len() as u64;
+        let name = client_host_name(number + 1);
         let host = Host {
             passed: Arc::clone(&self.passed),
             suspensions: Arc::clone(&self.suspensions),
             ..Host::new(self.seed, FIRST_CLIENT + number)
         };
-        self.client_resets.push(Arc::clone(&host.resets));
+        self.clients.insert(number + 1, host.clone());
         self.sim.host(name.clone(), move || {
             let work = work(host.clone());
             async move {
@@ -393,7 +391,24 @@ impl Cluster<'_> {
         name
     }
 
-    /// Kills a client and starts it again.
+    /// Pauses a client's process until [`Self::resume_client`], like [`Self::pause`].
+    pub(crate) fn pause_client(&mut self, client: u64) {
+        self.clients[&client].pause.begin();
+        self.links.stop(&self.sim, &client_host_name(client));
+    }
+
+    /// Ends [`Self::pause_client`].
+    pub(crate) fn resume_client(&mut self, client: u64) {
+        self.links.release(&self.sim, &client_host_name(client));
+        self.clients[&client].pause.end();
+    }
+
+    /// Returns true if a client is paused.
+    pub(crate) fn is_client_paused(&self, client: u64) -> bool {
+        self.clients[&client].pause.is_on()
+    }
+
+    /// Kills a client and starts it again. A pause continues, and holds the new process.
     pub(crate) fn bounce_client(&mut self, name: &str) {
         self.sim.crash(name);
         self.sim.bounce(name);
@@ -403,7 +418,7 @@ impl Cluster<'_> {
     /// again. Resets their connections.
     pub(crate) fn pass_address(&self, node: u64, passed: bool) {
         self.passed.set(address(node), passed);
-        self.client_resets.iter().for_each(|resets| resets.reset_all());
+        self.clients.values().for_each(|host| host.resets.reset_all());
     }
 
     /// Random number that follows from the run's seed.
@@ -517,6 +532,11 @@ pub(crate) fn is_client(host: &str) -> bool {
 /// Number of the client on this host, as in a history.
 pub(crate) fn client_number(host: &str) -> Option<u64> {
     Some(host.strip_prefix(CLIENT)?.parse::<u64>().ok()? + 1)
+}
+
+/// Name of the host of the client with this number, from 1.
+pub(crate) fn client_host_name(client: u64) -> String {
+    format!("{CLIENT}{}", client - 1)
 }
 
 /// The name of a node's host.

@@ -111,6 +111,35 @@ impl Clock for SimulatedClock {
     }
 }
 
+/// A clock that runs faster or slower than another one. Its wall clock stays right.
+pub(crate) struct DriftingClock {
+    exact: Arc<dyn Clock>,
+    /// Rate in thousandths of the exact one, at least 1.
+    permille: u32,
+}
+
+impl DriftingClock {
+    pub(crate) fn new(exact: Arc<dyn Clock>, permille: u32) -> Self {
+        Self { exact, permille: permille.max(1) }
+    }
+}
+
+impl Clock for DriftingClock {
+    fn monotonic(&self) -> Duration {
+        self.exact.monotonic() * self.permille / 1_000
+    }
+
+    fn wall(&self) -> Timestamp {
+        self.exact.wall()
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+        // Rounded up, so that no sleep ends early.
+        let rounding = Duration::from_nanos(u64::from(self.permille - 1));
+        self.exact.sleep(duration.saturating_mul(1_000).saturating_add(rounding) / self.permille)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

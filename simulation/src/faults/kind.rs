@@ -83,6 +83,9 @@ kinds! {
     Suspend = "suspend", "Machines are suspended for seconds to hours: nothing runs, but clocks advance.";
     FailingMetadata = "failing-metadata", "Operations of a node's key-value store fail.";
     ChunkRot = "chunk-rot", "A bit flips in a chunk of a checkpoint: the node has to find the damage and to fetch the chunk again.";
+    ClientPause = "client-pause", "A client that competes for a leadership is paused as by SIGSTOP, and continues.";
+    ClientCutOff = "client-cut-off", "A client that competes for a leadership cannot reach some or all nodes, or gets no responses.";
+    LeaderTransferAll = "leader-transfer-all", "All nodes transfer all their leaderships at once.";
 }
 
 impl Kind {
@@ -145,6 +148,7 @@ impl Kind {
             || self.needs_scrubs()
             || self.needs_another_cluster()
             || matches!(self, Self::SecondProcess | Self::Suspend | Self::FailingMetadata | Self::ChunkRot)
+            || matches!(self, Self::ClientPause | Self::ClientCutOff | Self::LeaderTransferAll)
     }
 }
 
@@ -164,7 +168,8 @@ impl Kind {
             | Self::KillMany
             | Self::PowerLossMany
             | Self::SwappedDisks
-            | Self::LeaderTransfer => 2,
+            | Self::LeaderTransfer
+            | Self::LeaderTransferAll => 2,
             spoiling if spoiling.spoils() => 3,
             _ => 1,
         }

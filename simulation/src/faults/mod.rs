@@ -9,6 +9,7 @@
 //! most one node at a time has a copy in doubt (see `copy_status`). Faults that damage no copy have no
 //! such limit.
 
+mod candidates;
 mod copy_status;
 mod disks;
 mod kind;
@@ -60,6 +61,8 @@ pub(crate) enum Undo {
         /// Boot number of the process.
         boot: u64,
     },
+    /// Resumes the client with this number.
+    ResumeClient(u64),
     /// Suspends all machines for this long.
     Suspend(Duration),
     /// Checks that second processes did not replace these nodes, and ends them.
@@ -150,6 +153,7 @@ impl Run<'_> {
             .strike_links(plan, &mut draw)
             .or_else(|| self.strike_messages(plan, &mut draw))
             .or_else(|| self.strike_places(plan, &mut draw))
+            .or_else(|| self.strike_candidates(plan, &mut draw))
             .or_else(|| self.strike_processes(plan, &mut draw));
         let Some(strike) = struck.or_else(|| self.strike_disks(plan, &mut draw)) else { return };
         if plan.kind.may_stop() {
@@ -200,6 +204,7 @@ impl Run<'_> {
             Undo::RestoreLatency => self.restore_latency(),
             Undo::Start(node) => self.start_if_down(node),
             Undo::Resume { node, boot } => self.resume(node, boot),
+            Undo::ResumeClient(client) => self.cluster.resume_client(client),
             Undo::RestoreDisk(node) => {
                 let behaviour = &self.cluster.nodes[&node].behaviour;
                 behaviour.slow_down(1);

@@ -93,7 +93,7 @@ impl Run<'_> {
         }
     }
 
-    fn cut(&mut self, nodes: Vec<u64>, details: String, fault: LinkFault) -> Strike {
+    pub(super) fn cut(&mut self, nodes: Vec<u64>, details: String, fault: LinkFault) -> Strike {
         self.cluster.links.apply(&self.cluster.sim, &fault);
         Strike::on(nodes, details).undone_by(Undo::RestoreLinks(fault))
     }

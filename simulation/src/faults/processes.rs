@@ -161,6 +161,11 @@ impl Run<'_> {
                 self.cluster.nodes[&node].ask_to_hand_over();
                 Some(Strike::on([node], "hands over what it leads"))
             }
+            Kind::LeaderTransferAll => {
+                let leaders = self.leaders();
+                leaders.iter().for_each(|node| self.cluster.nodes[node].ask_to_hand_over());
+                (!leaders.is_empty()).then(|| Strike::on(leaders, "all leaders hand over"))
+            }
             Kind::ClientCrash => {
                 let hosts = self.cluster.links.hosts().into_iter();
                 let clients: Vec<String> = hosts.filter(|host| is_client(host) && *host != self.judge).collect();

@@ -82,7 +82,8 @@ impl Run<'_> {
             let disk = node.disk();
             let lacks =
                 named.iter().filter(|hash| has_replica && chunk_files::intact(&disk, log, **hash).is_none()).count();
-            let others = chunk_files::all(&disk).iter().filter(|(_, hash)| !named.contains(hash)).count();
+            let others =
+                chunk_files::all(&disk).iter().filter(|(of, hash)| *of == log && !named.contains(hash)).count();
             (lacks + others > 0).then(|| format!("node {} lacks {lacks} chunks, and has {others} others", node.number))
         })
     }

@@ -19,7 +19,7 @@ use crate::environment::clock::now;
 use crate::history::{AppendConditions, Call, Copies, Outcome, UNSEEN};
 use crate::scenario::LogPlan;
 use crate::violation::Violation;
-use crate::workloads::{Context, Shared, checkpoints, create, fight, groups, pipeline, read, record};
+use crate::workloads::{Context, Shared, checkpoints, create, fight, groups, pipeline, read, record, replica};
 
 /// Client number of the judge.
 const NUMBER: u64 = 0;
@@ -110,6 +110,8 @@ async fn execute(context: &Context, question: JudgeTask) -> JudgeResult {
                     retention_bytes: log.retention_bytes,
                     retention_ms: log.retention_ms,
                     writers: if log.exclusive { Writers::Exclusive } else { Writers::Shared },
+                    trim_to_checkpoint: log.trim_to_checkpoint,
+                    keep_checkpoints: log.trim_to_checkpoint.then_some(1),
                     ..LogConfig::default()
                 };
                 while create::create(context, &name, &log.name, config).await.is_none() {
@@ -190,6 +192,11 @@ async fn all_copies(context: &Context) -> Copies {
         if recreated().gone().contains(&log.id) {
             let details = format!("log {} is there again, as {}, after it was deleted", log.name, log.id);
             context.shared.recorder.violated(now(), Violation::new("deleted-log-stays-gone", details), None);
+        }
+        if log.name.as_str() == replica::REPLICATED {
+            // The history has only its creation.
+            copies.insert(log.name.to_string(), held(&Vec::new()));
+            continue;
         }
         let known_as = recreated().known_as(log.name.as_str(), log.id);
         let held = read_copies(context, &log.name).await;

@@ -29,6 +29,7 @@ use tokio::sync::watch;
 
 use crate::checkers::always::Always;
 use crate::checkers::groups::Groups;
+use crate::checkers::replicas::Replicas;
 use crate::cluster::Cluster;
 use crate::event::{EventKind, Phase, Stop};
 use crate::faults::{ActiveFault, CopyStatus};
@@ -38,6 +39,7 @@ use crate::recorder::{Record, Recorder};
 use crate::scenario::{FaultPlan, Job, LogPlan, Scenario};
 use crate::violation::Violation;
 use crate::workloads::recreate::{self, RecreatedLogs};
+use crate::workloads::replica::REPLICATED;
 use crate::workloads::{self, Shared, Stage};
 pub(crate) use ends::ArmedCrash;
 use judge::{Judge, JudgeResult, JudgeTask};
@@ -47,6 +49,9 @@ const FOUNDING_LIMIT: Duration = Duration::from_secs(30);
 /// Limit until every log accepts an append after healing, in election timeouts. [`Run::slack`]
 /// comes on top.
 const LIVENESS_TIMEOUTS: u32 = 10;
+/// Limit until a candidate leads and proposes, once all logs accept appends. Sessions have to expire
+/// first, and calls over dead connections have to end.
+const LEADING_LIMIT: Duration = Duration::from_secs(30);
 /// Limit for clients to complete their calls in progress.
 const FINISHING_LIMIT: Duration = Duration::from_secs(40);
 /// Limit until all replicas have everything again.
@@ -103,6 +108,7 @@ pub(crate) struct Run<'a> {
     /// Host of the run's own client.
     pub(crate) judge: String,
     pub(crate) always: Always,
+    pub(crate) replicas: Arc<Mutex<Replicas>>,
     /// Processes that were ended at a point, and have to be removed.
     crashed: Rc<RefCell<Vec<(u64, Stop)>>>,
     /// Nodes that ended by themselves, and the times of their restarts.
@@ -155,6 +161,8 @@ impl<'a> Run<'a> {
             steps: Arc::default(),
             groups: Arc::default(),
             checkpoints: Arc::default(),
+            replicas: Arc::default(),
+            disks: Arc::default(),
             loses_copies: scenario.loses_copies(),
             contact_first: scenario.has_another_cluster(),
         };
@@ -182,6 +190,7 @@ impl<'a> Run<'a> {
             may_stop: BTreeSet::new(),
             judge,
             always: Always::default(),
+            replicas: Arc::clone(&shared.replicas),
             crashed: Rc::default(),
             restarts: BTreeMap::new(),
             stage,
@@ -210,6 +219,7 @@ impl<'a> Run<'a> {
         self.phase(Phase::Liveness);
         self.check_catch_up();
         self.check_liveness();
+        self.check_candidates();
         self.stage.send_replace(Stage::Finish);
         let clients = self.scenario.clients.len();
         let finished = self.until(FINISHING_LIMIT, |run| {
@@ -284,15 +294,30 @@ impl<'a> Run<'a> {
     /// Checks that every log accepts an append within the limit.
     fn check_liveness(&mut self) {
         let limit = self.scenario.election_timeout() * LIVENESS_TIMEOUTS + self.slack();
-        // Logs that may be deleted meanwhile do not count.
+        // Logs that may be deleted meanwhile do not count, nor one that holds only commands.
         let mut logs = self.history.created();
-        logs.retain(|log| !recreate::is_recreated(log));
+        logs.retain(|log| !recreate::is_recreated(log) && log != REPLICATED);
         match self.ask(JudgeTask::Append(logs.clone()), limit) {
             Some(JudgeResult::Done) => {}
             other => self.violated(
                 "live-after-healing",
                 format!("not every log of {logs:?} took an append within {limit:?}: {other:?}"),
             ),
+        }
+    }
+
+    /// Checks that a candidate leads, and proposes a new command with success.
+    fn check_candidates(&mut self) {
+        if self.scenario.candidates().next().is_none() {
+            return;
+        }
+        let replicas = Arc::clone(&self.replicas);
+        let lock = || replicas.lock().unwrap_or_else(PoisonError::into_inner);
+        let command = lock().next_command();
+        if !self.until(LEADING_LIMIT, |_| lock().has_led_since(command)) {
+            let details =
+                format!("not within {LEADING_LIMIT:?}; the last leader was client {:?}", lock().last_leader());
+            self.violated("a-candidate-leads", details);
         }
     }
 
@@ -328,7 +353,7 @@ impl<'a> Run<'a> {
 
     /// Checks that a reader at a log's end soon gets the next record, if nothing is wrong.
     fn check_followers(&mut self) {
-        let keeps = |plan: &&LogPlan| !plan.has_retention() && !plan.exclusive;
+        let keeps = |plan: &&LogPlan| !plan.has_retention() && !plan.exclusive && plan.name != REPLICATED;
         let logs: Vec<String> = self.scenario.logs.iter().filter(keeps).map(|plan| plan.name.clone()).collect();
         if self.ask(JudgeTask::Follow(logs), FOLLOWING_LIMIT).is_none() {
             self.violated(

@@ -72,12 +72,15 @@ pub struct LogPlan {
     /// True if it accepts no append without a writer epoch.
     #[serde(default)]
     pub exclusive: bool,
+    /// True if it keeps one checkpoint, and no records before that.
+    #[serde(default)]
+    pub trim_to_checkpoint: bool,
 }
 
 impl LogPlan {
     /// A log without retention.
     pub(crate) const fn without_retention(name: String, replicas: u32) -> Self {
-        Self { name, replicas, retention_bytes: None, retention_ms: None, exclusive: false }
+        Self { name, replicas, retention_bytes: None, retention_ms: None, exclusive: false, trim_to_checkpoint: false }
     }
 
     /// Returns true if it has retention.
@@ -104,6 +107,34 @@ pub struct Timing {
 pub struct ClientPlan {
     /// Its jobs.
     pub jobs: Vec<Job>,
+}
+
+/// Options of a program with a replicated state machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaPlan {
+    /// Session timeout of its client, in milliseconds.
+    pub session_ms: u64,
+    /// Rate of its monotonic clock, in thousandths of the nodes' rate.
+    pub clock_permille: u32,
+    /// True if the committed state survives restarts.
+    pub on_disk: bool,
+    /// Number of records after which a checkpoint is due.
+    pub checkpoint_records: u64,
+    /// Longest pause between two steps, in milliseconds.
+    pub pause_ms: u64,
+}
+
+impl ReplicaPlan {
+    pub(crate) const fn session_timeout(self) -> Duration {
+        Duration::from_millis(self.session_ms)
+    }
+}
+
+impl ClientPlan {
+    /// Options of its replicated state machine, if it has one.
+    pub(crate) fn replica(&self) -> Option<ReplicaPlan> {
+        self.jobs.iter().find_map(|job| if let Job::Replica { plan, .. } = job { Some(*plan) } else { None })
+    }
 }
 
 /// Work that a client repeats while faults strike.
@@ -168,6 +199,13 @@ pub enum Job {
         log: usize,
         /// Longest pause between two sessions, in milliseconds.
         pause_ms: u64,
+    },
+    /// Runs a replicated state machine, and competes with others for its leadership.
+    Replica {
+        /// Index of the log in the scenario.
+        log: usize,
+        /// Its options.
+        plan: ReplicaPlan,
     },
     /// Holds records with a cursor, and reads them.
     Hold {
@@ -337,6 +375,12 @@ impl Scenario {
             .with_a_lone_fault()
             .with_sleep()
             .with_checkpoints()
+            .with_replicas()
+    }
+
+    /// Numbers of the clients that compete for a leadership.
+    pub(crate) fn candidates(&self) -> impl Iterator<Item = u64> {
+        (1_u64..).zip(&self.clients).filter(|(_, client)| client.replica().is_some()).map(|(number, _)| number)
     }
 
     /// Returns true if a fault may destroy the copies of a node.

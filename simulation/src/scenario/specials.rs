@@ -5,10 +5,11 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::{Breaks, FaultPlan, Job, LogPlan, Scenario};
+use super::{Breaks, ClientPlan, FaultPlan, Job, LogPlan, ReplicaPlan, Scenario};
 use crate::faults::Kind;
 use crate::workloads::groups::{GROUPS, SHARED};
 use crate::workloads::pipeline::OUTPUT;
+use crate::workloads::replica::REPLICATED;
 
 /// One run in this many has bit rot.
 const ONE_IN_ROTTING: u32 = 4;
@@ -32,6 +33,8 @@ const ONE_IN_BRANCHING: u32 = 8;
 
 /// One run in this many has checkpoints and resync sessions.
 const ONE_IN_CHECKPOINTED: u32 = 4;
+/// One run in this many has replicated state machines.
+const ONE_IN_REPLICATED: u32 = 4;
 /// One run in this many of those with trims or retention has holds.
 const ONE_IN_HELD: u32 = 2;
 /// One run in this many has clients that request barriers.
@@ -85,6 +88,8 @@ const OF_CURSORS: u64 = 1 << 58;
 
 /// Same for checkpoints.
 const OF_CHECKPOINTS: u64 = 0xc4ec;
+/// Same for replicated state machines.
+const OF_REPLICAS: u64 = 0x4e91 << 32;
 /// Same for holds.
 const OF_HOLDS: u64 = 0x1ea5;
 /// Same for addresses that pass to another cluster.
@@ -416,6 +421,72 @@ impl Scenario {
             }
             self.faults.sort_by_key(|fault| fault.at_ms);
         }
+        self
+    }
+
+    /// Adds clients with a replicated state machine on a log of their own to some scenarios.
+    pub(super) fn with_replicas(mut self) -> Self {
+        let mut chance = StdRng::seed_from_u64(self.seed ^ OF_REPLICAS);
+        if chance.random_range(0..ONE_IN_REPLICATED) > 0 {
+            return self;
+        }
+        let (log, replicas) = (self.logs.len(), u32::try_from(self.nodes).map_or(SPARE, |nodes| nodes.min(SPARE)));
+        self.logs.push(LogPlan {
+            exclusive: chance.random(),
+            trim_to_checkpoint: chance.random_range(0..4) > 0,
+            ..LogPlan::without_retention(REPLICATED.to_owned(), replicas)
+        });
+        // A heartbeat takes four messages, and is sent four times in a session timeout.
+        let shortest_ms = 16 * (self.timing.latency_ms + self.timing.tick_ms);
+        let session_ms = shortest_ms.max(*[400, 400, 700, 1_000, 1_500, 3_000].choose(&mut chance).expect("not empty"));
+        let checkpoint_records = *[5, 15, 40].choose(&mut chance).expect("not empty");
+        for _ in 0..chance.random_range(2..=3) {
+            let any_rate: u32 = chance.random_range(920..=1_080);
+            let plan = ReplicaPlan {
+                session_ms,
+                clock_permille: *[920, 920, 1_080, any_rate].choose(&mut chance).expect("not empty"),
+                on_disk: chance.random_range(0..3) == 0,
+                checkpoint_records,
+                pause_ms: *[40, 100, 200].choose(&mut chance).expect("not empty"),
+            };
+            self.clients.push(ClientPlan { jobs: vec![Job::Replica { log, plan }] });
+        }
+        self.with_contested_leaderships(&mut chance, session_ms)
+    }
+
+    /// Silences candidates, mostly for longer than a session. The coordinators often change their leaders
+    /// just then, while the candidate may still answer.
+    fn with_contested_leaderships(mut self, chance: &mut StdRng, session_ms: u64) -> Self {
+        let lone = self.faults.first().filter(|fault| matches!(fault.kind, Kind::SecondProcess | Kind::OldDisk));
+        let first_ms = lone.map_or(0, |fault| fault.at_ms + fault.lasts_ms + QUIET_MS);
+        let (chaos_ms, election_ms) = (self.timing.chaos_ms, self.settings["raft.election_timeout_max_ms"]);
+        // See `with_addresses_that_pass`.
+        let crash = if self.has_another_cluster() { Kind::ClientPause } else { Kind::ClientCrash };
+        let of_clients = [Kind::ClientPause, Kind::ClientPause, Kind::ClientCutOff, Kind::ClientCutOff, crash];
+        let of_nodes = [Kind::LeaderTransferAll, Kind::LeaderTransferAll, Kind::Kill, Kind::IsolatedLeader];
+        let (mut planned, mut at_ms) = (Vec::new(), first_ms);
+        while at_ms < chaos_ms {
+            at_ms += chance.random_range(600..=1_800);
+            let lasts_ms = session_ms * chance.random_range(1..=4_u64) / 2 + 300;
+            if chance.random_range(0..6) > 0 {
+                planned.push((*of_clients.choose(chance).expect("not empty"), at_ms, lasts_ms));
+            }
+            if chance.random_range(0..3) > 0 {
+                let kind = *of_nodes.choose(chance).expect("not empty");
+                planned.push((kind, at_ms + chance.random_range(0..=30_u64), election_ms + 200));
+            }
+            at_ms += lasts_ms;
+        }
+        if chance.random_range(0..5) == 0 {
+            planned.push((Kind::Suspend, first_ms + chance.random_range(1..chaos_ms), election_ms));
+        }
+        for (kind, at_ms, lasts_ms) in planned {
+            if at_ms < chaos_ms && self.nodes >= kind.least_nodes() {
+                let number = self.next_fault();
+                self.faults.push(FaultPlan { number, at_ms, lasts_ms, kind, draw: chance.random() });
+            }
+        }
+        self.faults.sort_by_key(|fault| fault.at_ms);
         self
     }
 

@@ -123,7 +123,7 @@ async fn crowd(context: &Context, log: &LogName, checkpoints: &Checkpoints) {
 }
 
 /// The uploads of all clients, those of the lowest offsets first; `None` after a failed call.
-async fn uploads(context: &Context, log: &LogName) -> Option<Vec<CheckpointId>> {
+pub(super) async fn uploads(context: &Context, log: &LogName) -> Option<Vec<CheckpointId>> {
     let mut holds = context.client.describe_log(log).await.ok()?.holds;
     holds.sort_by_key(|usage| usage.hold.offset);
     Some(

@@ -18,6 +18,7 @@ pub(crate) mod read;
 pub(crate) mod recreate;
 mod remember;
 mod repeat;
+pub(crate) mod replica;
 mod resync;
 pub(crate) mod trim;
 
@@ -33,6 +34,7 @@ use quipu_sdk::{Client, ClientConfig};
 use tokio::sync::watch;
 
 use crate::checkers::groups::Groups;
+use crate::checkers::replicas::Replicas;
 use crate::environment::Host;
 use crate::environment::clock::{Suspensions, now};
 use crate::event::{CallResult, EventKind};
@@ -82,6 +84,10 @@ pub(crate) struct Shared {
     pub(crate) groups: Arc<Mutex<Groups>>,
     /// The newest checkpoints.
     pub(crate) checkpoints: Arc<Mutex<checkpoints::Newest>>,
+    /// Commands, states and leaderships of replicated state machines.
+    pub(crate) replicas: Arc<Mutex<Replicas>>,
+    /// Their committed states.
+    pub(crate) disks: Arc<Mutex<replica::Disks>>,
     /// True if faults may destroy the copies of a node.
     pub(crate) loses_copies: bool,
     /// True if clients have to reach their cluster before anything strikes: where addresses pass to
@@ -229,7 +235,10 @@ fn client_config(addresses: &[String]) -> ClientConfig {
 
 /// Runs a client's jobs until they have to stop, and completes calls in progress.
 pub(crate) async fn run(number: u64, host: Host, addresses: Vec<String>, plan: ClientPlan, shared: Shared) {
-    let context = Context::new(number, &host, &addresses, &shared);
+    let mut context = Context::new(number, &host, &addresses, &shared);
+    if let Some(options) = plan.replica() {
+        context = context.for_replica(options);
+    }
     if shared.contact_first {
         // A node answers before it has a cluster.
         while !context.client.status().await.is_ok_and(|status| status.cluster.get() != 0) {
@@ -256,6 +265,7 @@ async fn do_job(context: Context, job: Job) {
         Job::Hold { log, pause_ms } => hold::run(context, log, pause_ms).await,
         Job::Checkpoints { log, keep, pause_ms } => checkpoints::run(context, log, keep, pause_ms).await,
         Job::Resync { log, pause_ms } => resync::run(context, log, pause_ms).await,
+        Job::Replica { log, plan } => Box::pin(replica::run(context, log, plan)).await,
         Job::Barrier { log, pause_ms } => barrier::run(context, log, pause_ms).await,
         Job::Late { log, pause_ms } => late::run(context, log, pause_ms).await,
         Job::Trim { log, keep, pause_ms } => trim::run(context, log, keep, pause_ms).await,
