@@ -244,14 +244,14 @@ fn with_table(text: &str, table: &str) -> Option<String> {
     let (mut rows, mut head, mut below) = (BTreeMap::new(), String::new(), String::new());
     for line in old.trim_start().split_inclusive('\n') {
         match bug_of(line) {
-            Some(bug) => drop(rows.insert(bug, line)),
+            Some(bug) => drop(rows.insert(patch::order(bug), line)),
             None if line.starts_with('|') => {}
             None => below.push_str(line),
         }
     }
     for line in table.split_inclusive('\n') {
         match bug_of(line) {
-            Some(bug) => drop(rows.insert(bug, line)),
+            Some(bug) => drop(rows.insert(patch::order(bug), line)),
             None => head.push_str(line),
         }
     }

@@ -26,7 +26,12 @@ pub(crate) struct Patch {
     pub(crate) vendor: Option<String>,
 }
 
-/// Patches of a directory, by name.
+/// Sort key of a bug's name: its number, which may have any length.
+pub(crate) fn order(name: &str) -> (Option<usize>, &str) {
+    (name.find('-'), name)
+}
+
+/// Patches of a directory, by number.
 pub(crate) fn all(directory: &Path) -> anyhow::Result<Vec<Patch>> {
     let mut patches = Vec::new();
     let gone = || format!("cannot read {}, where this program was built", directory.display());
@@ -38,7 +43,7 @@ pub(crate) fn all(directory: &Path) -> anyhow::Result<Vec<Patch>> {
             patches.push(Patch { name, file, ..parse(&text) });
         }
     }
-    patches.sort_by(|one, other| one.name.cmp(&other.name));
+    patches.sort_by(|one, other| order(&one.name).cmp(&order(&other.name)));
     Ok(patches)
 }
 
