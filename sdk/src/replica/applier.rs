@@ -22,6 +22,10 @@ use crate::{CheckpointDownload, CheckpointError, ReadRecord, ReplicaError, Resyn
 /// Time after which a series of `apply` calls ends, so that reads and outputs get their turn.
 const SERIES_TIME: Duration = Duration::from_millis(10);
 
+/// So many records are applied without a switch of threads. With more, the runtime usually moves to
+/// another thread meanwhile, and waking their proposers from outside costs more than the switch.
+const FEW_RECORDS: usize = 16;
+
 /// The only writer of a replica's state.
 pub(super) struct Applier<M: StateMachine> {
     shared: Arc<Shared<M>>,
@@ -66,7 +70,8 @@ impl<M: StateMachine> Applier<M> {
                 self.comparisons.as_ref().map(|(every, _)| self.next().advance(every - self.next().get() % every));
             let fingerprints = self.comparisons.as_ref().map(|(_, fingerprints)| fingerprints.clone());
             let mut view = self.shared.view.write(&*self.shared.environment().clock).await;
-            let job = blocking::start(self.shared.environment(), move || {
+            let is_few = records.len() <= FEW_RECORDS;
+            let job = move || {
                 let series = view.apply(&mut records, log, until, &*clock)?;
                 // A replica that hashes too slowly leaves offsets out.
                 if let Some(Ok(place)) =
@@ -75,8 +80,14 @@ impl<M: StateMachine> Applier<M> {
                     place.send((view.next, view.machine.fingerprint()));
                 }
                 Ok::<_, ReplicaError>((series, records))
-            });
-            let Some(applied) = job.await else { return Err(self.panicked().await) };
+            };
+            let environment = self.shared.environment();
+            let applied = if is_few {
+                blocking::in_place(environment, job).await
+            } else {
+                blocking::start(environment, job).await
+            };
+            let Some(applied) = applied else { return Err(self.panicked().await) };
             let series;
             (series, records) = applied?;
             self.position = series.position.or(self.position);

@@ -1,6 +1,7 @@
 //! Runs the user's blocking code beside the async runtime, and passes bytes between the two.
 
 use std::io::{self, Read, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::{Buf as _, Bytes};
 use quipu_protocol::environment::Environment;
@@ -19,6 +20,21 @@ where
     let (sender, result) = oneshot::channel();
     environment.tasks.spawn_blocking("state-machine", Box::new(move || drop(sender.send(job()))));
     async { result.await.ok() }
+}
+
+/// Same as [`start`], but may block the calling task, which must have nothing else to do.
+pub(super) async fn in_place<T: Send + 'static>(
+    environment: &Environment,
+    job: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    let (mut job, mut result) = (Some(job), None);
+    environment
+        .tasks
+        .block_in_place(&mut || result = job.take().and_then(|job| catch_unwind(AssertUnwindSafe(job)).ok()));
+    match job {
+        Some(job) => start(environment, job).await,
+        None => result,
+    }
 }
 
 /// Creates a channel for bytes between a job and a task. It is bounded only if a job may wait for a task.

@@ -111,6 +111,11 @@ impl<M: StateMachine> Leadership<M> {
         self.lease.resign().await
     }
 
+    /// The replica that leads, for example for a [`read`](Replica::read) while `may_answer` is false.
+    pub const fn replica(&self) -> &Replica<M> {
+        &self.replica
+    }
+
     /// The writer epoch. Each leader has a higher one than all before it, so that other systems can use it
     /// as a fencing token.
     pub const fn epoch(&self) -> WriterEpoch {

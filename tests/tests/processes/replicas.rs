@@ -180,6 +180,15 @@ async fn commands_are_split_to_fit_the_log_and_a_too_large_one_fails_alone() {
 
 #[tokio::test(flavor = "current_thread")]
 async fn blocked_apply_does_not_block_the_runtime() {
+    other_replica_continues_while_one_is_blocked().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn blocked_apply_does_not_block_the_only_worker() {
+    other_replica_continues_while_one_is_blocked().await;
+}
+
+async fn other_replica_continues_while_one_is_blocked() {
     let (cluster, log) = node_with_log(LogConfig::default()).await;
     let (history, gate) = History::blocking(Step::Apply);
     let (blocked, other) = (live(&cluster, &log, history).await, live(&cluster, &log, History::default()).await);

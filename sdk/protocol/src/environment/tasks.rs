@@ -20,6 +20,12 @@ pub trait Spawn: Send + Sync + 'static {
         self.spawn(name, Box::pin(async { job() })).detach();
     }
 
+    /// Runs `job`, which may block, at once on this thread, and lets other tasks continue on another one.
+    /// That saves two thread switches. Does not run it if the runtime cannot do so, which is the default.
+    fn block_in_place(&self, job: &mut dyn FnMut()) {
+        let _ = job;
+    }
+
     /// Returns true if tasks continue while a job of [`spawn_blocking`](Self::spawn_blocking) runs.
     /// Only then may a job wait for a task.
     fn has_threads(&self) -> bool {
