@@ -52,7 +52,7 @@ pub(crate) struct SessionState {
 #[derive(Default)]
 pub(super) struct SharedSession {
     open: Weak<WriterSession>,
-    /// Any campaign that waits for it drives it on.
+    /// The request for a session. It makes progress while any campaign is polled.
     opening: Option<WeakShared<BoxFuture<'static, Opened>>>,
 }
 

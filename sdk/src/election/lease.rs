@@ -85,7 +85,7 @@ impl WriterLease {
         self.writer
     }
 
-    /// Returns true if no other campaign for the log has been won since. Sends no request.
+    /// Returns true only if no later leader of the log exists. Sends no request.
     ///
     /// **Call it after reading the state, and before replying.** A check before the read proves nothing:
     /// the program may pause in between.

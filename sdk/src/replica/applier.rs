@@ -1,4 +1,4 @@
-//! Changes the state: applies records and restores checkpoints, on a thread for blocking work.
+//! Changes the state: applies records and restores checkpoints, without blocking other tasks.
 //!
 //! # Invariant
 //! A valid state includes exactly the records before its `next`. Reads and outputs see it only after
@@ -16,13 +16,14 @@ use quipu_protocol::{LogId, Offset, Timestamp, point};
 use tokio::sync::mpsc;
 
 use super::blocking::{self, PipeReader};
+use super::state_lock::Locked;
 use super::{Image, Shared, StateMachine, View};
 use crate::{CheckpointDownload, CheckpointError, ReadRecord, ReplicaError, ResyncPosition};
 
 /// Time after which a series of `apply` calls ends, so that reads and outputs get their turn.
 const SERIES_TIME: Duration = Duration::from_millis(10);
 
-/// So many records are applied without a switch of threads. With more, the runtime usually moves to
+/// Largest number of records that are applied without a switch of threads. With more, the runtime usually moves to
 /// another thread meanwhile, and waking their proposers from outside costs more than the switch.
 const FEW_RECORDS: usize = 16;
 
@@ -69,7 +70,7 @@ impl<M: StateMachine> Applier<M> {
             let until =
                 self.comparisons.as_ref().map(|(every, _)| self.next().advance(every - self.next().get() % every));
             let fingerprints = self.comparisons.as_ref().map(|(_, fingerprints)| fingerprints.clone());
-            let mut view = self.shared.view.write(&*self.shared.environment().clock).await;
+            let mut view = self.lock().await?;
             let is_few = records.len() <= FEW_RECORDS;
             let job = move || {
                 let series = view.apply(&mut records, log, until, &*clock)?;
@@ -112,7 +113,7 @@ impl<M: StateMachine> Applier<M> {
         let (environment, checkpoint) = (self.shared.environment(), *download.checkpoint());
         let position = ResyncPosition { log: self.shared.log_id, next: checkpoint.offset, last_record: None };
         let (chunks, input) = blocking::pipe(environment);
-        let mut view = self.shared.view.write(&*self.shared.environment().clock).await;
+        let mut view = self.lock().await?;
         let job = move || {
             let failed =
                 |source: super::BoxError| ReplicaError::Restore { checkpoint: checkpoint.id, source: source.into() };
@@ -163,6 +164,13 @@ impl<M: StateMachine> Applier<M> {
                 return Ok(());
             }
         }
+    }
+
+    /// Locks the state for a change, unless the replica has stopped. An abort of the task is not enough:
+    /// it may apply several series without yielding.
+    async fn lock(&self) -> Result<Locked<View<M>>, ReplicaError> {
+        let view = self.shared.view.write(&*self.shared.environment().clock).await;
+        self.shared.stopped.get().cloned().map_or(Ok(view), Err)
     }
 
     async fn panicked(&self) -> ReplicaError {

@@ -62,7 +62,8 @@ impl<M: StateMachine> ReplicaBuilder<M> {
         Self { name: name.into(), ..self }
     }
 
-    /// Creates the log unless it exists, with whatever configuration. Default: a missing log is an error.
+    /// Creates the log if it is missing. An existing log's configuration is not checked. Default: a missing
+    /// log is an error.
     pub fn create_log(self, config: LogConfig) -> Self {
         Self { create: Some(config), ..self }
     }

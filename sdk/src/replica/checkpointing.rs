@@ -15,8 +15,8 @@ use crate::{CheckpointError, CheckpointUpload, ReplicaError};
 /// Shortest delay before a checkpoint that was not written is tried again.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Conditions under which a replica writes a checkpoint by itself. It leaves one out if another replica
-/// has written one since it was last due.
+/// Conditions under which a replica writes a checkpoint by itself. A due checkpoint is skipped if the log
+/// has got another one since the last was due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointPolicy {
     /// Number of records after which a checkpoint is due. Default: 100,000, at least 1.

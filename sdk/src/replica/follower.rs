@@ -78,7 +78,9 @@ impl<M: StateMachine> Follower<M> {
         }
         .await;
         let Err(error) = result;
-        tracing::error!(log = %self.shared.log, error = &error as &dyn std::error::Error, "a replica has stopped");
+        if !matches!(error, ReplicaError::Closed) {
+            tracing::error!(log = %self.shared.log, error = &error as &dyn std::error::Error, "a replica has stopped");
+        }
         self.shared.stop(error);
     }
 

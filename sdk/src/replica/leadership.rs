@@ -92,7 +92,7 @@ impl<M: StateMachine> Leadership<M> {
         self.replica.peek(look).await
     }
 
-    /// Returns true if no other replica has become the leader since. Sends no request.
+    /// Returns true only if no later leader of the log exists. Sends no request.
     ///
     /// **Call it after reading the state, and before replying.** A check before the read proves nothing:
     /// the program may pause in between. [`WriterLease::may_answer`] names the assumptions.

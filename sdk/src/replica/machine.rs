@@ -19,8 +19,8 @@ pub type BoxError = Box<dyn Error + Send + Sync>;
 ///                          └─▶ image ─▶ checkpoint
 /// ```
 ///
-/// `apply`, `restore` and `commit` run on a thread for blocking work, one call at a time. A panic in
-/// them stops the replica.
+/// `apply`, `restore` and `commit` may block, and delay no other task. They run one at a time. A panic
+/// in them, in `decode` or in `fingerprint` stops the replica.
 pub trait StateMachine: Send + 'static {
     /// A decoded record.
     type Command;
@@ -46,8 +46,8 @@ pub trait StateMachine: Send + 'static {
     /// Replaces the whole state by the bytes that an [`image`](Self::image) has written.
     ///
     /// # Errors
-    /// If `input` has failed, the method is called again with the same or another checkpoint. Any other
-    /// error stops the replica. No read sees the state in between.
+    /// If `input` has failed, the method is called again, provided that the log has a readable checkpoint.
+    /// Any other error stops the replica. No read sees the state in between.
     fn restore(&mut self, input: &mut dyn Read) -> Result<(), BoxError>;
 
     /// Returns the position of the last [`commit`](Self::commit), for a state on disk. Called once, at

@@ -140,7 +140,8 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Returns the progress, and its changes. While the receiver exists, a live replica reports four times
-    /// a second, and requests one barrier a second.
+    /// a second, and requests one barrier a second. Like for any watch channel, release a `borrow`
+    /// soon, and before calling this again.
     pub fn progress(&self) -> watch::Receiver<Progress> {
         let shared = &self.inner.shared;
         shared.report_lag();
@@ -170,7 +171,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Writes a checkpoint of the local state, once the replica is live. Commands are applied meanwhile.
-    /// Returns the log's newest checkpoint instead if that includes as much. Dropping the future does not
+    /// Returns the log's newest checkpoint instead if that is at the same offset or later. Dropping the future does not
     /// end the upload.
     ///
     /// # Errors
@@ -190,7 +191,8 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Stops the replica, for all clones. It resigns a leadership, waits for proposals that were sent, and
-    /// aborts a checkpoint, each for up to `request_timeout`. The state is not changed after this call.
+    /// aborts a checkpoint, each for up to `request_timeout`. It also waits for a running method of the
+    /// state machine, without a limit. The state is not changed after this call.
     pub async fn close(&self) {
         let shared = &self.inner.shared;
         let (clock, limit) = (&shared.environment().clock, shared.client.cluster().config.request_timeout);
@@ -249,7 +251,7 @@ impl<M: StateMachine> Shared<M> {
         self.known_end.fetch_max(end.get(), Ordering::AcqRel);
     }
 
-    /// Lets the follower know that the log has records up to `end`.
+    /// Notifies the follower that the log has records up to `end`.
     fn on_end(&self, end: Offset) {
         self.raise_known_end(end);
         self.news.notify_one();

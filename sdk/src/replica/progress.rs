@@ -1,4 +1,4 @@
-//! Reports how far a replica is. A live one does so only while somebody watches.
+//! Reports how far a replica is. A live one does so only while its progress has a receiver.
 
 use std::fmt;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub enum Progress {
         next: Offset,
         /// Number of records that are known to exist, and are not applied yet.
         lag: u64,
-        /// Upper bound: the state includes every record that was acknowledged longer ago. While the
+        /// Upper bound: the state includes every record that was acknowledged more than this time ago. While the
         /// progress is watched and the cluster answers, it returns to about 0 once a second.
         age: Duration,
     },

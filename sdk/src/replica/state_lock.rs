@@ -1,7 +1,7 @@
 //! The lock of a replica's state.
 //!
-//! A fair async mutex passes to the next waiting future, even if nobody polls that one. A read that its
-//! caller has put aside would then stop the replica. So only the replica's own task waits in the queue.
+//! A fair async mutex passes to the next waiting future, even if that is not polled any more. Such a
+//! read would stop the replica. So only the replica's own task waits in the queue.
 //! Readers try again after each release, and that task pauses for them, but only briefly.
 
 use std::ops::{Deref, DerefMut};
@@ -51,7 +51,7 @@ impl<T> StateLock<T> {
                 self.on_repeated.notify_one();
             }
             if let Ok(state) = attempt {
-                return self.locked(state);
+                return Locked { state, _released: Released(Arc::clone(&self.released)) };
             }
             has_failed = true;
             self.failed.fetch_add(1, Ordering::Relaxed);
@@ -71,11 +71,9 @@ impl<T> StateLock<T> {
             let _ = clock.timeout(READERS_TURN, repeated).await;
             self.repeated.fetch_max(failed, Ordering::Relaxed);
         }
-        self.locked(Arc::clone(&self.state).lock_owned().await)
-    }
-
-    fn locked(&self, state: OwnedMutexGuard<T>) -> Locked<T> {
-        Locked { state, _released: Released(Arc::clone(&self.released)) }
+        // Readers are also woken if this future is dropped after the lock has passed to it.
+        let released = Released(Arc::clone(&self.released));
+        Locked { state: Arc::clone(&self.state).lock_owned().await, _released: released }
     }
 }
 

@@ -42,7 +42,8 @@ const STANDBY_TIME: Duration = Duration::from_millis(100);
 ///
 /// With --kill node, only that node gets the signal. Each round takes the time until another node
 /// leads the coordinator, and lasts for more than one session after that. The program has to keep
-/// its leadership: otherwise the command exits with 1.
+/// its leadership: otherwise the command exits with 1. --kill log-leader does the same with the
+/// node that leads the log.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -78,6 +79,8 @@ enum Victims {
     LeaderAndNode,
     /// Only that node.
     Node,
+    /// Only the node that leads the log.
+    LogLeader,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -100,7 +103,7 @@ impl Fault {
 
 /// Results of all rounds.
 struct Measured {
-    /// Times from the signal until another program leads, or another node with [`Victims::Node`].
+    /// Times from the signal until another program leads, or another node if no program gets it.
     waits: Latencies,
     /// Number of rounds in which the node has led the log too.
     log_leaders: u64,
@@ -113,7 +116,7 @@ pub(super) async fn run(arguments: TakeoverArguments, environment: &Environment)
         // Boxed, since the compiler limits the depth of nested futures.
         let measured = Box::pin(measure(&arguments, cluster, environment)).await?;
         let printed = print(&arguments, &measured);
-        if arguments.kill == Victims::Node && measured.changes > 0 {
+        if arguments.kill != Victims::LeaderAndNode && measured.changes > 0 {
             let changes = counted(measured.changes, "time", "times");
             return Err(Failure::Refused(format!("the leadership has changed {changes} although no program failed")));
         }
@@ -155,6 +158,7 @@ fn print(arguments: &TakeoverArguments, measured: &Measured) -> std::io::Result<
             ("leader-and-node", "takeover_ms", "the leading program and its coordinator's leader", "takeover")
         }
         Victims::Node => ("node", "election_ms", "the leader of the leading program's coordinator", "node's election"),
+        Victims::LogLeader => ("log-leader", "election_ms", "the node that leads the log", "node's election"),
     };
     if arguments.json {
         let mut result = json!({
@@ -220,6 +224,7 @@ impl<'a> Bench<'a> {
         let wait = match self.arguments.kill {
             Victims::LeaderAndNode => self.fail_leader_and_node(leaders.of_coordinator).await?,
             Victims::Node => self.fail_node(leaders.of_coordinator, leaders.session).await?,
+            Victims::LogLeader => self.fail_node(leaders.of_log, leaders.session).await?,
         };
         Ok((wait, self.settle().await?))
     }
@@ -242,13 +247,16 @@ impl<'a> Bench<'a> {
         Ok(takeover)
     }
 
-    /// Returns the time until another node leads the coordinator.
+    /// Returns the time until another node leads the coordinator, and the log if that is the subject.
     async fn fail_node(&mut self, node: NodeId, session: v1::WriterSessionId) -> Result<Duration, Failure> {
         let (environment, fault) = (self.environment, self.arguments.signal);
         let (clock, signalled) = (&environment.clock, environment.clock.monotonic());
         self.cluster.signal(node, fault.signal().0)?;
         while !self.probe.has_successor(node, session).await {
             clock.sleep(CHECK_INTERVAL).await;
+        }
+        if self.arguments.kill == Victims::LogLeader {
+            self.client.barrier(&self.log).await?;
         }
         let election = clock.monotonic().saturating_sub(signalled);
         // The new leader expires a session without heartbeats after one timeout.
