@@ -136,7 +136,7 @@ async fn measure(
     let (mut waits, mut log_leaders, mut leaders) = (Latencies::new()?, 0, first);
     let bar = progress_bar(arguments.rounds, "rounds");
     for round in 1..=arguments.rounds {
-        log_leaders += u64::from(leaders.of_log == leaders.of_coordinator);
+        log_leaders += u64::from(arguments.kill == Victims::LogLeader || leaders.of_log == leaders.of_coordinator);
         let ended = clock.timeout(TIMEOUT, bench.round(leaders)).await;
         let (wait, next) =
             ended.map_err(|_| Failure::Refused(format!("round {round} did not end within {TIMEOUT:?}")))??;
