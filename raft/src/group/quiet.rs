@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use quipu_storage::journal::EntryId;
 
-use super::{Group, POISONED};
+use super::{Group, POISONED, Role};
+use crate::log_store;
 use crate::machine::Machine;
 
 impl<M: Machine> Group<M> {
@@ -13,7 +14,9 @@ impl<M: Machine> Group<M> {
     pub(crate) fn quiet_at(&self) -> Option<EntryId> {
         let held = self.inner.journal.replica(self.inner.key)?;
         let is_stored = held.durable == held.last && *self.applied().borrow() == held.last;
-        let is_compacted = !self.is_compacting() && self.inner.shared.unpurged().is_none();
+        // openraft never resumes a purge that it has postponed as a leader: see `unload`.
+        let will_purge = self.inner.shared.unpurged().is_some() && self.status().role == Role::Leader;
+        let is_compacted = !self.is_compacting() && !will_purge;
         held.last.filter(|last| is_stored && is_compacted && held.vote.is_some_and(|vote| vote.term == last.term))
     }
 
@@ -35,6 +38,20 @@ impl<M: Machine> Group<M> {
         let is_saved = self.stop_and_save().await;
         // Fails as the channel closes.
         let _ = self.inner.worker.clone().changed().await;
+        self.purge_after_stop().await;
         is_saved
+    }
+
+    /// Purges the entries of the snapshot. A leader postpones that while a follower may need them, and
+    /// openraft forgets it if the leader steps down meanwhile.
+    async fn purge_after_stop(&self) {
+        let (journal, key) = (&self.inner.journal, self.inner.key);
+        // A snapshot of another replica may not match the entries. The next start handles that.
+        let is_own = |snapshot: &EntryId| journal.entry_id(key, snapshot.index).is_ok_and(|id| id == Some(*snapshot));
+        if let Some(snapshot) = self.inner.shared.unpurged().filter(is_own) {
+            tracing::debug!(%key, ?snapshot, "purging entries of a stopped replica");
+            // After a failure, the journal refuses all further calls.
+            let _ = log_store::purge(journal, key, snapshot).await;
+        }
     }
 }
