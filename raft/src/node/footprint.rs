@@ -44,6 +44,7 @@ impl RaftNode {
         gauges.extend(self.coordinator_gauges());
         gauges.extend(self.journal_gauges(groups as u64));
         gauges.extend(inner.peers().footprint());
+        gauges.push(inner.chunks.calls());
         gauges
     }
 

@@ -64,6 +64,8 @@ impl Run<'_> {
             }
             let (violations, changes) = self.always.observe(&observed);
             for violation in violations {
+                let violation =
+                    if violation.promise == "tasks-are-bounded" { with_task_names(violation, node) } else { violation };
                 self.recorder.violated(now, violation, Some(node.number));
             }
             for change in changes {
@@ -166,9 +168,8 @@ impl Run<'_> {
 
     pub(super) fn leftover_tasks(&self) -> Option<Violation> {
         self.cluster.nodes.values().find_map(|node| {
-            let mut violation = tasks_end(node.number, self.tasks_of(node), &node.server()?.node().replicas())?;
-            violation.details += &format!(": {}, and those of libraries", node.host.running_tasks);
-            Some(violation)
+            let violation = tasks_end(node.number, self.tasks_of(node), &node.server()?.node().replicas())?;
+            Some(with_task_names(violation, node))
         })
     }
 
@@ -199,4 +200,9 @@ fn role(role: Role) -> event::Role {
         Role::Follower => event::Role::Follower,
         Role::Learner => event::Role::Learner,
     }
+}
+
+fn with_task_names(mut violation: Violation, node: &Node) -> Violation {
+    violation.details += &format!(": {}, and those of libraries", node.host.running_tasks);
+    violation
 }

@@ -22,6 +22,7 @@ mod maintenance;
 mod secure;
 mod upload;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -29,12 +30,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use quipu_protocol::chunk_list::{ChunkListError, MAX_CHUNK_BYTES};
 use quipu_protocol::peer::refusal::Reason;
-use quipu_protocol::{CheckpointId, Digest, DigestError, LogId, peer};
+use quipu_protocol::{CheckpointId, Digest, DigestError, LogId, NodeId, peer};
 use quipu_storage::chunks::ChunkStore;
 use quipu_storage::{Disk, Lane, Operation};
-use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
-use super::{Inner, RaftNode};
+use super::{Gauge, Inner, RaftNode};
 use crate::group::{BarrierError, ProposeError};
 use crate::log::CommandError;
 use crate::peers::refusal;
@@ -42,6 +43,9 @@ use crate::types::CheckpointRefusal;
 
 /// Maximum number of operations that wait on the disk's lane. Further callers wait for their turn.
 const MAX_SUBMITTED: usize = 16;
+/// Maximum number of calls at a time in which one peer secures chunks. They outlast their request if a
+/// majority answers sooner, so that a slow or silent peer would otherwise collect them without a limit.
+const MAX_CALLS_TO_A_PEER: usize = 16;
 
 /// Error of an operation on a checkpoint or an upload.
 #[derive(Debug, thiserror::Error)]
@@ -85,6 +89,8 @@ pub(super) struct Chunks {
     /// Locked on the disk's lane only.
     store: Arc<Mutex<ChunkStore>>,
     turns: Arc<Semaphore>,
+    /// One permit for each call to a peer.
+    calls: Mutex<BTreeMap<NodeId, Arc<Semaphore>>>,
     schedule: Mutex<maintenance::Schedule>,
     is_due: Notify,
     fetched_bytes: AtomicU64,
@@ -97,11 +103,28 @@ impl Chunks {
             store: Arc::new(Mutex::new(ChunkStore::new(Arc::clone(&disk)))),
             disk,
             turns: Arc::new(Semaphore::new(MAX_SUBMITTED)),
+            calls: Mutex::default(),
             schedule: Mutex::default(),
             is_due: Notify::new(),
             fetched_bytes: AtomicU64::new(0),
             removed: AtomicU64::new(0),
         }
+    }
+
+    /// Waits until `peer` has fewer than [`MAX_CALLS_TO_A_PEER`] calls. The caller keeps the permit during its call.
+    async fn permit_to_call(&self, peer: NodeId) -> OwnedSemaphorePermit {
+        let new = || Arc::new(Semaphore::new(MAX_CALLS_TO_A_PEER));
+        let permits =
+            Arc::clone(self.calls.lock().unwrap_or_else(PoisonError::into_inner).entry(peer).or_insert_with(new));
+        permits.acquire_owned().await.expect("the semaphore is never closed")
+    }
+
+    /// Number of calls in which peers secure chunks.
+    pub(super) fn calls(&self) -> Gauge {
+        let peers = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
+        let bound = peers.len() * MAX_CALLS_TO_A_PEER;
+        let free: usize = peers.values().map(|permits| permits.available_permits()).sum();
+        Gauge { name: "chunk-calls", value: (bound - free) as u64, bound: bound as u64 }
     }
 
     /// Runs `work` on the disk's lane. Once submitted, it runs even if the caller stops waiting.

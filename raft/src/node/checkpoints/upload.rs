@@ -1,15 +1,18 @@
 //! The leader's part: uploads, commits, and the admission of new voters.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use quipu_protocol::peer::secure_chunks_request::{Chunks, Kept, Part, Whole};
 use quipu_protocol::stored::checkpoint_command::Action;
-use quipu_protocol::{Checkpoint, CheckpointId, Digest, KEPT_CHECKPOINTS, LogId, ReplicaId, point, stored};
+use quipu_protocol::{Checkpoint, CheckpointId, Digest, KEPT_CHECKPOINTS, LogId, NodeId, ReplicaId, point, stored};
 use quipu_storage::journal::ReplicaKey;
-use tokio::sync::{OwnedRwLockWriteGuard, mpsc};
+use tokio::sync::{OwnedRwLockWriteGuard, oneshot};
 
 use super::CheckpointError;
 use crate::group::{Membership, MembershipChange, Role};
@@ -166,21 +169,20 @@ impl Inner {
         if !self.secure_chunks(here, &chunks, None).await? {
             return Ok(false);
         }
-        let (answer, mut answers) = mpsc::channel(membership.replicas.len().max(1));
         // Learners are asked too: they will need the chunks.
-        for (replica, node) in membership.replicas.clone().into_iter().filter(|(replica, _)| *replica != here.replica) {
-            let (peers, answer, chunks) = (Arc::clone(&self.peers), answer.clone(), chunks.clone());
-            self.spawn("secure-chunks", async move {
-                let secured = peers.secure_chunks(node, ReplicaKey { replica, ..here }, chunks, SECURE_TIMEOUT).await;
-                let _ = answer.try_send((replica, node, secured));
-            });
-        }
-        drop(answer);
+        let others = membership.replicas.iter().filter(|(replica, _)| **replica != here.replica);
+        let calls = others.map(|(&replica, &node)| {
+            let call = self.secure_on_peer(node, ReplicaKey { replica, ..here }, chunks.clone());
+            call.map(move |secured| (replica, node, secured))
+        });
+        let mut answers = pin!(calls.collect::<FuturesUnordered<_>>().peekable());
+        // Starts the calls, even if this replica is a majority by itself.
+        answers.as_mut().peek().now_or_never();
         let gather = async {
             let (mut complete, mut working) = (BTreeSet::from([here.replica]), BTreeSet::from([here.replica]));
             let mut failure = String::new();
             while !has_majority(membership, &complete) {
-                match answers.recv().await {
+                match answers.next().await {
                     Some((replica, _, Ok(is_complete))) => {
                         working.insert(replica);
                         complete.extend(is_complete.then_some(replica));
@@ -197,6 +199,19 @@ impl Inner {
             Ok(true)
         };
         self.environment.clock.timeout(MAJORITY_TIMEOUT, gather).await.unwrap_or(Ok(false))
+    }
+
+    /// Makes the replica `key` on `node` secure `chunks`. A call that has begun continues without its caller. A
+    /// replica whose call has not begun gets the chunks with the commit, or by its own checks after it.
+    async fn secure_on_peer(&self, node: NodeId, key: ReplicaKey, chunks: Chunks) -> Result<bool, String> {
+        let permit = self.chunks.permit_to_call(node).await;
+        let (peers, (answer, answered)) = (Arc::clone(&self.peers), oneshot::channel());
+        self.spawn("secure-chunks", async move {
+            let secured = peers.secure_chunks(node, key, chunks, SECURE_TIMEOUT).await;
+            drop(permit);
+            let _ = answer.send(secured.map_err(|error| error.to_string()));
+        });
+        answered.await.unwrap_or_else(|_| Err("this node is shutting down".to_owned()))
     }
 
     /// Checks that the voters which `step` adds to `group` have the chunks of all its checkpoints. No

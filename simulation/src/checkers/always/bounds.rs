@@ -7,6 +7,7 @@
 //!           + peers × A_PEER + logs with retention
 //!           + with TLS: OF_SECURITY + nodes × AN_AUDIT_LINK
 //!           + connections × A_CONNECTION + requests × A_REQUEST + calls + ENDING
+//!           + calls for chunks × A_CHUNK_CALL
 //!   once calm: no questions, requests or ending tasks, and only the peers' connections
 //! ```
 
@@ -36,6 +37,8 @@ const A_PEER: u64 = 8;
 const A_CONNECTION: u64 = 3;
 /// A client's request that is being answered.
 const A_REQUEST: u64 = 2;
+/// A call in which a peer secures chunks: the node's task, and that of the HTTP/2 client.
+const A_CHUNK_CALL: u64 = 2;
 /// Connections that a peer opens: one for each kind of stream, and one for unary calls.
 const CONNECTIONS_OF_A_PEER: u64 = 3;
 /// Three tasks of access control, the audit log's retention, and its client and producer.
@@ -76,7 +79,7 @@ pub(super) fn tasks_are_bounded(observed: &Observation<'_>, violations: &mut Vec
     let needed = base(&observed.replicas, observed.tasks) + connections * A_CONNECTION + requests * A_REQUEST;
     let questions = observed.replicas.iter().map(|(_, _, status)| others(status) * A_QUESTION).sum::<u64>();
     let changing = observed.tasks.changing * (A_REPLICA + observed.tasks.peers * A_MEMBER);
-    let bound = needed + questions + changing + observed.tasks.calls + ENDING;
+    let bound = needed + questions + changing + observed.tasks.calls + of("chunk-calls") * A_CHUNK_CALL + ENDING;
     let Tasks { alive, peers, .. } = observed.tasks;
     if alive > bound {
         let details = format!(
