@@ -48,9 +48,7 @@ impl Database {
     /// Starts a copy. It restores the newest checkpoint and catches up in the background, and then
     /// campaigns. `environment` is usually [`quipu_sdk::system::environment`].
     pub async fn open(config: Config, environment: Environment) -> Result<Self, Error> {
-        if rusqlite::version_number() < MIN_VERSION {
-            return Err(Error::OldLibrary { version: rusqlite::version() });
-        }
+        check_library(rusqlite::version_number(), rusqlite::version())?;
         let Config { client, log, directory, name, is_candidate, checkpoints, compression } = config;
         let client = Client::new(client, environment.clone()).map_err(ReplicaError::from)?;
         let name = name.unwrap_or_else(|| format!("sqlite-{:012x}", environment.random.next() >> 16));
@@ -223,5 +221,21 @@ impl Database {
             Role::Retired(Error::Replica(ReplicaError::Closed)) | Role::Standby | Role::Primary => Error::Closed,
             Role::Retired(reason) => reason.clone(),
         }
+    }
+}
+
+const fn check_library(number: i32, version: &'static str) -> Result<(), Error> {
+    if number < MIN_VERSION { Err(Error::OldLibrary { version }) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn library_before_3_51_is_rejected() {
+        let error = check_library(3_050_004, "3.50.4").unwrap_err().to_string();
+        assert!(error.contains("3.50.4") && error.contains("3.51 or later"), "{error}");
+        check_library(3_051_000, "3.51.0").unwrap();
     }
 }

@@ -76,6 +76,32 @@ async fn put_and_get_transfer_only_the_chunks_that_the_other_side_lacks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn download_of_a_trailer_skips_earlier_chunks_and_their_lists() {
+    const AVERAGE_CHUNK: usize = 256;
+    let cluster = Cluster::start(1).await;
+    let log = cluster.create("orders").await;
+    let size = ChunkSize::new(AVERAGE_CHUNK).expect("in range");
+    let checkpoints = cluster.client().checkpoints(&log).with_chunk_size(size);
+    // More chunks than one list has. They repeat, so that few are stored.
+    let state = state(1, 16 << 10).repeat(100);
+    let checkpoint = checkpoints.put(Offset::ZERO, &state).await.expect("is committed").checkpoint;
+
+    let mut list_bytes = Vec::new();
+    for wanted in [0, 1, 5_000, state.len() / 2, state.len() - 1, state.len(), usize::MAX] {
+        let (mut download, mut tail) = (checkpoints.download(checkpoint), Vec::new());
+        download.skip_to_last(wanted as u64).await.expect("is read");
+        let (remaining, wanted) = (download.remaining_bytes(), wanted.min(state.len()));
+        assert!((wanted as u64..(wanted + 4 * AVERAGE_CHUNK) as u64).contains(&remaining), "{remaining} for {wanted}");
+        list_bytes.push(download.received_bytes());
+        if wanted <= state.len() / 2 {
+            download.write_to(&mut tail).await.expect("is read");
+            assert!(tail.len() as u64 == remaining && state.ends_with(&tail), "the last {wanted} bytes");
+        }
+    }
+    assert!(list_bytes.is_sorted() && list_bytes[1] < list_bytes[4], "{list_bytes:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn interrupted_download_repeats_only_its_last_chunk_and_the_lists() {
     let cluster = Cluster::start(3).await;
     let log = cluster.create("orders").await;

@@ -1,7 +1,15 @@
 //! Base backups: their hold on the WAL, restores to a point in time, and PostgreSQL's own tools.
 
-use quipu_tests::Cluster;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quipu_postgres::backup::{self, BackupError};
+use quipu_postgres::client::Conninfo;
+use quipu_sdk::environment::{BoxFuture, Clock};
+use quipu_sdk::{Environment, Timestamp, system};
 use quipu_tests::postgres::{Commits, Installation, LOG, Site};
+use quipu_tests::{Cluster, within};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn trim_stops_at_the_oldest_backup_which_still_restores() {
@@ -90,4 +98,69 @@ async fn backup_of_a_standby_restores() {
     let backup = site.backup(&standby).await;
     ledger.add(&primary, 20).await;
     ledger.is_kept_by(&site.restored(&["--backup", &backup]).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tablespaces_are_restored_only_to_named_directories() {
+    let Some(postgres) = Installation::find() else { return };
+    let cluster = Cluster::start(1).await;
+    let (site, ledger) = (Site::new(postgres, &cluster), Commits::default());
+    let (primary, _receiver) = site.primary(&[]).await;
+    let mut mappings = Vec::new();
+    for (name, relation) in [("rows", "TABLE ledger"), ("keys", "INDEX ledger_pkey")] {
+        let old = site.create_directory(name);
+        primary.sql(&format!("CREATE TABLESPACE {name} LOCATION '{old}'")).await;
+        primary.sql(&format!("ALTER {relation} SET TABLESPACE {name}")).await;
+        mappings.push(format!("{old}={old}-restored"));
+    }
+    ledger.add(&primary, 50).await;
+    site.backup(&primary).await;
+    ledger.add(&primary, 50).await;
+
+    let data = site.path("incomplete");
+    let unmapped = site.command(&["restore", "--data-dir", &data, "--tablespace", &mappings[0]]);
+    unmapped.is_refused().await.mentions(&site.path("keys"));
+    assert!(!Path::new(&data).exists() && !Path::new(&site.path("rows-restored")).exists());
+
+    let restored = site.restored(&["--tablespace", &mappings[0], "--tablespace", &mappings[1]]).await;
+    ledger.is_kept_by(&restored).await;
+    let locations = "SELECT pg_tablespace_location(oid) FROM pg_tablespace WHERE spcname !~ '^pg_' ORDER BY spcname";
+    assert_eq!(restored.sql(locations).await, [site.path("keys-restored"), site.path("rows-restored")].join("\n"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_of_a_server_that_has_left_the_log_fails_while_the_log_grows() {
+    let Some(postgres) = Installation::find() else { return };
+    let cluster = Cluster::start(1).await;
+    let (site, ledger) = (Site::new(postgres, &cluster), Commits::default());
+    let (primary, _receiver) = site.primary_with_backup(&[]).await;
+    let serve = site.serve(&[]).await;
+    let early = site.standby(&serve).await;
+    early.promote().await;
+    let clients = ledger.load(&primary);
+
+    let real = system::environment();
+    let environment = Environment { clock: Arc::new(FastClock(Arc::clone(&real.clock))), ..real };
+    let (log, source) = (site.log().await, Conninfo::parse(&early.conninfo(), |_| None).expect("valid"));
+    let outcome = within(backup::take(&log, &environment, &source, "")).await;
+    assert!(matches!(outcome, Err(BackupError::Diverged { .. })), "{outcome:?}");
+    clients.stop().await;
+    assert_eq!(backup::list(&log).await.expect("an answer").len(), 1);
+}
+
+/// A clock whose monotonic time passes a hundred times faster. Its timers are real.
+struct FastClock(Arc<dyn Clock>);
+
+impl Clock for FastClock {
+    fn monotonic(&self) -> Duration {
+        self.0.monotonic() * 100
+    }
+
+    fn wall(&self) -> Timestamp {
+        self.0.wall()
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+        self.0.sleep(duration)
+    }
 }

@@ -6,12 +6,14 @@
 //! ```
 
 use bytes::BytesMut;
-use quipu_postgres::client::Mode;
+use quipu_postgres::client::{Conninfo, Mode, Response, Session};
 use quipu_postgres::fetch::{Fetched, fetch};
 use quipu_postgres::log::{Description, WalLog, WalWriter};
 use quipu_postgres::wal::{History, Lsn, Position, TimelineId};
-use quipu_tests::postgres::{Commits, Installation, Server, Site};
-use quipu_tests::{Cluster, eventually};
+use quipu_postgres::wire::{SenderMessage, StandbyStatus};
+use quipu_sdk::system;
+use quipu_tests::postgres::{Commits, Installation, LOG, Server, Site};
+use quipu_tests::{Cluster, eventually, within};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn log_that_is_cut_at_any_byte_yields_exactly_that_wal() {
@@ -59,11 +61,7 @@ async fn recovery_ends_at_the_last_whole_record_and_receivers_continue_a_cut_log
         // A server that was recovered from the log continues on a new timeline.
         let (log, mut writer) = wal.new_log(&cluster, name, wal.start).await;
         wal.extend(&mut writer, Lsn::new(cut)).await;
-        let mut recovered = site.copy_of(&wal.backup);
-        recovered.add_lines("postgresql.conf", &[&site.restore_command(name)]);
-        recovered.add_lines("recovery.signal", &[]);
-        recovered.start().await;
-        recovered.is_primary().await;
+        let mut recovered = wal.recover(&site, name).await;
         assert_eq!(recovered.sql("SELECT count(*) FROM cut WHERE n = -1").await, rows, "{name}");
         let mut receiver = site.spawn(&["receive", "--log", name, "--source", &recovered.conninfo()]);
         receiver.prints("streaming from").await;
@@ -72,6 +70,48 @@ async fn recovery_ends_at_the_last_whole_record_and_receivers_continue_a_cut_log
         let end = end_of(&log).await;
         assert!(end.timeline > TimelineId::FIRST && end.lsn > checkpoint, "{name}: {end} is before {checkpoint}");
         wal.assert_ends_at(&log, &recovered, end).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn serve_sends_whole_records_and_ends_a_timeline_once_the_client_has_it() {
+    let Some(postgres) = Installation::find() else { return };
+    let cluster = Cluster::start(1).await;
+    let site = Site::new(postgres, &cluster);
+    let wal = Wal::write(&site).await;
+    let (segment, switch) = (wal.description.segment_size.start_of(wal.ends[0]), wal.ends[0]);
+    let (_, mut writer) = wal.new_log(&cluster, LOG, wal.start).await;
+    wal.extend(&mut writer, switch.advance(30)).await;
+
+    let serve = site.serve(&[]).await;
+    let address = Conninfo::parse(&serve.conninfo(), |_| None).expect("a valid connection string");
+    let mut client = Session::connect(&address, Mode::Replication, &system::environment()).await.expect("a session");
+    assert!(client.start_replication(None, on_first(segment)).await.expect("a stream"));
+    let sent = next_message(&mut client).await;
+    let is_whole = matches!(&sent, SenderMessage::Wal { bytes, .. } if segment.advance(bytes.len()) == switch);
+    assert!(is_whole, "expected the WAL from {segment} to {switch}: {sent:?}");
+
+    let recovered = wal.recover(&site, LOG).await;
+    let _receiver = site.receive(&recovered).await;
+    // Neither the unfinished record nor the end of the copy arrives before the client's status.
+    let sent = next_message(&mut client).await;
+    assert!(matches!(sent, SenderMessage::Keepalive { wants_reply: true, .. }), "{sent:?}");
+    let status = StandbyStatus { written: switch, flushed: switch, applied: switch, time: 0, wants_reply: false };
+    client.send_copy_data(|body| status.encode(body)).await.expect("an open connection");
+    assert_eq!(within(client.next()).await.expect("a message"), Response::CopyDone);
+    let next = client.finish_copy().await.expect("the next timeline");
+    assert_eq!((next[0].get(0).ok(), next[0].get(1).ok()), (Some(TimelineId::FIRST.next()), Some(switch)));
+}
+
+/// Returns the next message of a stream, apart from keepalives that request nothing.
+async fn next_message(client: &mut Session) -> SenderMessage {
+    loop {
+        let response = within(client.next()).await.expect("a message");
+        let Response::CopyData(body) = response else { panic!("the stream has ended with {response:?}") };
+        match SenderMessage::decode(body).expect("a valid message") {
+            SenderMessage::Keepalive { wants_reply: false, .. } => {}
+            message => return message,
+        }
     }
 }
 
@@ -121,6 +161,16 @@ impl Wal {
         let epoch = cluster.client().acquire_writer(log.reference(), "test").await.expect("an epoch").epoch;
         let writer = WalWriter::new(&log, epoch, self.description.clone(), on_first(start)).expect("a writer");
         (log, writer)
+    }
+
+    /// Recovers a copy of the backup from `log`, and waits for its promotion.
+    async fn recover(&self, site: &Site, log: &str) -> Server {
+        let mut recovered = site.copy_of(&self.backup);
+        recovered.add_lines("postgresql.conf", &[&site.restore_command(log)]);
+        recovered.add_lines("recovery.signal", &[]);
+        recovered.start().await;
+        recovered.is_primary().await;
+        recovered
     }
 
     /// Appends the server's WAL up to `end`.

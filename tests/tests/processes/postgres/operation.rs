@@ -76,6 +76,38 @@ async fn status_and_metrics_show_backups_lag_and_outages() {
     assert!(without_server.text().contains("restores from there to the end"), "{without_server}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn invalidated_slot_ends_the_receiver_and_a_new_log_protects_the_server_again() {
+    const WAL_REMOVED: i32 = 12;
+    let Some(postgres) = Installation::find() else { return };
+    let cluster = Cluster::start(1).await;
+    let (mut site, ledger) = (Site::new(postgres, &cluster), Commits::default());
+    let (primary, mut receiver) = site.primary_with_backup(&[]).await;
+    ledger.add(&primary, 20).await;
+    receiver.kill();
+    primary.shows("SELECT active FROM pg_replication_slots", "f").await;
+    primary.sql("ALTER SYSTEM SET max_slot_wal_keep_size = '1MB'").await;
+    primary.sql("SELECT pg_reload_conf()").await;
+    eventually("the slot is lost", async || {
+        primary.sql("SELECT pg_switch_wal()").await;
+        primary.sql("CHECKPOINT").await;
+        let status = primary.sql("SELECT wal_status FROM pg_replication_slots").await;
+        if status == "lost" { Ok(()) } else { Err(status) }
+    })
+    .await;
+
+    site.command(&["receive", "--source", &primary.conninfo()]).run().await.exits_with(WAL_REMOVED).mentions("new log");
+    ledger.is_kept_by(&site.restored(&[]).await).await;
+
+    primary.sql("ALTER SYSTEM RESET max_slot_wal_keep_size").await;
+    primary.sql("SELECT pg_reload_conf(), pg_drop_replication_slot('quipu')").await;
+    site.set_variable("QUIPU_POSTGRES_LOG", "second");
+    let _receiver = site.receive(&primary).await;
+    site.backup(&primary).await;
+    ledger.add(&primary, 20).await;
+    ledger.is_kept_by(&site.restored(&[]).await).await;
+}
+
 #[tokio::test]
 async fn both_programs_have_the_same_commands() {
     let commands = |help: &str| -> Vec<String> {

@@ -61,6 +61,26 @@ async fn server_that_was_promoted_before_the_fence_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn receiver_of_a_standby_waits_for_its_promotion() {
+    let Some(postgres) = Installation::find() else { return };
+    let cluster = Cluster::start(1).await;
+    let (site, ledger) = (Site::new(postgres, &cluster), Commits::default());
+    let (old, mut old_receiver) = site.primary_with_backup(&[]).await;
+    let serve = site.serve(&[]).await;
+    let new = site.standby(&serve).await;
+    let mut receiver = site.spawn(&["receive", "--source", &new.conninfo(), "--take-over"]);
+    receiver.prints("waiting for its promotion").await;
+    ledger.add(&old, 20).await;
+    old_receiver.still_runs();
+
+    site.command(&["takeover", "--source", &new.conninfo(), "--no-receive"]).succeeds().await;
+    old_receiver.exits_with(FENCED).await;
+    ledger.add(&new, 20).await;
+    receiver.still_runs();
+    ledger.is_kept_by(&site.restored(&[]).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn loser_of_a_race_is_neither_backed_up_nor_promoted_again() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;

@@ -93,3 +93,25 @@ fn segments(size: SegmentSize, start: Position, end: Lsn) -> Vec<String> {
     let starts = std::iter::successors(Some(size.start_of(start.lsn)), |&lsn| Some(size.end_of(lsn)));
     starts.take_while(|&lsn| lsn < end).map(|lsn| size.file_name(Position { lsn, ..start })).collect()
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn standby_receives_a_record_that_serve_cannot_keep_in_memory() {
+    let Some(postgres) = Installation::find() else { return };
+    let cluster = Cluster::start(1).await;
+    let (site, ledger) = (Site::new(postgres, &cluster), Commits::default());
+    let (primary, _receiver) = site.primary_with_backup(&[]).await;
+    let serve = site.serve(&[]).await;
+    let mut standby = site.restore(&["--standby", &serve.conninfo()]).await;
+    // The standby would fetch what it cannot stream.
+    standby.add_lines("postgresql.auto.conf", &["restore_command = ''"]);
+    standby.start().await;
+    standby.streams().await;
+    let stream = standby.sql("SELECT pid FROM pg_stat_wal_receiver").await;
+
+    // One record of 9.6 MB.
+    primary.sql("SELECT pg_logical_emit_message(true, 'long', repeat(md5('a'), 300000))").await;
+    ledger.add(&primary, 20).await;
+    standby.catches_up_with(&primary).await;
+    ledger.is_kept_by(&standby).await;
+    assert_eq!(standby.sql("SELECT pid FROM pg_stat_wal_receiver").await, stream, "the stream was interrupted");
+}
