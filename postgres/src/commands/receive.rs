@@ -1,9 +1,10 @@
 //! The command `receive`.
 
 use clap::Args;
+use clap::builder::RangedU64ValueParser;
 use futures_util::future::OptionFuture;
 use quipu_sdk::environment::Listener;
-use quipu_sdk::{Client, Environment};
+use quipu_sdk::{Client, Environment, ProducerConfig};
 use tokio::sync::watch;
 
 use super::arguments::{LogArgument, SourceArgument};
@@ -44,9 +45,17 @@ pub(super) struct ReceiverArguments {
     /// Standbys may not show these commits yet.
     #[arg(long)]
     report_applied: bool,
+    /// Most small appends in flight, from 1 to 64. More shorten commits if the nodes are far away or their
+    /// disks are slow. Fewer save CPU time on the nodes.
+    #[arg(long, value_name = "N", default_value_t = ReceiveConfig::IN_FLIGHT, value_parser = in_flight())]
+    in_flight: usize,
     /// Serve Prometheus metrics at http://ADDRESS/metrics, without TLS or a login.
     #[arg(long, value_name = "ADDRESS")]
     metrics: Option<String>,
+}
+
+fn in_flight() -> RangedU64ValueParser<usize> {
+    RangedU64ValueParser::new().range(1..=ProducerConfig::MAX_IN_FLIGHT as u64)
 }
 
 impl ReceiveArguments {
@@ -63,6 +72,7 @@ impl ReceiverArguments {
             slot: self.slot.clone(),
             name: self.name.clone().unwrap_or_else(|| format!("receive {}", source.address())),
             report_applied: self.report_applied,
+            in_flight: self.in_flight,
             ..ReceiveConfig::new(self.log.log_name.clone(), source)
         })
     }

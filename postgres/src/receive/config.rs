@@ -35,6 +35,9 @@ pub struct ReceiveConfig {
 }
 
 impl ReceiveConfig {
+    /// Default of [`in_flight`](Self::in_flight).
+    pub const IN_FLIGHT: usize = 2;
+
     /// Returns the default settings.
     pub fn new(log: LogName, source: Conninfo) -> Self {
         Self {
@@ -45,7 +48,7 @@ impl ReceiveConfig {
             take_over: false,
             force: false,
             report_applied: false,
-            in_flight: 2,
+            in_flight: Self::IN_FLIGHT,
             status_interval: Duration::from_secs(1),
             server_timeout: Duration::from_secs(30),
         }
