@@ -1,36 +1,31 @@
-//! Optional parts of scenarios. Each has random numbers of its own, so that everything else is the
-//! same without it.
+//! Workloads and settings of logs that only some scenarios have.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::{Breaks, ClientPlan, FaultPlan, Job, LogPlan, ReplicaPlan, Scenario};
+use super::{
+    OF_BARRIERS, OF_CHECKPOINTS, OF_CURSORS, OF_HOLDS, OF_LATE_APPENDS, OF_PRIMARIES, OF_READER_GROUPS,
+    OF_RECREATED_LOGS, OF_REPLICAS, OF_RETENTION, OF_SLEEP, OF_TRIMS, QUIET_MS, SPARE,
+};
 use crate::faults::Kind;
+use crate::scenario::{Breaks, ClientPlan, FaultPlan, Job, LogPlan, ReplicaPlan, Scenario, replicas};
 use crate::workloads::groups::{GROUPS, SHARED};
 use crate::workloads::pipeline::OUTPUT;
 use crate::workloads::replica::REPLICATED;
 
-/// One run in this many has bit rot.
-const ONE_IN_ROTTING: u32 = 4;
 /// One run in this many has logs with retention.
 const ONE_IN_WITH_RETENTION: u32 = 4;
 /// One run in this many has logs that are deleted and created again.
 const ONE_IN_RECREATED: u32 = 4;
-
 /// One run in this many has writers that compete for a log.
 const ONE_IN_FOUGHT_OVER: u32 = 4;
 /// One of this many other runs has appends that arrive late.
 const ONE_IN_LATE: u32 = 4;
 /// One run in this many has clients that move cursors, and competing pipelines.
 const ONE_IN_CURSORS: u32 = 4;
-
 /// One run in this many has reader groups.
 const ONE_IN_GROUPED: u32 = 4;
-
-/// One run in this many cuts off leaders that have entries which others lack.
-const ONE_IN_BRANCHING: u32 = 8;
-
 /// One run in this many has checkpoints and resync sessions.
 const ONE_IN_CHECKPOINTED: u32 = 4;
 /// One run in this many has replicated state machines.
@@ -41,74 +36,12 @@ const ONE_IN_HELD: u32 = 2;
 const ONE_IN_WITH_BARRIERS: u32 = 3;
 /// One in this many of these also cuts off leaders, one after the other.
 const ONE_IN_CUT_OFF: u32 = 4;
-
-/// One run in this many, of those in which it is possible, has addresses that pass to another
-/// cluster.
-const ONE_IN_PASSED: u32 = 4;
-
-/// One run in this many has suspended machines.
-const ONE_IN_SUSPENDED: u32 = 8;
-/// Maximum number of suspensions in a run.
-const MAX_SUSPENSIONS: usize = 3;
-
-/// One run in this many has failing key-value stores.
-const ONE_IN_FAILING_METADATA: u32 = 8;
-
-/// One run in this many begins with a single fault.
-const ONE_IN_LONE: u32 = 8;
-/// Time without other faults after it, in which it is judged, in milliseconds.
-const QUIET_MS: u64 = 3_500;
-
 /// One run in this many, of the fast ones with sleeping logs, has hundreds of them.
 const ONE_IN_CROWDED: u32 = 6;
 
-/// Separates the random numbers for bit rot from all others.
-const OF_ROT: u64 = 1 << 62;
-/// Same for sleeping logs.
-const OF_SLEEP: u64 = 0x51ee9;
-/// Same for trims.
-const OF_TRIMS: u64 = 0x7213;
-/// Same for retention.
-const OF_RETENTION: u64 = 1 << 61;
-/// Same for logs that are deleted.
-const OF_RECREATED_LOGS: u64 = 1 << 60;
-
-/// Same for competing writers.
-const OF_PRIMARIES: u64 = 1 << 59;
-/// Same for appends that arrive late.
-const OF_LATE_APPENDS: u64 = 0x1a7e;
-/// Same for leaders with entries that others lack.
-const OF_BRANCHES: u64 = 1 << 55;
-
-/// Same for reader groups.
-const OF_READER_GROUPS: u64 = 1 << 57;
-
-/// Same for cursors.
-const OF_CURSORS: u64 = 1 << 58;
-
-/// Same for checkpoints.
-const OF_CHECKPOINTS: u64 = 0xc4ec;
-/// Same for replicated state machines.
-const OF_REPLICAS: u64 = 0x4e91 << 32;
-/// Same for holds.
-const OF_HOLDS: u64 = 0x1ea5;
-/// Same for addresses that pass to another cluster.
-const OF_PASSED: u64 = 0xadd7;
-/// Same for barriers.
-const OF_BARRIERS: u64 = 0x6241;
-/// Same for suspensions.
-const OF_SUSPENSIONS: u64 = 0x5133;
-/// Same for failing key-value stores.
-const OF_METADATA: u64 = 0x3e7a;
-/// Same for a single fault at the beginning.
-const OF_LONE_FAULTS: u64 = 0x10e7;
-
-/// Number of replicas that can lose one.
-const SPARE: u32 = 3;
-
 impl Scenario {
     /// Lets logs fall asleep soon in two runs of five, and never in one.
-    pub(super) fn with_sleep(mut self) -> Self {
+    pub(in crate::scenario) fn with_sleep(mut self) -> Self {
         let mut chance = StdRng::seed_from_u64(self.seed ^ OF_SLEEP);
         let sleep_after_ms = match chance.random_range(0..5) {
             0 => 0,
@@ -138,32 +71,8 @@ impl Scenario {
         self
     }
 
-    /// Adds bit rot and misreads to some scenarios, with nodes that scrub again and again.
-    pub(super) fn with_rot(mut self) -> Self {
-        let mut chance = StdRng::seed_from_u64(self.seed ^ OF_ROT);
-        if self.nodes < Kind::Rot.least_nodes() || chance.random_range(0..ONE_IN_ROTTING) > 0 {
-            return self;
-        }
-        self.settings.insert("storage.scrub_bytes_per_second".to_owned(), 1 << chance.random_range(22..=27));
-        self.settings.insert("storage.scrub_interval_ms".to_owned(), 1_000);
-        let mut at_ms = 0;
-        loop {
-            at_ms += chance.random_range(1_000..=3_000);
-            if at_ms >= self.timing.chaos_ms {
-                break;
-            }
-            let lasts_ms = *[4_000, 6_000].choose(&mut chance).expect("not empty");
-            let number = self.faults.len() as u64;
-            let kind = *[Kind::Rot, Kind::Rot, Kind::Misread].choose(&mut chance).expect("not empty");
-            self.faults.push(FaultPlan { number, at_ms, lasts_ms, kind, draw: chance.random() });
-        }
-        self.faults.sort_by_key(|fault| fault.at_ms);
-        // Only sealed segments are scrubbed.
-        self.with_much_to_append()
-    }
-
     /// Adds clients that trim to some scenarios.
-    pub(super) fn with_trims(mut self) -> Self {
+    pub(in crate::scenario) fn with_trims(mut self) -> Self {
         let mut chance = StdRng::seed_from_u64(self.seed ^ OF_TRIMS);
         if chance.random_range(0..5) < 2 {
             let logs = self.logs.len();
@@ -181,7 +90,7 @@ impl Scenario {
     }
 
     /// Adds retention to some scenarios.
-    pub(super) fn with_retention(mut self) -> Self {
+    pub(in crate::scenario) fn with_retention(mut self) -> Self {
         let mut chance = StdRng::seed_from_u64(self.seed ^ OF_RETENTION);
         if chance.random_range(0..ONE_IN_WITH_RETENTION) > 0 {
             return self;
@@ -204,12 +113,12 @@ impl Scenario {
     }
 
     /// Adds logs that are deleted and created again to some scenarios.
-    pub(super) fn with_recreated_logs(mut self) -> Self {
+    pub(in crate::scenario) fn with_recreated_logs(mut self) -> Self {
         let mut chance = StdRng::seed_from_u64(self.seed ^ OF_RECREATED_LOGS);
         if chance.random_range(0..ONE_IN_RECREATED) > 0 {
             return self;
         }
-        let replicas = super::replicas(&mut chance, self.nodes);
+        let replicas = replicas(&mut chance, self.nodes);
         for client in &mut self.clients {
             let pause_ms = *[50, 200, 500].choose(&mut chance).expect("not empty");
             client.jobs.push(Job::Recreate { replicas, pause_ms });
@@ -218,13 +127,13 @@ impl Scenario {
     }
 
     /// Adds clients that compete for a log of their own to some scenarios.
-    pub(super) fn with_primaries(mut self) -> Self {
+    pub(in crate::scenario) fn with_primaries(mut self) -> Self {
         let mut chance = StdRng::seed_from_u64(self.seed ^ OF_PRIMARIES);
         if chance.random_range(0..ONE_IN_FOUGHT_OVER) > 0 {
             return self;
         }
         let log = self.logs.len();
-        let plan = LogPlan::without_retention("fought-over".to_owned(), super::replicas(&mut chance, self.nodes));
+        let plan = LogPlan::without_retention("fought-over".to_owned(), replicas(&mut chance, self.nodes));
         let retention_bytes = *[None, Some(2_000), Some(20_000)].choose(&mut chance).expect("not empty");
         self.logs.push(LogPlan { exclusive: true, retention_bytes, ..plan });
         if let Some(client) = self.clients.first_mut().filter(|_| retention_bytes.is_some()) {
@@ -240,7 +149,7 @@ impl Scenario {
 
     /// Adds appends that arrive again, or for the first time, when they must not land any more, to
     /// some scenarios, and to every log for which writers compete.
-    pub(super) fn with_late_appends(mut self) -> Self {
+    pub(in crate::scenario) fn with_late_appends(mut self) -> Self {
         let mut chance = StdRng::seed_from_u64(self.seed ^ OF_LATE_APPENDS);
         let fought_over = self.logs.iter().position(|log| log.exclusive);
         let pause_ms = *[100, 300, 600].choose(&mut chance).expect("not empty");
@@ -256,7 +165,7 @@ impl Scenario {
 
     /// Adds clients that move cursors, and that copy records to a log of their own, to some
     /// scenarios.
-    pub(super) fn with_cursors(mut self) -> Self {
+    pub(in crate::scenario) fn with_cursors(mut self) -> Self {
         let mut chance = StdRng::seed_from_u64(self.seed ^ OF_CURSORS);
         if chance.random_range(0..ONE_IN_CURSORS) > 0 {
             return self;
@@ -264,7 +173,7 @@ impl Scenario {
         let shared: Vec<usize> = (0..self.logs.len()).filter(|log| !self.logs[*log].exclusive).collect();
         let from = *shared.choose(&mut chance).expect("not all logs are fought over");
         let log = self.logs.len();
-        let replicas = super::replicas(&mut chance, self.nodes);
+        let replicas = replicas(&mut chance, self.nodes);
         self.logs.push(LogPlan::without_retention(OUTPUT.to_owned(), replicas));
         let interval = *[0, 20, 200, 1_000].choose(&mut chance).expect("not empty");
         self.settings.insert("log.cursor_commit_interval_ms".to_owned(), interval);
@@ -278,14 +187,14 @@ impl Scenario {
     }
 
     /// Adds two groups of readers, which share logs of their own, to some scenarios.
-    pub(super) fn with_reader_groups(mut self) -> Self {
+    pub(in crate::scenario) fn with_reader_groups(mut self) -> Self {
         let mut chance = StdRng::seed_from_u64(self.seed ^ OF_READER_GROUPS);
         if chance.random_range(0..ONE_IN_GROUPED) > 0 {
             return self;
         }
         let first = self.logs.len();
         for number in 0..chance.random_range(1..=4) {
-            let replicas = super::replicas(&mut chance, self.nodes);
+            let replicas = replicas(&mut chance, self.nodes);
             self.logs.push(LogPlan::without_retention(format!("{SHARED}{number}"), replicas));
         }
         let logs = self.logs.len();
@@ -308,54 +217,8 @@ impl Scenario {
         self.with_copies_to_spare()
     }
 
-    /// Cuts off leaders again and again in some scenarios, just long enough for the others to elect
-    /// a leader, to commit a little and to trim it. A leader that comes back then receives a
-    /// snapshot where it has entries of its own.
-    pub(super) fn with_branches(mut self) -> Self {
-        let mut chance = StdRng::seed_from_u64(self.seed ^ OF_BRANCHES);
-        if self.nodes < u64::from(SPARE) || chance.random_range(0..ONE_IN_BRANCHING) > 0 {
-            return self;
-        }
-        let log = self.logs.len();
-        self.logs.push(LogPlan::without_retention("branching".to_owned(), SPARE));
-        self.settings.insert("log.floor_step_bytes".to_owned(), 1);
-        for client in &mut self.clients {
-            client.jobs.push(Job::Append {
-                log,
-                batch_records: 1,
-                value_bytes: 16,
-                in_flight: 16,
-                pause_ms: *[200, 500, 1_000].choose(&mut chance).expect("not empty"),
-                delivery_timeout_ms: 300,
-                idempotent: false,
-                compression: 0,
-            });
-            client.jobs.push(Job::Trim { log, keep: 0, pause_ms: 20 });
-        }
-        self.with_leaders_cut_off(&mut chance, 0)
-    }
-
-    /// Cuts off leaders one after the other, each long enough for the election of the next one, and
-    /// for `longer_ms` more.
-    fn with_leaders_cut_off(mut self, chance: &mut StdRng, longer_ms: u64) -> Self {
-        let election_ms = self.settings["raft.election_timeout_max_ms"];
-        let mut at_ms = 0;
-        loop {
-            at_ms += election_ms + chance.random_range(200..=1_000);
-            if at_ms >= self.timing.chaos_ms {
-                break;
-            }
-            let lasts_ms = election_ms + longer_ms + chance.random_range(0..=1_000);
-            let number = self.faults.len() as u64;
-            self.faults.push(FaultPlan { number, at_ms, lasts_ms, kind: Kind::IsolatedLeader, draw: chance.random() });
-            at_ms += lasts_ms;
-        }
-        self.faults.sort_by_key(|fault| fault.at_ms);
-        self
-    }
-
     /// Adds clients that request barriers, and the age of replicas, to some scenarios.
-    pub(super) fn with_barriers(mut self) -> Self {
+    pub(in crate::scenario) fn with_barriers(mut self) -> Self {
         let mut chance = StdRng::seed_from_u64(self.seed ^ OF_BARRIERS);
         if chance.random_range(0..ONE_IN_WITH_BARRIERS) > 0 {
             return self;
@@ -378,7 +241,7 @@ impl Scenario {
 
     /// Adds holds to some scenarios in which logs are trimmed, but not where trims have to free
     /// disk space.
-    pub(super) fn with_holds(mut self) -> Self {
+    pub(in crate::scenario) fn with_holds(mut self) -> Self {
         let mut chance = StdRng::seed_from_u64(self.seed ^ OF_HOLDS);
         let trims = self.clients.iter().flat_map(|client| &client.jobs).any(|job| matches!(job, Job::Trim { .. }));
         let has_retention = self.logs.iter().any(LogPlan::has_retention);
@@ -396,7 +259,7 @@ impl Scenario {
 
     /// Adds checkpoints and resync sessions to some scenarios, on a log that is trimmed if there is one.
     /// In a quarter of them, chunks rot instead of any other loss of a copy.
-    pub(super) fn with_checkpoints(mut self) -> Self {
+    pub(in crate::scenario) fn with_checkpoints(mut self) -> Self {
         let mut chance = StdRng::seed_from_u64(self.seed ^ OF_CHECKPOINTS);
         if chance.random_range(0..ONE_IN_CHECKPOINTED) > 0 {
             return self;
@@ -425,7 +288,7 @@ impl Scenario {
     }
 
     /// Adds clients with a replicated state machine on a log of their own to some scenarios.
-    pub(super) fn with_replicas(mut self) -> Self {
+    pub(in crate::scenario) fn with_replicas(mut self) -> Self {
         let mut chance = StdRng::seed_from_u64(self.seed ^ OF_REPLICAS);
         if chance.random_range(0..ONE_IN_REPLICATED) > 0 {
             return self;
@@ -487,152 +350,6 @@ impl Scenario {
             }
         }
         self.faults.sort_by_key(|fault| fault.at_ms);
-        self
-    }
-
-    /// Lets addresses of nodes pass to another cluster for a while in some scenarios. Not where
-    /// clients crash: a new one may find only the other cluster. Nor where clients make calls
-    /// without the SDK, which name no cluster.
-    pub(super) fn with_addresses_that_pass(mut self) -> Self {
-        let mut chance = StdRng::seed_from_u64(self.seed ^ OF_PASSED);
-        let mut jobs = self.clients.iter().flat_map(|client| &client.jobs);
-        let names_none = jobs
-            .any(|job| matches!(job, Job::Repeat { .. } | Job::Late { .. } | Job::Cursors { .. } | Job::Hold { .. }));
-        let crashes = self.faults.iter().any(|fault| fault.kind == Kind::ClientCrash);
-        let kind = Kind::AddressPasses;
-        let possible = self.nodes >= kind.least_nodes() && !names_none && !crashes;
-        if !possible || chance.random_range(0..ONE_IN_PASSED) > 0 {
-            return self;
-        }
-        let mut at_ms = 0;
-        loop {
-            at_ms += chance.random_range(200..=2_000);
-            if at_ms >= self.timing.chaos_ms {
-                break;
-            }
-            let (number, lasts_ms) = (self.faults.len() as u64, chance.random_range(100..=3_000));
-            self.faults.push(FaultPlan { number, at_ms, lasts_ms, kind, draw: chance.random() });
-        }
-        self.faults.sort_by_key(|fault| fault.at_ms);
-        self
-    }
-
-    /// Suspends machines in some scenarios, while clients ask replicas for their age.
-    pub(super) fn with_suspensions(mut self) -> Self {
-        let mut chance = StdRng::seed_from_u64(self.seed ^ OF_SUSPENSIONS);
-        if chance.random_range(0..ONE_IN_SUSPENDED) > 0 {
-            return self;
-        }
-        let election_ms = self.settings["raft.election_timeout_max_ms"];
-        let mut at_ms = 0;
-        for _ in 0..MAX_SUSPENSIONS {
-            at_ms += chance.random_range(300..=3_000);
-            if at_ms >= self.timing.chaos_ms {
-                break;
-            }
-            let lasts_ms = *[election_ms / 4, election_ms, 3 * election_ms].choose(&mut chance).expect("not empty");
-            let (number, kind) = (self.next_fault(), Kind::Suspend);
-            self.faults.push(FaultPlan { number, at_ms, lasts_ms, kind, draw: chance.random() });
-            at_ms += lasts_ms;
-        }
-        self.faults.sort_by_key(|fault| fault.at_ms);
-        let logs = self.logs.len();
-        for client in &mut self.clients {
-            // A replica takes part again within one or two heartbeats after a suspension.
-            let jobs = (0..2).map(|_| Job::Barrier { log: chance.random_range(0..logs), pause_ms: 5 });
-            client.jobs.extend(jobs);
-        }
-        self
-    }
-
-    /// Lets operations of key-value stores fail in some scenarios.
-    pub(super) fn with_failing_metadata(mut self) -> Self {
-        let mut chance = StdRng::seed_from_u64(self.seed ^ OF_METADATA);
-        if chance.random_range(0..ONE_IN_FAILING_METADATA) > 0 {
-            return self;
-        }
-        let mut at_ms = 0;
-        loop {
-            at_ms += chance.random_range(200..=3_000);
-            if at_ms >= self.timing.chaos_ms {
-                break;
-            }
-            let lasts_ms = *[20, 300, 1_000, 3_000].choose(&mut chance).expect("not empty");
-            let (number, kind) = (self.next_fault(), Kind::FailingMetadata);
-            self.faults.push(FaultPlan { number, at_ms, lasts_ms, kind, draw: chance.random() });
-        }
-        self.faults.sort_by_key(|fault| fault.at_ms);
-        // The index of sealed segments is in this store.
-        if chance.random() { self.with_much_to_append() } else { self }
-    }
-
-    /// Lets one fault strike before all others in some scenarios, since its expected result is
-    /// known only if nothing else is wrong.
-    pub(super) fn with_a_lone_fault(mut self) -> Self {
-        let mut chance = StdRng::seed_from_u64(self.seed ^ OF_LONE_FAULTS);
-        let kind = *[Kind::SecondProcess, Kind::SecondProcess, Kind::OldDisk].choose(&mut chance).expect("not empty");
-        if self.nodes < kind.least_nodes() || chance.random_range(0..ONE_IN_LONE) > 0 {
-            return self;
-        }
-        let at_ms = chance.random_range(10..=1_000);
-        let lasts_ms = match kind {
-            Kind::OldDisk => chance.random_range(500..=3_000),
-            // A second process takes a while to give up, or to catch up.
-            _ => chance.random_range(2_500..=8_500),
-        };
-        self.faults.retain(|fault| fault.at_ms > at_ms + lasts_ms + QUIET_MS);
-        let fault = FaultPlan { number: self.next_fault(), at_ms, lasts_ms, kind, draw: chance.random() };
-        self.faults.insert(0, fault);
-        self.with_copies_to_spare()
-    }
-
-    /// Returns an unused fault number.
-    pub(super) fn next_fault(&self) -> u64 {
-        self.faults.iter().map(|fault| fault.number + 1).max().unwrap_or_default()
-    }
-
-    /// Adds a client that soon needs a new file, and trims, where disks have no space for more
-    /// files.
-    pub(super) fn with_disks_that_fill(mut self) -> Self {
-        if self.faults.iter().any(|fault| fault.kind == Kind::DiskFull) {
-            self.settings.insert("journal.segment_bytes".to_owned(), 2 << 20);
-            self.settings.insert("log.floor_step_bytes".to_owned(), 1);
-            if let Some(client) = self.clients.first_mut() {
-                client.jobs.push(Job::Trim { log: 0, keep: 5, pause_ms: 500 });
-            }
-            return self.with_much_to_append();
-        }
-        self
-    }
-
-    /// Adds appends that fill segments of the journal.
-    fn with_much_to_append(mut self) -> Self {
-        let heavy = Job::Append {
-            log: 0,
-            batch_records: 20,
-            value_bytes: 20_000,
-            in_flight: 4,
-            pause_ms: 20,
-            delivery_timeout_ms: 3_000,
-            idempotent: true,
-            compression: 0,
-        };
-        if let Some(client) = self.clients.first_mut().filter(|client| !client.jobs.contains(&heavy)) {
-            client.jobs.push(heavy);
-        }
-        self
-    }
-
-    /// Gives every log so many replicas that a majority remains, where a copy may be lost.
-    pub(super) fn with_copies_to_spare(mut self) -> Self {
-        if self.faults.iter().any(|fault| fault.kind.spoils()) {
-            self.logs.iter_mut().for_each(|log| log.replicas = log.replicas.max(SPARE));
-            for job in self.clients.iter_mut().flat_map(|client| &mut client.jobs) {
-                if let Job::Create { replicas, .. } | Job::Recreate { replicas, .. } = job {
-                    *replicas = (*replicas).max(SPARE);
-                }
-            }
-        }
         self
     }
 }
