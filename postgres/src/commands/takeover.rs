@@ -27,7 +27,7 @@ pub struct TakeoverArguments {
     #[arg(long, value_name = "NUMBER")]
     from_timeline: Option<TimelineId>,
     /// Promote after --wait even if the standby lacks commits, or accept a server that was promoted before
-    /// the log's end. This abandons those commits.
+    /// the log's end. This abandons those commits. After --no-receive, the first `receive` needs --force too.
     #[arg(long)]
     force: bool,
 }
@@ -40,7 +40,13 @@ impl TakeoverArguments {
         let config =
             takeover(client, environment, config, Limits { patience: self.wait, max_timeline: self.from_timeline })
                 .await?;
-        if self.no_receive { Ok(()) } else { super::receive::run(client, environment, config, listener).await }
+        if !self.no_receive {
+            return super::receive::run(client, environment, config, listener).await;
+        }
+        if config.force {
+            tracing::warn!("the server may lack commits of the log: start its first receiver with `receive --force`");
+        }
+        Ok(())
     }
 }
 
@@ -48,7 +54,7 @@ impl From<TakeoverError> for Failure {
     fn from(error: TakeoverError) -> Self {
         let exit = match error {
             TakeoverError::Receive(error) if !error.is_retryable() => return error.into(),
-            TakeoverError::Overtaken(_) => Exit::Refused,
+            TakeoverError::Overtaken(_) | TakeoverError::BeforeLog { .. } => Exit::Refused,
             TakeoverError::NoPrivilege(_) | TakeoverError::ReplayLimited(_) | TakeoverError::Paused => Exit::Failed,
             TakeoverError::Receive(_)
             | TakeoverError::NotFollowing { .. }

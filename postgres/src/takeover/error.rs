@@ -32,6 +32,17 @@ pub enum TakeoverError {
         /// End of the log.
         log: Position,
     },
+    /// The standby needs WAL that the log no longer has.
+    #[error(
+        "the standby stays at {replayed}, and the log begins at {start}: create a standby with `restore --standby`; \
+         this run has fenced nothing"
+    )]
+    BeforeLog {
+        /// End of the replayed WAL.
+        replayed: Position,
+        /// Start of the log.
+        start: Position,
+    },
     /// The standby did not reach the end of the fenced log.
     #[error(
         "the log is fenced at {log}, and the standby stays at {replayed}: point its primary_conninfo at `serve` \

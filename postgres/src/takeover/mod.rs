@@ -55,8 +55,8 @@ pub async fn takeover(
     // The log is read first, so that it cannot contain a timeline that a standby starts later.
     let (end, description) = log.describe().await?;
     let server = Candidate::connect(&config, environment, patience).await?;
-    let mut run = Takeover { log, server, environment, config: &config, patience, progress: None };
-    let outcome = run.run(&end, &description, max_timeline).await;
+    let mut run = Takeover { log, server, environment, config: &config, patience, max_timeline, progress: None };
+    let outcome = run.run(&end, &description).await;
     run.server.close().await;
     Ok(ReceiveConfig { force: outcome?, ..config })
 }
@@ -67,24 +67,20 @@ struct Takeover<'a> {
     environment: &'a Environment,
     config: &'a ReceiveConfig,
     patience: Duration,
+    max_timeline: Option<TimelineId>,
     /// The standby's last position in the present wait, and the time at which it was first seen.
     progress: Option<(Position, Duration)>,
 }
 
 impl Takeover<'_> {
     /// Returns true if the receiver may abandon WAL of the log.
-    async fn run(
-        &mut self,
-        end: &LogEnd,
-        description: &Description,
-        max_timeline: Option<TimelineId>,
-    ) -> Result<bool, TakeoverError> {
+    async fn run(&mut self, end: &LogEnd, description: &Description) -> Result<bool, TakeoverError> {
         self.server.warn_unless_synchronous().await?;
         let mut force = self.config.force;
         if let Some(timeline) = self.check_standby(*end, description.clone()).await? {
             // The standby may have followed the winner of a race, which must not be fenced.
             let newest = self.log.describe().await?.1.history.timeline();
-            if newest > description.history.timeline() || max_timeline.is_some_and(|max| timeline > max) {
+            if newest > description.history.timeline() || !self.may_fence(timeline) {
                 return Err(TakeoverError::Overtaken(newest.max(timeline)));
             }
             self.server.ensure_slot().await?;
@@ -112,9 +108,18 @@ impl Takeover<'_> {
             self.server.check_promotable().await?;
             let replayed = standby.replayed;
             let timeline = newest.max(replayed.timeline);
+            let mut obstacle = TakeoverError::NotFollowing { replayed, log: end.position };
             let follows = match self.place(&end, &description, &standby).await? {
                 Lineage::Earlier => false,
-                Lineage::Same(lsn) => standby.has_source || self.is_complete(&end, &description, lsn).await?,
+                Lineage::Same(lsn) => match self.log.seek(description.history.position(lsn)).await {
+                    Ok(_) => standby.has_source || self.is_complete(&end, &description, lsn).await?,
+                    // It may still pass the gap, with WAL that it has received already.
+                    Err(WalLogError::Missing { next, .. }) => {
+                        obstacle = TakeoverError::BeforeLog { replayed, start: next };
+                        false
+                    }
+                    Err(error) => return Err(error.into()),
+                },
                 Lineage::Later(switch)
                     if self.config.force || self.is_complete(&end, &description, switch.lsn).await? =>
                 {
@@ -132,7 +137,7 @@ impl Takeover<'_> {
                     continue;
                 }
                 if !(self.config.force && outnumbers) {
-                    return Err(TakeoverError::NotFollowing { replayed, log: end.position });
+                    return Err(obstacle);
                 }
             }
             if replayed.timeline == end.position.timeline {
@@ -141,6 +146,10 @@ impl Takeover<'_> {
             return Ok(Some(timeline));
         }
         Ok(None)
+    }
+
+    fn may_fence(&self, timeline: TimelineId) -> bool {
+        self.max_timeline.is_none_or(|max| timeline <= max)
     }
 
     async fn fence(&self, timeline: TimelineId) -> Result<LogEnd, TakeoverError> {
@@ -197,6 +206,9 @@ impl Takeover<'_> {
             check_continuation(&self.log, &end, identity, &server, force).await?;
             let timeline = identity.flushed.timeline;
             if !end.is_fenced && end.min_timeline < timeline {
+                if !self.may_fence(end.min_timeline) {
+                    return Err(TakeoverError::Overtaken(end.min_timeline));
+                }
                 // The old primary may commit until the fence, so the checks are repeated.
                 self.fence(end.min_timeline).await?;
                 continue;

@@ -61,6 +61,60 @@ async fn server_that_was_promoted_before_the_fence_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn standby_whose_wal_was_trimmed_is_refused_before_the_fence() {
+    let Some(postgres) = Installation::find() else { return };
+    let cluster = Cluster::start(1).await;
+    let (site, ledger) = (Site::new(postgres, &cluster), Commits::default());
+    let (primary, mut receiver) = site.primary(&[]).await;
+    let first = site.backup(&primary).await;
+    let mut serve = site.serve(&[]).await;
+    let mut behind = site.standby(&serve).await;
+    ledger.add(&primary, 20).await;
+    behind.catches_up_with(&primary).await;
+    behind.stop().await;
+    serve.process.kill();
+    ledger.add(&primary, 20).await;
+    site.backup(&primary).await;
+    site.command(&["backup", "delete", &first]).succeeds().await;
+    site.command(&["backup", "trim"]).succeeds().await;
+    behind.start().await;
+
+    let takeover = site.command(&["takeover", "--source", &behind.conninfo(), "--wait", "500ms"]);
+    takeover.run().await.exits_with(REFUSED).mentions("restore --standby");
+    ledger.add(&primary, 20).await;
+    receiver.still_runs();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forced_takeover_fences_no_timeline_after_the_named_one() {
+    let Some(postgres) = Installation::find() else { return };
+    let cluster = Cluster::start(1).await;
+    let (site, ledger) = (Site::new(postgres, &cluster), Commits::default());
+    let (mut first, _receiver) = site.primary_with_backup(&[KEEP_WAL]).await;
+    let serve = site.serve(&[]).await;
+    let (second, third) = (site.standby(&serve).await, site.standby(&serve).await);
+    first.destroy().await;
+    let mut receiver = site.take_over(&second).await;
+    ledger.add(&second, 20).await;
+    third.catches_up_with(&second).await;
+    third.promote().await;
+    ledger.add(&second, 20).await;
+
+    let source = third.conninfo();
+    let takeover = |timeline| {
+        site.command(&["takeover", "--source", &source, "--force", "--no-receive", "--from-timeline", timeline])
+    };
+    takeover("1").run().await.exits_with(REFUSED).mentions("timeline 2");
+    ledger.add(&second, 20).await;
+    receiver.still_runs();
+
+    takeover("2").succeeds().await.mentions("receive --force");
+    receiver.exits_with(FENCED).await;
+    let _receiver = site.spawn(&["receive", "--source", &source, "--force"]);
+    ledger.add(&third, 20).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn receiver_of_a_standby_waits_for_its_promotion() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;
