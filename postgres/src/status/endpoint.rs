@@ -81,19 +81,23 @@ impl Endpoint<'_> {
             *response.status_mut() = StatusCode::NOT_FOUND;
             return Ok(response);
         }
-        let status = self.status().await;
+        let server = self.server().await;
+        let status = self.status(server.clone()).await;
+        let registry = registry(&self.progress.borrow(), server.as_ref(), status.as_ref());
         let mut text = String::new();
-        prometheus_client::encoding::text::encode(&mut text, &registry(&self.progress.borrow(), status.as_ref()))?;
+        prometheus_client::encoding::text::encode(&mut text, &registry)?;
         let mut response = Response::new(Full::from(text));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(OPEN_METRICS));
         Ok(response)
     }
 
-    async fn status(&self) -> Option<Status> {
-        let turn = self.turn.lock().await;
+    async fn server(&self) -> Option<ServerStatus> {
+        let _turn = self.turn.lock().await;
         let server = ServerStatus::read(&self.config.source, &self.config.slot, self.environment).await;
-        drop(turn);
-        let server = server.inspect_err(|error| tracing::debug!("no metrics of the server: {error}")).ok();
+        server.inspect_err(|error| tracing::debug!("no metrics of the server: {error}")).ok()
+    }
+
+    async fn status(&self, server: Option<ServerStatus>) -> Option<Status> {
         let read =
             async { Status::read(&WalLog::open(self.client, &self.config.log).await?, server, self.environment).await };
         let status = self.environment.clock.timeout(LOG_TIMEOUT, read).await.ok()?;

@@ -4,11 +4,12 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
-use super::figures::Status;
+use super::figures::{ServerStatus, Status};
 use crate::receive::{Phase, Progress};
 
-/// Returns the metrics of one scrape. `status` is `None` if the log cannot be read.
-pub(super) fn registry(progress: &Progress, status: Option<&Status>) -> Registry {
+/// Returns the metrics of one scrape. `status` is `None` if the log cannot be read. The figures of the
+/// server matter most then, since its slot grows.
+pub(super) fn registry(progress: &Progress, server: Option<&ServerStatus>, status: Option<&Status>) -> Registry {
     let mut registry = Registry::with_prefix("quipu_postgres");
     registry.register("receiver_failures", "Failed attempts to stream", ConstCounter::new(progress.failures));
     let mut gauge = |name: &str, help: &str, value: Option<f64>| {
@@ -23,18 +24,19 @@ pub(super) fn registry(progress: &Progress, status: Option<&Status>) -> Registry
     gauge("receiver_flushed_lsn", "End of the WAL that it has reported as flushed", number(progress.flushed.get()));
     gauge("receiver_pending_bytes", "WAL that waits for a majority", number(progress.written.since(progress.flushed)));
     gauge("log_up", "1 if the log was read", flag(status.is_some()));
-    let Some(Status { log, server, lag_bytes, lag_seconds, backups }) = status else { return registry };
-    gauge("timeline", "Timeline of the log's end", Some(log.timeline.into()));
-    gauge("start_lsn", "Oldest WAL in the log", number(log.start_lsn.get()));
-    gauge("end_lsn", "End of the WAL in the log", number(log.end_lsn.get()));
-    gauge("last_append_seconds", "Age of the log's last record", Some(log.last_append_seconds));
-    gauge("writer_epoch", "Epoch of the log's writer", number(log.writer_epoch));
-    gauge("fenced", "1 if no server has continued the log since a fence", flag(log.fenced));
-    gauge("lag_bytes", "WAL that the server has flushed and the log lacks", lag_bytes.and_then(number));
-    gauge("lag_seconds", "Age of the log's last record while it lacks WAL", *lag_seconds);
-    let ages = || backups.iter().filter(|backup| backup.restores).map(|backup| backup.age_seconds);
-    gauge("backups", "Backups that restore to the log's end", number(ages().count() as u64));
-    gauge("backup_age_seconds", "Age of the newest of them", ages().reduce(f64::min));
+    if let Some(Status { log, lag_bytes, lag_seconds, backups, .. }) = status {
+        gauge("timeline", "Timeline of the log's end", Some(log.timeline.into()));
+        gauge("start_lsn", "Oldest WAL in the log", number(log.start_lsn.get()));
+        gauge("end_lsn", "End of the WAL in the log", number(log.end_lsn.get()));
+        gauge("last_append_seconds", "Age of the log's last record", Some(log.last_append_seconds));
+        gauge("writer_epoch", "Epoch of the log's writer", number(log.writer_epoch));
+        gauge("fenced", "1 if no server has continued the log since a fence", flag(log.fenced));
+        gauge("lag_bytes", "WAL that the server has flushed and the log lacks", lag_bytes.and_then(number));
+        gauge("lag_seconds", "Age of the log's last record while it lacks WAL", *lag_seconds);
+        let ages = || backups.iter().filter(|backup| backup.restores).map(|backup| backup.age_seconds);
+        gauge("backups", "Backups that restore to the log's end", number(ages().count() as u64));
+        gauge("backup_age_seconds", "Age of the newest of them", ages().reduce(f64::min));
+    }
     gauge("server_up", "1 if the server was queried", flag(server.is_some()));
     let Some(server) = server else { return registry };
     gauge("synchronous", "1 if synchronous_standby_names requires the receiver", flag(server.synchronous));

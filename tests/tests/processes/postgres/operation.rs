@@ -61,6 +61,8 @@ async fn status_and_metrics_show_backups_lag_and_outages() {
     server.sql("CREATE TABLE during_the_outage ()").await;
     shows(&metrics, "log_up", |it| it == 0.0).await;
     shows(&metrics, "receiver_pending_bytes", |it| it > 0.0).await;
+    shows(&metrics, "slot_retained_bytes", |it| it > 0.0).await;
+    shows(&metrics, "synchronous", |it| it == 1.0).await;
     cluster.node(1).goes_on();
     shows(&metrics, "lag_bytes", |it| it == 0.0).await;
 
