@@ -7,7 +7,8 @@ use super::format::{BackupReader, read_summary};
 use super::info::BackupInfo;
 use crate::log::WalLog;
 
-/// Returns the backups, oldest first. Omits checkpoints that are no backups. Reads about three chunks of each.
+/// Returns the backups, oldest first. Reads about three chunks of each. Omits checkpoints that are no backups,
+/// and with a warning those that are unreadable.
 pub async fn list(log: &WalLog) -> Result<Vec<BackupInfo>, BackupError> {
     let mut backups: Vec<_> = stored(log).await?.into_iter().map(|(_, backup)| backup).collect();
     // Offsets have another order after a fork: a backup's first segment may begin on the parent timeline.
@@ -24,7 +25,11 @@ pub async fn open(log: &WalLog, backup: &BackupInfo) -> Result<BackupReader, Bac
 /// Deletes a backup, and with it its hold on the WAL. Refuses a checkpoint that is no backup.
 pub async fn delete(log: &WalLog, id: CheckpointId) -> Result<(), BackupError> {
     let (all, checkpoint) = find(log, id).await?;
-    read_summary(&all, checkpoint).await?.ok_or(BackupError::Unknown(id))?;
+    match read_summary(&all, checkpoint).await {
+        Ok(None) => return Err(BackupError::Unknown(id)),
+        Err(error) if !is_unreadable(&error) => return Err(error),
+        Ok(Some(_)) | Err(_) => {}
+    }
     all.delete(id).await?;
     Ok(())
 }
@@ -48,11 +53,17 @@ async fn stored(log: &WalLog) -> Result<Vec<(Checkpoint, BackupInfo)>, BackupErr
                     checkpoints = Some(all.list().await?).filter(|now| !now.contains(&checkpoint)).ok_or(error)?;
                     continue 'listing;
                 }
+                // The other backups have to stay usable.
+                Err(error) if is_unreadable(&error) => tracing::warn!("ignoring backup {}: {error}", checkpoint.id),
                 Err(error) => return Err(error),
             }
         }
         return Ok(backups);
     }
+}
+
+const fn is_unreadable(error: &BackupError) -> bool {
+    matches!(error, BackupError::Malformed { .. } | BackupError::Checkpoint(CheckpointError::ChunkMissing { .. }))
 }
 
 async fn find(log: &WalLog, id: CheckpointId) -> Result<(Checkpoints, Checkpoint), BackupError> {

@@ -101,6 +101,23 @@ async fn backup_of_a_standby_restores() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn unreadable_backup_blocks_no_other_and_can_be_deleted() {
+    let Some(postgres) = Installation::find() else { return };
+    let cluster = Cluster::start(1).await;
+    let (site, ledger) = (Site::new(postgres, &cluster), Commits::default());
+    let (primary, _receiver) = site.primary_with_backup(&[]).await;
+    ledger.add(&primary, 20).await;
+    let (log, end) = (site.log().await, cluster.describe(LOG).await.range.end());
+    let checkpoints = cluster.client().checkpoints(log.reference());
+    let of_version_2 = checkpoints.put(end, b"\0\0\0\0QUIPUPG\x02").await.expect("is committed").checkpoint.id;
+
+    site.command(&["backup", "list"]).succeeds().await.mentions(&format!("ignoring backup {of_version_2}"));
+    ledger.is_kept_by(&site.restored(&[]).await).await;
+    site.command(&["backup", "delete", &of_version_2.to_string()]).succeeds().await;
+    assert_eq!(checkpoints.list().await.expect("an answer").len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn tablespaces_are_restored_only_to_named_directories() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;
