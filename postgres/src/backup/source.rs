@@ -117,14 +117,17 @@ impl Source {
 
 /// Returns the rows of the next result set.
 async fn rows(session: &mut Session) -> Result<Vec<Row>, SessionError> {
-    const MAX_ROWS: usize = 10_000;
-    let mut rows = Vec::new();
+    const MAX_BYTES: usize = 4 << 20;
+    let (mut rows, mut bytes) = (Vec::new(), 0);
     loop {
         match session.next().await? {
             Response::Columns => {}
-            Response::Row(row) if rows.len() < MAX_ROWS => rows.push(row),
+            Response::Row(row) if bytes < MAX_BYTES => {
+                bytes += row.memory_bytes();
+                rows.push(row);
+            }
             Response::Complete(_) => return Ok(rows),
-            _ => return Err(invalid(&format!("no result set of at most {MAX_ROWS} rows"))),
+            _ => return Err(invalid(&format!("no result set of at most {MAX_BYTES} bytes"))),
         }
     }
 }

@@ -248,6 +248,10 @@ mod tests {
             let error = format!("postgres://{uri}").parse::<Conninfo>().expect_err(uri);
             assert!(!error.to_string().contains("xyz"), "{error}");
         }
+        for start in ["postgresql+psycopg://", " postgres://", "\"postgres://"] {
+            let error = format!("{start}u:xyz@h/db?sslmode=require").parse::<Conninfo>().expect_err(start);
+            assert!(!error.to_string().contains("xyz"), "{error}");
+        }
     }
 
     #[test]

@@ -17,9 +17,15 @@ impl Row {
         let mut fields = Fields::new(body);
         let columns = (0..fields.u16()?).map(|_| match fields.u32()? {
             u32::MAX => Ok(None),
-            length => fields.bytes(length as usize).map(Some),
+            // A slice would keep the whole message in memory.
+            length => fields.bytes(length as usize).map(|bytes| Some(Bytes::copy_from_slice(&bytes))),
         });
         columns.collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Approximate size in memory.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + size_of_val(&self.0[..]) + self.0.iter().flatten().map(Bytes::len).sum::<usize>()
     }
 
     /// Returns the bytes of a column; `None` if it is null or does not exist.

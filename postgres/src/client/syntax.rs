@@ -19,6 +19,10 @@ fn keyword_pairs(mut text: &str) -> Result<Pairs, SyntaxError> {
     while !text.trim().is_empty() {
         let pair = text.split_once('=').filter(|(keyword, _)| keyword.split_whitespace().count() == 1);
         let (keyword, rest) = pair.ok_or(SyntaxError("a keyword without \"=\""))?;
+        // Errors show unknown keywords, and the start of a URI with another scheme may contain a password.
+        if !keyword.trim().bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'_') {
+            return Err(SyntaxError("a keyword with other characters than letters and \"_\""));
+        }
         let quoted = rest.trim_start().strip_prefix('\'');
         let (mut characters, mut value) = (quoted.unwrap_or(rest.trim_start()).chars(), String::new());
         loop {

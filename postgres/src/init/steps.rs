@@ -97,8 +97,10 @@ impl Steps {
                 &[&set("wal_level", "replica"), RESTART],
             );
         }
-        let limits =
-            [("max_wal_senders", facts.other_senders + OWN_SENDERS), ("max_replication_slots", facts.other_slots + 1)];
+        let limits = [
+            ("max_wal_senders", facts.other_senders.saturating_add(OWN_SENDERS)),
+            ("max_replication_slots", facts.other_slots.saturating_add(1)),
+        ];
         for (name, needed) in limits.into_iter().filter(|&(name, needed)| facts.number(name) < needed) {
             let reason = format!("{name} is {}, and at least {needed} are needed.", facts.number(name));
             self.add(Need::Required, reason, &[&set(name, &needed.max(10).to_string()), RESTART]);
