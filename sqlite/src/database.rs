@@ -1,6 +1,6 @@
 //! The handle of one copy of a database.
 
-use std::fs::File;
+use std::fs;
 use std::io::{BufWriter, Write as _};
 use std::ops::ControlFlow;
 use std::panic::resume_unwind;
@@ -17,7 +17,7 @@ use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use crate::blocking;
 use crate::config::Config;
 use crate::error::Error;
-use crate::file::{Content, DatabaseFile};
+use crate::file::{Content, DatabaseFile, private_file};
 use crate::limits::QUEUED_TRANSACTIONS;
 use crate::machine::Machine;
 use crate::primary::{Candidate, Role, Transaction};
@@ -153,19 +153,20 @@ impl Database {
     }
 
     /// Writes the state that [`read`](Self::read) would see to a new, ordinary SQLite file, and syncs it.
-    /// Commits continue meanwhile.
+    /// Commits continue meanwhile. The file has the mode 0600, and is removed after a failure.
     pub async fn export(&self, path: impl Into<PathBuf>) -> Result<(), Error> {
         let path = path.into();
         self.inner.replica.read(|_| ()).await?;
         let snapshot = self.with_file(|_, content| Ok(content.snapshot())).await?;
         blocking::run(&self.inner.environment, move || {
-            let written = File::create_new(&path).and_then(|file| {
-                let mut output = BufWriter::new(&file);
-                snapshot.write_to(&mut output)?;
-                output.flush()?;
-                file.sync_all()
-            });
-            written.map_err(|error| Error::of_file(&path, error))
+            let file = private_file().create_new(true).open(&path).map_err(|error| Error::of_file(&path, error))?;
+            let mut output = BufWriter::new(&file);
+            let written = snapshot.write_to(&mut output).and_then(|()| output.flush()).and_then(|()| file.sync_all());
+            written.map_err(|error| {
+                // An incomplete file would pass for an export. The first error is the one to report.
+                let _ = fs::remove_file(&path);
+                Error::of_file(&path, error)
+            })
         })
         .await
     }

@@ -4,9 +4,9 @@
 //! holds no lock: it gets the old content of each page that is overwritten before it was copied.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak};
 
@@ -40,8 +40,8 @@ impl DatabaseFile {
     pub(crate) fn create(directory: &Path) -> Result<Self, Error> {
         let path = std::path::absolute(directory.join("quipu-cache.db")).map_err(|e| Error::of_file(directory, e))?;
         let failed = |error| Error::of_file(&path, error);
-        fs::create_dir_all(directory).map_err(failed)?;
-        let directory_lock = File::create(path.with_extension("lock")).map_err(failed)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
+        let directory_lock = private_file().create(true).open(path.with_extension("lock")).map_err(failed)?;
         directory_lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => Error::DirectoryInUse(directory.to_owned()),
             TryLockError::Error(error) => failed(error),
@@ -111,7 +111,12 @@ impl DatabaseFile {
 
 impl Content {
     fn load(path: &Path, input: &mut dyn Read, pages: u32) -> io::Result<Self> {
-        let mut file = File::options().read(true).write(true).create(true).truncate(true).open(path)?;
+        // An existing file may have other permissions, or be a link.
+        match fs::remove_file(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        let mut file = private_file().create_new(true).open(path)?;
         let expected = size_of_pages(pages);
         let copied = io::copy(&mut input.take(expected + 1), &mut file)?;
         if copied != expected {
@@ -129,6 +134,13 @@ impl Content {
         snapshots.push(Arc::downgrade(&snapshot));
         snapshot
     }
+}
+
+/// Options for a file that only its owner can read. SQLite gives its `-wal` file the mode of the database.
+pub(crate) fn private_file() -> OpenOptions {
+    let mut options = File::options();
+    options.read(true).write(true).mode(0o600);
+    options
 }
 
 /// The database as of one moment.
@@ -196,4 +208,26 @@ fn size_of_pages(pages: u32) -> u64 {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
+
+    use super::*;
+
+    #[test]
+    fn files_are_private_and_replace_links() {
+        let parent = tempfile::tempdir().unwrap();
+        let (directory, other) = (parent.path().join("new"), parent.path().join("other"));
+        let mode = |path: &Path| fs::symlink_metadata(path).unwrap().permissions().mode() & 0o777;
+        let path = DatabaseFile::create(&directory).unwrap().path().to_owned();
+        assert_eq!([mode(&directory), mode(&path)], [0o700, 0o600]);
+
+        fs::write(&other, "kept").unwrap();
+        fs::remove_file(&path).unwrap();
+        symlink(&other, &path).unwrap();
+        DatabaseFile::create(&directory).unwrap();
+        assert_eq!((mode(&path), fs::read_to_string(&other).unwrap().as_str()), (0o600, "kept"));
+    }
 }
