@@ -38,9 +38,7 @@ test: set-up ## run every test, or with NAMES="a b" those whose names contain a 
 	scripts/test $(NAMES)
 
 .PHONY: install
-install: set-up ## install an optimized quipu and quipu-postgres, man pages and completions under PREFIX (default: ~/.local)
-	@echo "The first optimized build takes about 6 minutes on two cores."
-	$(CARGO) build --profile dist --bin quipu --bin quipu-postgres
+install: optimized ## install an optimized quipu and quipu-postgres, man pages and completions under PREFIX (default: ~/.local)
 	scripts/install "$(TARGET)/dist/quipu" "$(PREFIX)"
 
 .PHONY: simulate
@@ -64,14 +62,18 @@ restart-bench: build ## measure how fast a node with 2 GiB serves again after SI
 	scripts/restart-bench "$(QUIPU)"
 
 .PHONY: bench-postgres
-bench-postgres: build ## compare Quipu with other standbys of PostgreSQL (options in BENCH, such as "--rounds 5")
+bench-postgres: optimized ## compare Quipu with other standbys of PostgreSQL (options in BENCH, such as "--rounds 5")
 	@QUIPU_REQUIRE_POSTGRES=1 scripts/set-up postgresql
-	$(CARGO) build --release --bin quipu --bin quipu-postgres
-	scripts/bench-postgres "$(QUIPU)" "$(QUIPU_POSTGRES)" $(BENCH)
+	scripts/bench-postgres "$(TARGET)/dist/quipu" "$(TARGET)/dist/quipu-postgres" $(BENCH)
 
 .PHONY: profile
 profile: build ## draw a flame graph of three nodes during BENCH (default: "append")
 	scripts/profile "$(QUIPU)" "$(TARGET)/profile.svg" $(BENCH)
+
+.PHONY: optimized
+optimized: set-up
+	@echo "The first optimized build takes about 7 minutes on two cores."
+	$(CARGO) build --profile dist --bin quipu --bin quipu-postgres
 
 .PHONY: set-up
 set-up:

@@ -2,7 +2,10 @@
  * exists, and appends a line to "FILE.stalled" for each waiting call.
  *
  * tests/src/shim.rs preloads it into nodes, to prove that no acknowledgement is
- * sent before the disk has completed the write. */
+ * sent before the disk has completed the write.
+ *
+ * Each call also lasts SLOW_FDATASYNC_MICROSECONDS longer, if that is set.
+ * scripts/bench-postgres models a slower disk with it. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -33,6 +36,17 @@ static void wait_while_held(const char *call) {
     }
 }
 
+static void add_latency(void) {
+    const char *setting = getenv("SLOW_FDATASYNC_MICROSECONDS");
+    if (setting == NULL) {
+        return;
+    }
+    long microseconds = atol(setting);
+    struct timespec left = {.tv_sec = microseconds / 1000000, .tv_nsec = microseconds % 1000000 * 1000};
+    while (nanosleep(&left, &left) != 0 && errno == EINTR) {
+    }
+}
+
 /* Calls the C library's own function of this name. */
 static int real(const char *name, int file) {
     int (*function)(int) = (int (*)(int))dlsym(RTLD_NEXT, name);
@@ -45,10 +59,12 @@ static int real(const char *name, int file) {
 
 int fsync(int file) {
     wait_while_held("fsync");
+    add_latency();
     return real("fsync", file);
 }
 
 int fdatasync(int file) {
     wait_while_held("fdatasync");
+    add_latency();
     return real("fdatasync", file);
 }
