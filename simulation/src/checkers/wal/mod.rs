@@ -72,9 +72,14 @@ impl WalHistory {
         if timeline == TimelineId::FIRST { self.check_fence() } else { Ok(()) }
     }
 
-    /// Records the end that the fence of the first timeline has returned.
-    pub(crate) fn fence(&mut self, end: Lsn) -> Result<(), Violation> {
-        self.switch = Some(end);
+    /// Records the end that a fence of the first timeline has returned. A client repeats the fence after its
+    /// crash. That returns the same end, or one on the next timeline.
+    pub(crate) fn fence(&mut self, end: Position) -> Result<(), Violation> {
+        let switch = *self.switch.get_or_insert(end.lsn);
+        if end.timeline == TimelineId::FIRST && end.lsn != switch {
+            let details = format!("a repeated fence has returned {end}, and the first one {switch}");
+            return Err(Violation::new("fenced-primary-gets-no-report", details));
+        }
         self.check_fence()
     }
 

@@ -14,7 +14,10 @@ fn broken(outcome: Result<(), Violation>) -> String {
 /// A fail-over after 10 bytes, and a report of 30.
 fn failed_over() -> WalHistory {
     let mut history = WalHistory::default();
-    assert_eq!((history.report(OLD, at(10)), history.fence(at(10))), (Ok(()), Ok(())));
+    assert_eq!(
+        (history.report(OLD, at(10)), history.fence(Position { timeline: TimelineId::FIRST, lsn: at(10) })),
+        (Ok(()), Ok(()))
+    );
     assert_eq!(history.report(NEW, at(30)), Ok(()));
     history
 }
@@ -54,7 +57,10 @@ fn report_beyond_the_fence_is_found_before_and_after_it() {
     assert_eq!(broken(failed_over().report(OLD, at(11))), "fenced-primary-gets-no-report");
     let mut history = WalHistory::default();
     assert_eq!(history.report(OLD, at(11)), Ok(()));
-    assert_eq!(broken(history.fence(at(10))), "fenced-primary-gets-no-report");
+    assert_eq!(
+        broken(history.fence(Position { timeline: TimelineId::FIRST, lsn: at(10) })),
+        "fenced-primary-gets-no-report"
+    );
 }
 
 #[test]
@@ -70,4 +76,14 @@ fn later_timeline_reaches_every_goal_on_an_older_one() {
     assert!(history.has_reached(Position { timeline: OLD, lsn: at(99) }));
     assert!(history.has_reached(Position { timeline: NEW, lsn: at(30) }));
     assert!(!history.has_reached(Position { timeline: NEW, lsn: at(31) }));
+}
+
+#[test]
+fn repeated_fence_keeps_the_switch() {
+    let (mut history, first) = (WalHistory::default(), Position { timeline: TimelineId::FIRST, lsn: FIRST_LSN });
+    for end in [first, first, Position { timeline: first.timeline.next(), ..first.advance(9) }] {
+        history.fence(end).expect("a possible end");
+        assert_eq!(history.switch(), Some(FIRST_LSN));
+    }
+    assert!(history.fence(first.advance(1)).is_err());
 }

@@ -64,12 +64,14 @@ pub(super) async fn promote(context: Context, log: usize, after_ms: u64) {
         let log = open(&context, &name).await;
         let end = loop {
             if let Ok(end) = log.fence(TimelineId::FIRST, "promotion").await {
-                break end.position.lsn;
+                break end.position;
             }
             context.pause(RETRY_MS).await;
         };
         context.record_wal_check(context.database(|database| database.history.fence(end)));
-        if context.database(|database| database.primary(TimelineId::FIRST).end > end) {
+        if end.timeline == TimelineId::FIRST
+            && context.database(|database| database.primary(TimelineId::FIRST).end > end.lsn)
+        {
             context.shared.recorder.mark(now(), "wal-written-beyond-the-fence");
         }
     });
