@@ -74,6 +74,10 @@ impl AssignedLog {
         self.target.generation
     }
 
+    pub(super) const fn is_revoked(&self) -> bool {
+        self.is_revoked
+    }
+
     /// Releases the log if it `is_revoked` and all delivered records are committed. Returns true if
     /// it was released.
     pub(super) fn release_if_revoked(&mut self, is_revoked: bool) -> bool {

@@ -20,7 +20,9 @@ mod commits;
 mod failure;
 mod listing;
 mod log_reader;
+mod pacing;
 mod positions;
+mod ready;
 mod renewal;
 mod session;
 
@@ -39,6 +41,8 @@ use crate::cluster::Cluster;
 use crate::{ConfigError, GroupError, OnTrimmed, PositionError, ReadRecord};
 use assigned_log::AssignedLog;
 use log_reader::RecordBatch;
+use pacing::PacedPositions;
+use ready::ReadyLogs;
 use session::Session;
 
 pub use listing::{GroupDescription, GroupMember, GroupSummary, LogAssignment};
@@ -131,8 +135,9 @@ impl ReaderGroup {
         self.config.validate()?;
         let Self { cluster, name, pattern, positions, config } = self;
         let session = Session::join(Arc::clone(&cluster), name, pattern, &config).await?;
-        let (assigned_logs, lost) = (BTreeMap::new(), Vec::new());
-        Ok(GroupReader { cluster, session, positions, config, assigned_logs, lost, turn: 0 })
+        let positions = Arc::new(PacedPositions::new(positions, Arc::clone(&cluster.environment.clock)));
+        let (assigned_logs, lost, ready) = (BTreeMap::new(), Vec::new(), ReadyLogs::default());
+        Ok(GroupReader { cluster, session, positions, config, assigned_logs, lost, ready })
     }
 }
 
@@ -149,8 +154,7 @@ pub struct GroupReader {
     assigned_logs: BTreeMap<LogId, AssignedLog>,
     /// Lost logs with delivered records that were not committed.
     lost: Vec<LogName>,
-    /// Index of the log that is polled first.
-    turn: usize,
+    ready: ReadyLogs,
 }
 
 /// Records of one log.
@@ -202,14 +206,18 @@ impl GroupReader {
     /// it is [retryable](GroupError::is_retryable).
     pub async fn next(&mut self) -> Result<GroupRecords, GroupError> {
         loop {
-            self.follow()?;
-            let Self { session, assigned_logs, turn, .. } = self;
-            let changed = pin!(session.changed());
-            let arrived = pin!(poll_fn(|cx| poll_logs(assigned_logs, turn, cx)));
-            if let Either::Left((arrived, _)) = select(arrived, changed).await
-                && let Some(records) = arrived?
-            {
-                return Ok(records);
+            if self.session.has_changed() {
+                self.follow()?;
+            }
+            let Self { session, assigned_logs, ready, .. } = self;
+            let arrived = {
+                let (changed, arrived) = (pin!(session.changed()), poll_fn(|cx| poll_logs(assigned_logs, ready, cx)));
+                if let Either::Left((arrived, _)) = select(arrived, changed).await { Some(arrived) } else { None }
+            };
+            match arrived {
+                Some(Polled::Records(records)) => return records,
+                Some(Polled::Settled(log)) => self.review(log),
+                None => self.follow()?,
             }
         }
     }
@@ -241,6 +249,7 @@ impl GroupReader {
     pub fn commit_in_background(&mut self, log: LogId, position: Offset) -> Committed {
         if let Some(assigned) = self.assigned_logs.get_mut(&log) {
             assigned.commit(position);
+            self.ready.push(log);
         }
         Committed { lost: std::mem::take(&mut self.lost) }
     }
@@ -298,8 +307,10 @@ impl GroupReader {
 
     /// Waits until the requested commits are made, or have failed once.
     async fn settle(&mut self) -> Result<(), GroupError> {
-        let unsettled = self.assigned_logs.values_mut().filter(|assigned| !assigned.is_settled());
-        join_all(unsettled.map(AssignedLog::settle)).await.into_iter().collect()
+        let unsettled = self.assigned_logs.iter_mut().filter(|(_, assigned)| !assigned.is_settled());
+        // Their commits will wake this future, and not the logs.
+        let unsettled = unsettled.inspect(|(log, _)| self.ready.push(**log));
+        join_all(unsettled.map(|(_, assigned)| assigned.settle())).await.into_iter().collect()
     }
 
     /// Returns the records as a stream, for callers that commit their positions elsewhere.
@@ -322,39 +333,62 @@ impl GroupReader {
         });
         for (id, assignment) in assignments {
             let assigned = self.assigned_logs.entry(id).or_insert_with(|| {
+                self.ready.push(id);
                 let (cluster, positions) = (Arc::clone(&self.cluster), Arc::clone(&self.positions));
                 AssignedLog::new(cluster, positions, id, &assignment, self.config.on_trimmed)
             });
+            if assigned.is_revoked() != assignment.is_revoked {
+                self.ready.push(id);
+            }
             if assigned.release_if_revoked(assignment.is_revoked) {
                 self.session.release(id, assignment.generation);
             }
         }
         Ok(())
     }
+
+    /// Drops or releases `log` after one of its commits, if that is due.
+    fn review(&mut self, log: LogId) {
+        let Some(assigned) = self.assigned_logs.get_mut(&log) else { return };
+        if assigned.is_fenced() {
+            self.lost.extend(assigned.lose());
+        }
+        if assigned.release_if_revoked(assigned.is_revoked()) {
+            self.session.release(log, assigned.generation());
+        }
+    }
 }
 
-/// Polls the logs in turn for records. `None` if a log may be ready for release.
+/// Result of a poll of the logs.
+enum Polled {
+    Records(Result<GroupRecords, GroupError>),
+    /// A commit of this log has ended. The log may be ready for release, or lost.
+    Settled(LogId),
+}
+
+/// Polls the logs that are ready, in turn.
 fn poll_logs(
     assigned_logs: &mut BTreeMap<LogId, AssignedLog>,
-    turn: &mut usize,
+    ready: &ReadyLogs,
     cx: &mut Context<'_>,
-) -> Poll<Result<Option<GroupRecords>, GroupError>> {
-    let count = assigned_logs.len().max(1);
-    let first = *turn % count;
-    *turn = first + 1;
-    let mut looked_at: Vec<(&LogId, &mut AssignedLog)> = assigned_logs.iter_mut().collect();
-    looked_at.rotate_left(first);
-    for (id, assigned) in looked_at {
-        if let Poll::Ready(batch) = assigned.poll(cx, MAX_RECORDS_AT_ONCE) {
-            let records = batch?.map(|RecordBatch { records, skipped, next }| GroupRecords {
-                log: assigned.name().clone(),
-                log_id: *id,
-                records,
-                skipped,
-                next,
-            });
-            return Poll::Ready(Ok(records));
-        }
+) -> Poll<Polled> {
+    // Logs that become ready meanwhile wake the task again, so that other tasks run in between.
+    for log in std::iter::from_fn(|| ready.pop()).take(ready.register(cx.waker())) {
+        let Some(assigned) = assigned_logs.get_mut(&log) else { continue };
+        let Poll::Ready(batch) = assigned.poll(&mut Context::from_waker(&ready.waker(log)), MAX_RECORDS_AT_ONCE) else {
+            continue;
+        };
+        ready.push(log);
+        let records = |RecordBatch { records, skipped, next }| GroupRecords {
+            log: assigned.name().clone(),
+            log_id: log,
+            records,
+            skipped,
+            next,
+        };
+        return Poll::Ready(
+            batch.transpose().map_or(Polled::Settled(log), |batch| Polled::Records(batch.map(records))),
+        );
     }
     Poll::Pending
 }

@@ -100,6 +100,12 @@ impl Session {
         }
     }
 
+    /// Returns true if [`latest_assignments`](Self::latest_assignments) has something new, or an error.
+    pub(super) fn has_changed(&self) -> bool {
+        let state = self.state.borrow();
+        state.has_changed() || state.ended.is_some()
+    }
+
     /// Waits for a change since the last call of [`latest_assignments`](Self::latest_assignments).
     pub(super) async fn changed(&mut self) {
         if self.state.changed().await.is_err() {
