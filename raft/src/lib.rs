@@ -27,6 +27,7 @@ mod log_store;
 pub mod machine;
 pub mod node;
 mod peers;
+mod rounds;
 pub mod runtime;
 mod traces;
 pub mod types;
@@ -42,7 +43,8 @@ pub use log::{
 };
 pub use log_store::LogStore;
 pub use machine::{CompactionPoint, LoadError, Machine, MachineError, MachineStore, Raft, Row};
-pub use node::{CheckpointError, LogHandle, NodeConfig, PeersService, RaftNode};
+pub use node::{CheckpointError, LogHandle, NodeConfig, PeersService, RaftNode, WakeLane};
+pub use rounds::RoundBudget;
 pub use types::{
     Acquired, BatchOutcome, CheckpointRefusal, Command, CommandOutcome, CursorAnswer, CursorRefusal, EpochMismatch,
     Member, Reply, Resolution, Trimmed, TypeConfig,

@@ -483,6 +483,8 @@ fn node_config(config: &ServerConfig) -> NodeConfig {
         max_clock_skew: Duration::from_millis(settings.max_clock_skew_ms),
         sleep_after: Some(Duration::from_millis(settings.sleep_after_ms)).filter(|after| !after.is_zero()),
         background_wake_ups: usize::try_from(settings.background_wake_ups).unwrap_or(NodeConfig::BACKGROUND_WAKE_UPS),
+        concurrent_wake_ups: usize::try_from(settings.concurrent_wake_ups).unwrap_or(NodeConfig::CONCURRENT_WAKE_UPS),
+        max_awake_logs: usize::try_from(settings.max_awake_logs).unwrap_or(NodeConfig::MAX_AWAKE_LOGS),
         replaces_disk: settings.replaces_lost_disk == 1,
         // In range of u32: the setting's upper bound is 64 MiB.
         default_batch_bytes: u32::try_from(settings.max_batch_bytes).unwrap_or(u32::MAX),

@@ -47,10 +47,14 @@ impl<M: Machine> Group<M> {
         if left.is_zero() {
             return false;
         }
-        let elected =
-            async { while metrics.changed().await.is_ok() && !self.knows_leader(&metrics.borrow_and_update()) {} };
         // Without a leader, the caller's request is refused as usual.
-        clock.timeout(left, elected).await.is_ok()
+        clock.timeout(left, self.leader_known()).await.is_ok()
+    }
+
+    /// Waits until this replica accepts commands, knows another leader, or has stopped.
+    pub(crate) async fn leader_known(&self) {
+        let mut metrics = self.inner.raft.metrics();
+        while !self.knows_leader(&metrics.borrow_and_update()) && metrics.changed().await.is_ok() {}
     }
 
     /// Records that the process of the leader of `term` has ended.

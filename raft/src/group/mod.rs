@@ -56,6 +56,7 @@ pub use bootstrap::bootstrap;
 pub use errors::{BarrierError, ProposeError, StartError, StopReason};
 pub(crate) use membership_change::MembershipChange;
 pub use options::{GroupOptions, OptionsError};
+pub(crate) use pacing::Standing;
 pub use staleness::Staleness;
 pub use status::{GroupStatus, Membership, Role};
 pub(crate) use succession::{ElectionState, is_successor};
@@ -159,8 +160,8 @@ impl<M: Machine> Group<M> {
             stopped,
             staleness,
             heartbeats: Notify::new(),
-            missed_beats: pacing::MissedBeats::default(),
-            beats_until_election: pacing::beats_until_election(&options),
+            missed_beats: pacing::MissedBeats::at_start(&options),
+            beats_until_election: options.beats_until_election(),
             acks,
             leader_wait: Mutex::default(),
             quorum_timeout: options.election_max,

@@ -53,6 +53,12 @@ pub struct OptionsError {
 }
 
 impl GroupOptions {
+    /// Longest wait for the answer to a heartbeat or to a request for a vote. It is shorter than an
+    /// election timeout, so that a lost request can be repeated.
+    pub(crate) fn control_deadline(&self) -> Duration {
+        self.election_min * 4 / 5
+    }
+
     /// Converts the options to openraft's configuration.
     pub(crate) fn config(&self) -> Result<Config, OptionsError> {
         let refuse = |reason: &str| Err(OptionsError { reason: reason.to_owned() });
@@ -72,7 +78,9 @@ impl GroupOptions {
         let election_max = millis(self.election_max);
         let config = Config {
             cluster_name: "quipu".to_owned(),
-            heartbeat_interval: millis(self.heartbeat),
+            // A node sends the heartbeats itself. This is the time for which openraft waits for their
+            // answers: a leader that ignored late ones would lose its lease on a slow node.
+            heartbeat_interval: millis(self.control_deadline()),
             election_timeout_min: millis(self.election_min),
             election_timeout_max: election_max,
             // A replica that was disconnected must not depose a live leader.

@@ -1,22 +1,21 @@
 //! Replaces the timer of a healthy replica with the heartbeat of its node.
 //!
-//! openraft's own timer wakes each replica five times in a heartbeat interval, and each group at
-//! another moment. A node instead calls [`Group::on_beat`] of all its replicas at once, so that
-//! their heartbeats share messages.
+//! openraft's own timer wakes each replica several times in a heartbeat interval, and each group at
+//! another moment. A node instead calls [`Group::count_beat`] of all its replicas at once, so that
+//! their heartbeats share messages, and it decides which of them may campaign.
 //!
-//! | replica | openraft's timer | on each beat |
+//! | [`Standing`] | openraft's timer | on a beat |
 //! |---|---|---|
-//! | leader | off | sends heartbeats |
-//! | follower that receives heartbeats | off | nothing |
-//! | any other | on | nothing |
+//! | leading | off | sends heartbeats |
+//! | following | off | nothing |
+//! | overdue | on, while the node allows it | nothing |
 //!
 //! The timer of a follower expires between `lease + election_min` and `lease + election_max` after
 //! its leader's last message. The followers of a silent leader do not wait for the later end: from
 //! `lease + election_min` on, one of them starts a pre-vote with each beat.
 //!
 //! # Invariant
-//! The timer is on again before an election is due:
-//! `3 × heartbeat < lease + election_min`, because `2 × heartbeat <= election_min < lease`.
+//! A follower is overdue two beats before its election is due, so that its timer is on in time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,7 +24,7 @@ use futures_util::FutureExt as _;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::AppendEntriesResponse;
-use quipu_protocol::ReplicaId;
+use quipu_protocol::{NodeId, ReplicaId};
 use tokio::task::coop::unconstrained;
 
 use super::succession::rank;
@@ -33,21 +32,37 @@ use super::{Group, GroupOptions};
 use crate::machine::Machine;
 use crate::types::TypeConfig;
 
-/// Number of beats without a heartbeat after which a follower needs its timer. One is normal: the
-/// beats of two nodes drift against each other.
-const MAX_MISSED_BEATS: u64 = 2;
+/// Number of beats between the start of a follower's timer and its earliest election.
+const TIMER_LEAD_BEATS: u64 = 2;
+
+/// Position of a replica at a beat.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Standing {
+    Leading,
+    /// Has accepted a heartbeat of the node `leader` `missed` whole intervals ago. Without a leader,
+    /// it has just started.
+    Following {
+        leader: Option<NodeId>,
+        missed: u64,
+    },
+    /// Knows no leader, or is about to reach its election timeout.
+    Overdue {
+        leader: Option<NodeId>,
+        missed: u64,
+    },
+}
 
 /// Counts the beats since a replica has accepted a heartbeat.
 #[derive(Clone)]
 pub(crate) struct MissedBeats(Arc<AtomicU64>);
 
-impl Default for MissedBeats {
-    fn default() -> Self {
-        Self(Arc::new(AtomicU64::new(MAX_MISSED_BEATS)))
-    }
-}
-
 impl MissedBeats {
+    /// A replica that starts has no lease. It is overdue after the shortest election timeout.
+    pub(super) fn at_start(options: &GroupOptions) -> Self {
+        let overdue = options.beats_until_election().saturating_sub(TIMER_LEAD_BEATS);
+        Self(Arc::new(AtomicU64::new(overdue.saturating_sub(options.max_heartbeat_stride() - 1))))
+    }
+
     /// Records the replica's answer to a heartbeat. Heartbeats of a deposed leader do not count.
     pub(crate) fn on_answer(&self, answer: &AppendEntriesResponse<TypeConfig>) {
         if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
@@ -59,12 +74,24 @@ impl MissedBeats {
     fn on_beat(&self) -> u64 {
         self.0.fetch_add(1, Ordering::Relaxed)
     }
+
+    /// Result of the last [`on_beat`](Self::on_beat); 0 after a heartbeat.
+    fn counted(&self) -> u64 {
+        self.0.load(Ordering::Relaxed).saturating_sub(1)
+    }
 }
 
-/// Number of missed beats after which the first follower campaigns.
-pub(super) fn beats_until_election(options: &GroupOptions) -> u64 {
-    let beats = (options.election_max + options.election_min).as_nanos().div_ceil(options.heartbeat.as_nanos());
-    u64::try_from(beats).unwrap_or(u64::MAX)
+impl GroupOptions {
+    /// Number of missed beats after which the first follower campaigns.
+    pub(crate) fn beats_until_election(&self) -> u64 {
+        let beats = (self.election_max + self.election_min).as_nanos().div_ceil(self.heartbeat.as_nanos());
+        u64::try_from(beats).unwrap_or(u64::MAX)
+    }
+
+    /// Largest number of beats between two heartbeats of a leader. It is at least 2.
+    pub(crate) fn max_heartbeat_stride(&self) -> u64 {
+        u64::try_from(self.election_min.as_nanos() / self.heartbeat.as_nanos()).unwrap_or(u64::MAX)
+    }
 }
 
 /// The voter that campaigns in `turn`, counted from 0. Each one except `leader` has one turn.
@@ -75,20 +102,35 @@ fn candidate(voters: impl Iterator<Item = u64>, leader: u64, turn: u64) -> Optio
 }
 
 impl<M: Machine> Group<M> {
-    /// Sends heartbeats if this replica leads. After the first call, it has to be called once in each
-    /// heartbeat interval.
-    pub(crate) fn on_beat(&self) {
-        let (raft, missed) = (&self.inner.raft, self.inner.missed_beats.on_beat());
-        let (state, has_leader) = {
+    /// Counts a beat. After the first call, it has to be called once in each heartbeat interval, and
+    /// an overdue replica needs [`allow_campaign`](Self::allow_campaign) after it.
+    pub(crate) fn count_beat(&self) -> Standing {
+        let missed = self.inner.missed_beats.on_beat();
+        let (leads, leader) = {
             let metrics = self.inner.server_metrics.borrow_watched();
-            (metrics.state, metrics.current_leader.is_some())
+            let member = metrics.current_leader.and_then(|id| metrics.membership_config.membership().get_node(&id));
+            (metrics.state == ServerState::Leader, member.map(|member| member.node))
         };
-        let leads = state == ServerState::Leader;
-        raft.runtime_config().tick(!leads && (missed >= MAX_MISSED_BEATS || !has_leader));
+        // The leader of a replica that has just started may have stopped long ago.
+        let followed = leader.filter(|_| !leads && self.last_heartbeat().is_some());
+        if !leads && (leader.is_none() || missed + TIMER_LEAD_BEATS >= self.inner.beats_until_election) {
+            return Standing::Overdue { leader: followed, missed };
+        }
+        self.inner.raft.runtime_config().tick(false);
+        if leads { Standing::Leading } else { Standing::Following { leader: followed, missed } }
+    }
+
+    /// Sends heartbeats, as a leader.
+    pub(crate) fn send_heartbeats(&self) {
         // A replica whose queue is full, or that has stopped, must not delay the others.
-        if leads {
-            let _ = unconstrained(raft.trigger().heartbeat()).now_or_never();
-        } else if self.is_its_turn(missed) {
+        let _ = unconstrained(self.inner.raft.trigger().heartbeat()).now_or_never();
+    }
+
+    /// Lets this replica start elections until the next beat, or keeps it from that.
+    pub(crate) fn allow_campaign(&self, is_allowed: bool) {
+        let raft = &self.inner.raft;
+        raft.runtime_config().tick(is_allowed);
+        if is_allowed && self.is_its_turn(self.inner.missed_beats.counted()) {
             quipu_protocol::point!("silent-leader-challenged");
             let _ = unconstrained(raft.trigger().elect(true)).now_or_never();
         }
@@ -115,20 +157,19 @@ mod tests {
     use crate::types::Vote;
 
     #[test]
-    fn follower_needs_its_timer_unless_it_accepts_heartbeats() {
-        let missed = MissedBeats::default();
-        let needs_timer = || missed.on_beat() >= MAX_MISSED_BEATS;
-        assert!(needs_timer(), "it has had no leader yet");
+    fn only_accepted_heartbeats_end_the_missed_beats() {
+        let missed = MissedBeats::at_start(&GroupOptions::DEFAULT);
+        assert_eq!(missed.on_beat(), 6, "it is overdue with its third beat");
         missed.on_answer(&AppendEntriesResponse::Success);
-        assert_eq!([needs_timer(), needs_timer(), needs_timer()], [false, false, true]);
+        assert_eq!([missed.on_beat(), missed.on_beat(), missed.counted()], [0, 1, 1]);
         missed.on_answer(&AppendEntriesResponse::HigherVote(Vote::new(2, 1)));
-        assert!(needs_timer());
+        assert_eq!(missed.on_beat(), 2);
     }
 
     #[test]
     fn followers_of_a_silent_leader_campaign_one_by_one_after_the_shortest_timeout() {
         let options = GroupOptions { heartbeat: std::time::Duration::from_millis(140), ..GroupOptions::DEFAULT };
-        assert_eq!([beats_until_election(&GroupOptions::DEFAULT), beats_until_election(&options)], [10, 11]);
+        assert_eq!([GroupOptions::DEFAULT.beats_until_election(), options.beats_until_election()], [10, 11]);
         let mut candidates = [0, 1, 2].map(|turn| candidate([4, 5, 6].into_iter(), 5, turn));
         candidates[..2].sort_unstable();
         assert_eq!(candidates, [Some(4), Some(6), None]);

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quipu_protocol::Offset;
 use quipu_protocol::environment::Clock;
 
 /// Last use of one replica.
@@ -17,7 +18,7 @@ pub(crate) struct Activity {
 #[derive(Default)]
 struct Usage {
     last: Option<Duration>,
-    last_sleep: Option<Duration>,
+    last_sleep: Option<(Duration, Offset)>,
     is_closed: bool,
     has_campaigned: bool,
 }
@@ -37,13 +38,16 @@ impl Activity {
         self.started
     }
 
-    /// Length of the sleep before this start; `None` for the first start on this node.
-    pub(crate) fn last_sleep(&self) -> Option<Duration> {
-        self.lock().last_sleep
+    /// Returns true if the sleep before this start was shorter than `limit`, and the log, which ends at
+    /// `end`, has grown since.
+    pub(crate) fn is_written_often(&self, limit: Duration, end: Offset) -> bool {
+        self.lock().last_sleep.is_some_and(|(length, end_then)| length < limit && end > end_then)
     }
 
-    pub(crate) fn set_last_sleep(&self, length: Option<Duration>) {
-        self.lock().last_sleep = length;
+    /// Records the sleep before this start, in which the log ended at `end`. The first start on a node
+    /// has none.
+    pub(crate) fn set_last_sleep(&self, length: Option<Duration>, end: Offset) {
+        self.lock().last_sleep = length.map(|length| (length, end));
     }
 
     /// Records a request. Returns false if the replica is falling asleep.

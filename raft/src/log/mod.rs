@@ -50,6 +50,7 @@ use self::commands::Commands;
 use crate::clocks::NodeClock;
 use crate::group::{BarrierError, Group, GroupOptions, ProposeError, Role, Staleness, StartError, StopReason};
 use crate::machine::GroupTime;
+use crate::rounds::Round;
 use crate::traces::Traces;
 use crate::types::{CheckpointAnswer, CheckpointRefusal, CursorAnswer, Reply, Resolution, Trimmed, TypeConfig};
 pub use crate::types::{Cursor, CursorHold, Hold, HoldState};
@@ -168,6 +169,8 @@ struct Inner {
     retention_due: Arc<Notify>,
     /// See [`LogReplica::voters_lock`].
     voters_lock: Arc<RwLock<()>>,
+    /// Round of the barriers in flight. They share their heartbeats.
+    barrier_round: tokio::sync::Mutex<Weak<Round>>,
 }
 
 impl LogReplica {
@@ -209,6 +212,7 @@ impl LogReplica {
             retention: Mutex::default(),
             retention_due: Arc::default(),
             voters_lock: Arc::default(),
+            barrier_round: tokio::sync::Mutex::default(),
         };
         let log = Self { inner: Arc::new(inner) };
         log.start_retention();
@@ -457,7 +461,20 @@ impl LogReplica {
     /// See [`Group::barrier`]. The log does not fall asleep meanwhile.
     async fn barrier(&self) -> Result<(), BarrierError> {
         let _awake = self.inner.activity.keep_awake();
+        let _round = self.barrier_round().await;
         self.inner.group.barrier().await
+    }
+
+    /// Waits for the log's turn on its node, unless another barrier is in flight.
+    async fn barrier_round(&self) -> Option<Arc<Round>> {
+        let budget = self.inner.queue.options().rounds.as_ref()?;
+        let mut shared = self.inner.barrier_round.lock().await;
+        let round = match shared.upgrade() {
+            Some(round) => round,
+            None => Arc::new(budget.begin().await),
+        };
+        *shared = Arc::downgrade(&round);
+        Some(round)
     }
 
     /// Holds a request during an election, for at most 250 ms. The log stays awake for the request,

@@ -52,7 +52,7 @@ impl LogReplica {
     ) -> Result<(WriterStatus, OffsetRange), BarrierError> {
         let group = &self.inner.group;
         let _awake = self.inner.activity.keep_awake();
-        group.barrier().await?;
+        self.barrier().await?;
         let mut applied = group.applied();
         let changed = async {
             while is_known(&group.view(LogMachine::writer))

@@ -33,6 +33,11 @@ pub struct NodeConfig {
     pub sleep_after: Option<Duration>,
     /// Largest number of logs that the node wakes at a time for resyncs and retention.
     pub background_wake_ups: usize,
+    /// Largest number of logs that the node wakes at a time for clients.
+    pub concurrent_wake_ups: usize,
+    /// Number of awake replicas from which on only logs in constant use stay awake, and further
+    /// wake-ups wait.
+    pub max_awake_logs: usize,
     /// Layout of its journal.
     pub journal: JournalConfig,
     /// Bytes of sealed segments that are read per second to find corruption; 0 disables this.
@@ -68,6 +73,10 @@ impl NodeConfig {
     pub const SLEEP_AFTER: Duration = Duration::from_secs(30);
     /// See [`background_wake_ups`](Self::background_wake_ups).
     pub const BACKGROUND_WAKE_UPS: usize = 4;
+    /// See [`concurrent_wake_ups`](Self::concurrent_wake_ups).
+    pub const CONCURRENT_WAKE_UPS: usize = 16;
+    /// See [`max_awake_logs`](Self::max_awake_logs).
+    pub const MAX_AWAKE_LOGS: usize = 1_024;
     /// See [`scrub_bytes_per_second`](Self::scrub_bytes_per_second).
     pub const SCRUB_BYTES_PER_SECOND: u64 = 8 << 20;
     /// See [`scrub_interval`](Self::scrub_interval).
@@ -90,6 +99,8 @@ impl NodeConfig {
             log: LogOptions::default(),
             sleep_after: Some(Self::SLEEP_AFTER),
             background_wake_ups: Self::BACKGROUND_WAKE_UPS,
+            concurrent_wake_ups: Self::CONCURRENT_WAKE_UPS,
+            max_awake_logs: Self::MAX_AWAKE_LOGS,
             journal: JournalConfig::default(),
             scrub_bytes_per_second: Self::SCRUB_BYTES_PER_SECOND,
             scrub_interval: Self::SCRUB_INTERVAL,

@@ -198,6 +198,12 @@ pub enum LogLookupError {
         /// Nodes with a replica.
         replicas: Vec<NodeAddress>,
     },
+    /// The log sleeps, and has waited too long for its turn to wake up.
+    #[error("the log sleeps, and {limit} others are being woken")]
+    WakeUpsExhausted {
+        /// See [`NodeConfig::concurrent_wake_ups`](super::NodeConfig::concurrent_wake_ups).
+        limit: u64,
+    },
     /// This node's replica is not running yet, or not any more.
     #[error("this node's replica is not running: {reason}")]
     Starting {

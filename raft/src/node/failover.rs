@@ -1,7 +1,7 @@
 //! Replaces the leaders on a node whose process has ended, without waiting for timeouts.
 //!
 //! ```text
-//!   a peer's streams end ─▶ it refuses connections ─▶ ask the other voters, once per node
+//!   a peer's streams end ─▶ it refuses connections ─▶ ask the other voters, for 32 groups at a time
 //!                                                         │ a majority has lost it, too
 //!                                                         ▼
 //!                                       the voter with the newest log campaigns
@@ -24,11 +24,9 @@ use quipu_protocol::{LogId, NodeId, ReplicaId, peer, point};
 use quipu_storage::journal::ReplicaKey;
 
 use super::Inner;
+use super::beat::MAX_ELECTIONS;
 use crate::group::{ElectionState, GroupStatus, is_successor};
 use crate::peers::{LocalReplica, convert, refusal};
-
-/// Largest number of groups in one request.
-const MAX_GROUPS: usize = 1024;
 
 /// Replicas that one node has reported, by group.
 type NodeReplicas = BTreeMap<LogId, (ReplicaId, ElectionState)>;
@@ -56,7 +54,7 @@ impl Inner {
         if !self.has_lost(down).await {
             return;
         }
-        let replicas = self.peers.registry().all().into_iter();
+        let replicas = self.replicas_by_urgency().into_iter();
         let followers: Vec<Follower> = replicas
             .map(|(group, local)| Follower { group, status: local.endpoint.status(), local })
             .filter(|follower| follower.status.leader.is_some_and(|(_, node)| node == down))
@@ -65,7 +63,12 @@ impl Inner {
         for follower in &followers {
             follower.local.endpoint.on_leader_lost(follower.status.term);
         }
-        join_all(followers.chunks(MAX_GROUPS).map(|followers| self.elect(down, followers))).await;
+        for followers in followers.chunks(MAX_ELECTIONS) {
+            self.elect(down, followers).await;
+            // The next elections would delay these.
+            let elected = join_all(followers.iter().map(|follower| follower.local.endpoint.leader_known()));
+            let _ = self.environment.clock.timeout(self.config.group.heartbeat, elected).await;
+        }
     }
 
     /// Asks each node once about all `followers`. Each of them waits for its own voters only.
@@ -133,10 +136,10 @@ impl Inner {
         down: NodeId,
         groups: &[u64],
     ) -> Result<Vec<peer::ElectionState>, peer::Refusal> {
-        if groups.len() > MAX_GROUPS {
+        if groups.len() > MAX_ELECTIONS {
             return Err(refusal(
                 Reason::Malformed,
-                format!("{} groups exceed the limit of {MAX_GROUPS}", groups.len()),
+                format!("{} groups exceed the limit of {MAX_ELECTIONS}", groups.len()),
             ));
         }
         if !self.has_lost(down).await {

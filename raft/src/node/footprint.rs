@@ -45,6 +45,8 @@ impl RaftNode {
         gauges.extend(self.journal_gauges(groups as u64));
         gauges.extend(inner.peers().footprint());
         gauges.push(inner.chunks.calls());
+        gauges.push(inner.rounds.gauge());
+        gauges.extend(inner.wake_admission.gauges(inner.config()));
         gauges
     }
 

@@ -88,6 +88,7 @@ impl Inner {
         );
         peers.restore(journal.peer_commits());
         Ok(Arc::new(Self {
+            wake_admission: super::sleep::WakeAdmission::new(&config),
             config,
             environment,
             chunks: super::checkpoints::Chunks::new(Arc::clone(&disk)),
@@ -100,6 +101,8 @@ impl Inner {
             catalog: watch::channel(None).0,
             logs: ReplicaTable::new(),
             uncompared: watch::Sender::default(),
+            newest_checks: super::sleep::NewestChecks::default(),
+            rounds: crate::RoundBudget::default(),
             is_leaving: AtomicBool::new(false),
             wake_ups: AtomicU64::new(0),
             reachable: tokio::sync::Mutex::default(),
@@ -244,7 +247,7 @@ fn has_journal(disk: &dyn Disk) -> bool {
 
 fn deadlines(config: &NodeConfig) -> Deadlines {
     Deadlines {
-        control: config.group.election_min * 4 / 5,
+        control: config.group.control_deadline(),
         // Enough time for a follower's disk to write a large entry.
         data: (config.group.election_max * 4).max(std::time::Duration::from_secs(3)),
     }

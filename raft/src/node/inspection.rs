@@ -112,6 +112,11 @@ impl RaftNode {
         self.inner().logs().lock().sleeping().len()
     }
 
+    /// True if a replica of a log runs here, or is being started or stopped.
+    pub fn has_awake_logs(&self) -> bool {
+        self.inner().logs().lock().active().values().any(|here| here.state.log().is_some() || here.state.is_changing())
+    }
+
     /// Number of replicas that are being started or stopped.
     pub fn changing_count(&self) -> usize {
         self.inner().logs().lock().active().values().filter(|here| here.state.is_changing()).count()

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use futures_util::future::{join, join_all};
+use futures_util::{FutureExt, StreamExt as _, stream};
 use quipu_protocol::peer::catalog_reply::Outcome;
 use quipu_protocol::peer::refusal::Reason;
 use quipu_protocol::{LogId, NodeId, ReplicaId};
@@ -13,7 +13,8 @@ use tokio::sync::{Notify, oneshot};
 
 use super::inner::POISONED;
 use super::{
-    Fatal, Inner, bootstrap, checkpoints, disk_watch, errors, failover, reconcile, repair, replica_start, scrub, sleep,
+    Fatal, Inner, beat, bootstrap, checkpoints, disk_watch, errors, failover, reconcile, repair, replica_start, scrub,
+    sleep,
 };
 use crate::catalog::{self, Catalog, Place};
 use crate::group::{Group, Role, StartError, StopReason};
@@ -41,7 +42,7 @@ impl Inner {
     pub(super) fn spawn_tasks(self: &Arc<Self>) {
         self.watch_journal();
         self.spawn("peer-commits", Arc::clone(self).save_peer_commits());
-        self.spawn("heartbeats", Arc::clone(self).beat());
+        self.spawn("heartbeats", beat::run(Arc::clone(self)));
         self.spawn("disk-watch", disk_watch::run(Arc::downgrade(self)));
         self.spawn("space", scrub::watch_space(Arc::downgrade(self)));
         self.spawn("scrub", scrub::run(self.journal.clone(), Arc::clone(&self.environment.clock), &self.config));
@@ -102,14 +103,6 @@ impl Inner {
             node.fail(Fatal::OldDisk { by, reason });
         });
         Ok(())
-    }
-
-    /// Makes all leaders on this node send their heartbeats at the same moment.
-    async fn beat(self: Arc<Self>) {
-        loop {
-            self.environment.clock.sleep(self.config.group.heartbeat).await;
-            self.peers.registry().all().iter().for_each(|(_, local)| local.endpoint.on_beat());
-        }
     }
 
     /// Saves the commits that peers report, so that an old copy of a peer's disk is noticed
@@ -277,10 +270,22 @@ impl Inner {
     }
 
     pub(super) async fn hand_over(&self) {
-        let led = self.peers.registry().all();
-        let handed = led.into_iter().map(|(group, local)| async move { self.hand_over_one(group, &local).await });
+        let hand_over = |(group, local): (LogId, LocalReplica)| async move {
+            // A successor that does not answer must not use up the time of the other groups.
+            let limit = self.config.group.election_min;
+            let _ = self.environment.clock.timeout(limit, self.hand_over_one(group, &local)).await;
+        };
+        let handed =
+            stream::iter(self.replicas_by_urgency()).for_each_concurrent(beat::MAX_ELECTIONS, hand_over).boxed();
         // A replica that does not take over in time will campaign after this node is gone.
-        let _ = self.environment.clock.timeout(HAND_OVER_TIMEOUT, join_all(handed)).await;
+        let _ = self.environment.clock.timeout(HAND_OVER_TIMEOUT, handed).await;
+    }
+
+    /// The running replicas, those of the catalog and the coordinators first.
+    pub(super) fn replicas_by_urgency(&self) -> Vec<(LogId, LocalReplica)> {
+        let (mut replicas, logs) = (self.peers.registry().all(), self.logs.lock());
+        replicas.sort_by_cached_key(|(group, _)| logs.active().get(group).is_some_and(|it| it.state.log().is_some()));
+        replicas
     }
 
     /// Transfers the leadership of a group to another replica if this one leads. Returns true

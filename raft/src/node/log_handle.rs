@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quipu_protocol::{LogId, Offset, Timestamp, point};
 use quipu_storage::journal::ReplicaKey;
 
-use super::sleep::{Cause, START_TIMEOUT};
+use super::sleep::START_TIMEOUT;
 use super::{Inner, LocalLog, LogState, SleepId};
 use crate::catalog::CatalogLog;
 use crate::group::{BarrierError, Staleness, StopReason};
@@ -46,6 +46,20 @@ impl Inner {
             view
         })
     }
+
+    /// Waits until `sleep` has ended. Ends it if the replica is known to lack entries.
+    async fn wait_for_wake_up(self: &Arc<Self>, key: ReplicaKey, sleep: SleepId) {
+        let is_behind = |here: Option<LocalLog>| match here.map(|here| here.state) {
+            Some(LogState::Asleep(current)) if current == sleep => {
+                self.logs.lock().sleeper(key.group).is_some_and(|it| it.is_behind).then_some(true)
+            }
+            _ => Some(false),
+        };
+        while self.logs.wait_for(key.group, is_behind).await {
+            // After a timeout, it joins the queue again.
+            let _ = Box::pin(self.wake_in_turn(key, sleep, None)).await;
+        }
+    }
 }
 
 impl LogHandle {
@@ -66,7 +80,8 @@ impl LogHandle {
                     LogState::Running(replica) => return Ok(Source::Running(replica)),
                     LogState::Asleep(sleep) => match Box::pin(node.sleeping_view(key, sleep)).await {
                         Some(view) => return Ok(Source::Asleep(sleep, view)),
-                        None => node.wake(key, sleep, Cause::Request),
+                        // The timeout around this loop ends the attempts.
+                        None => _ = Box::pin(node.wake_in_turn(key, sleep, None)).await,
                     },
                     other => return Err(other),
                 }
@@ -159,16 +174,8 @@ impl LogHandle {
                 Source::Running(replica) => replica.wait_past(offset).await,
                 Source::Asleep(_, view) if view.range().end() > offset => Ok(()),
                 Source::Asleep(sleep, view) => {
-                    let has_ended = |here: Option<LocalLog>| match here.map(|here| here.state) {
-                        Some(LogState::Asleep(current)) if current == *sleep => {
-                            if self.node.logs.lock().sleeper(view.key().group).is_some_and(|it| it.is_behind) {
-                                self.node.wake(view.key(), current, Cause::Request);
-                            }
-                            None
-                        }
-                        _ => Some(Err(StopReason::Shutdown)),
-                    };
-                    self.node.logs.wait_for(view.key().group, has_ended).await
+                    self.node.wait_for_wake_up(view.key(), *sleep).await;
+                    Err(StopReason::Shutdown)
                 }
             };
             if waited.is_ok() || !self.renew().await {
@@ -192,7 +199,7 @@ impl LogHandle {
 
     async fn wake(&mut self) -> Option<LogReplica> {
         self.node.logs.state(self.view().key())?;
-        self.node.awake(self.view().key().group).await?;
+        self.node.awake(self.view().key().group, None).await.ok()??;
         self.renew().await;
         match &self.source {
             Source::Running(replica) => Some(replica.clone()),

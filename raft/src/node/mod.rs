@@ -13,6 +13,7 @@
 //! The server uses this module and nothing below it.
 
 mod access;
+mod beat;
 mod bootstrap;
 mod catalog_client;
 mod checkpoints;
@@ -85,6 +86,7 @@ pub use peer_service::PeersService;
 pub use reader_groups::CoordinatorLookupError;
 pub use recovery::{Recovered, RecoveryError, recover};
 pub(crate) use replica_table::{LocalLog, LogState, ReplicaTable, SleepId};
+pub use sleep::WakeLane;
 pub use status::{ClusterStatus, LogDescription, NodeStatus, ReplicaDescription, ReplicaState};
 
 /// A running node. Clones are handles to the same one. When the last is
@@ -123,6 +125,9 @@ pub(crate) struct Inner {
     logs: ReplicaTable,
     /// Sleeping logs whose last entries have to be compared with each peer.
     uncompared: watch::Sender<BTreeMap<NodeId, sleep::Uncompared>>,
+    newest_checks: sleep::NewestChecks,
+    wake_admission: sleep::WakeAdmission,
+    rounds: crate::RoundBudget,
     /// See [`RaftNode::leave`].
     is_leaving: AtomicBool,
     /// Number of times that a sleeping replica was started.
@@ -248,10 +253,26 @@ impl RaftNode {
     /// Name the nodes with a replica, if they are known. A deleted log is unknown, even if
     /// another one has its name.
     pub async fn log_as(&self, name: &LogName, id: Option<LogId>) -> Result<LogReplica, LogLookupError> {
+        self.log_in_lane(name, id, None).await
+    }
+
+    /// Like [`log_as`](Self::log_as). A wake-up waits in `lane`, or in the lane of all other requests.
+    ///
+    /// # Errors
+    /// See [`log_as`](Self::log_as). Also if other wake-ups have taken too long.
+    pub async fn log_in_lane(
+        &self,
+        name: &LogName,
+        id: Option<LogId>,
+        lane: Option<&WakeLane>,
+    ) -> Result<LogReplica, LogLookupError> {
         let (id, replicas) = self.inner().look_up_local(name, id).await?;
-        match self.inner().awake(id).await {
-            Some(LogState::Running(replica)) => Ok(replica),
-            other => Err(catalog_client::unusable(other, replicas)),
+        match self.inner().awake(id, lane).await {
+            Ok(Some(LogState::Running(replica))) => Ok(replica),
+            Ok(other) => Err(catalog_client::unusable(other, replicas)),
+            Err(sleep::QueueTimeout) => {
+                Err(LogLookupError::WakeUpsExhausted { limit: self.inner().config.concurrent_wake_ups as u64 })
+            }
         }
     }
 

@@ -110,7 +110,7 @@ impl RaftNode {
         if here.is_none() {
             return Err(CoordinatorLookupError::NoReplicaHere { replicas });
         }
-        match inner.awake(id).await {
+        match inner.awake(id, None).await.unwrap_or_default() {
             Some(LogState::Coordinator(replica)) => Ok(replica),
             Some(LogState::Failed { reason, .. }) => Err(CoordinatorLookupError::Starting { reason, replicas }),
             _ => Err(CoordinatorLookupError::Starting { reason: "it has not been started yet".to_owned(), replicas }),

@@ -40,7 +40,7 @@ impl Inner {
         let cause = if log.kind == GroupKind::ReaderGroups || self.config.sleep_after.is_none() {
             Cause::NeverSleeps
         } else if is_new && logs.active().len() < MAX_AWAKE_FOR_NEW_LOGS {
-            Cause::Request
+            Cause::Request { permit: None }
         } else {
             // Replicas that were interrupted in their work come first.
             let was_busy = held.is_some_and(|held| held.committed != held.last);
@@ -116,9 +116,9 @@ impl Inner {
         }
         let replica = Box::pin(start_log(self, catalog, key, log)).await?;
         let group = replica.group();
-        replica.activity().set_last_sleep(slept);
+        replica.activity().set_last_sleep(slept, replica.range().end());
         self.watch_leaders(group, self.last_leader(key, log).map(|place| place.node));
-        if matches!(cause, Cause::Request) {
+        if matches!(cause, Cause::Request { .. }) {
             replica.activity().touch();
             // Requests wait for the election, instead of being sent to the last leader.
             group.on_leader_lost(group.status().term);
@@ -177,6 +177,7 @@ async fn start_log(
             exclusive: log.config.writers == Writers::Exclusive,
             clock: Some(node.peers().clock().clone()),
             issued_producers: Some(issued_producers),
+            rounds: Some(node.rounds.clone()),
             ..node.config().log.clone()
         },
     )

@@ -139,11 +139,13 @@ struct Signals {
     states: Vec<Notify>,
     /// Notified when the next check is due earlier than before.
     checks: Notify,
+    /// Notified when a replica falls asleep.
+    sleeps: Notify,
 }
 
 impl Default for Signals {
     fn default() -> Self {
-        Self { states: (0..SIGNALS).map(|_| Notify::new()).collect(), checks: Notify::new() }
+        Self { states: (0..SIGNALS).map(|_| Notify::new()).collect(), checks: Notify::new(), sleeps: Notify::new() }
     }
 }
 
@@ -200,6 +202,17 @@ impl ReplicaTable {
         }
     }
 
+    /// Waits until fewer than `limit` replicas are active.
+    pub(crate) async fn wait_for_fewer_active(&self, limit: usize) {
+        loop {
+            let slept = self.signals.sleeps.notified();
+            if self.lock().active.len() < limit {
+                return;
+            }
+            slept.await;
+        }
+    }
+
     /// Waits until a check is scheduled before all others.
     pub(crate) async fn earlier_check(&self) {
         self.signals.checks.notified().await;
@@ -252,6 +265,7 @@ impl Replicas {
             let sleep = SleepId(self.sleeps);
             self.asleep.insert(key.group, Sleeper { replica: key.replica, sleep, ..Sleeper::default() });
             self.schedule_check(key.group, check_at);
+            self.signals.sleeps.notify_waiters();
         }
         self.sleeper(key.group)
     }

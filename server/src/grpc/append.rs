@@ -20,14 +20,14 @@ use futures_util::{FutureExt as _, Stream};
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::trace::{TRACEPARENT, TraceContext};
 use quipu_protocol::{LogId, Offset, WriterEpoch, v1};
-use quipu_raft::{AppendConditions, Appended};
+use quipu_raft::{AppendConditions, Appended, WakeLane};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status, Streaming};
 
 use super::admission::Admission;
-use super::{MAX_MESSAGE_BYTES, cursors, log_id, log_ref};
+use super::{MAX_MESSAGE_BYTES, cursors, log_id, log_ref, wake_lane};
 use crate::security::Caller;
 use crate::services::log::{CachedLog, Log, PendingAppend};
 use crate::services::windows::Window;
@@ -72,6 +72,7 @@ pub(crate) struct Pipeline {
     shared: SharedNode,
     /// Span of the client, the parent of every append on the stream.
     client_span: Option<TraceContext>,
+    wake_lane: Option<WakeLane>,
     requests: Requests,
     queues: BTreeMap<String, LogQueue>,
     /// Answers that are ready to be sent.
@@ -107,6 +108,7 @@ impl Pipeline {
     pub(super) fn new(shared: SharedNode, caller: Caller, request: Request<Streaming<v1::AppendRequest>>) -> Self {
         Self {
             client_span: client_span(request.metadata()),
+            wake_lane: wake_lane(&request),
             requests: Requests::Open(Admission::new(
                 caller,
                 Arc::clone(&shared.environment.clock),
@@ -185,7 +187,8 @@ impl Pipeline {
             }
             _ => {
                 let (shared, log) = (Arc::clone(&self.shared), log_ref(&request.log, request.log_id));
-                let lookup = async move { Log::find(&shared, log?).await }.boxed();
+                let lane = self.wake_lane.clone();
+                let lookup = async move { Log::find(&shared, log?.in_lane(lane)).await }.boxed();
                 return Requests::LookingUp(stream, request, lookup);
             }
         };

@@ -39,7 +39,7 @@ impl Cluster for ClusterService {
     async fn alter_log(&self, request: Request<v1::AlterLogRequest>) -> Result<Response<v1::AlterLogResponse>, Status> {
         let _busy = self.shared.active_requests.token();
         let v1::AlterLogRequest { name, change, id } = request.into_inner();
-        let log = LogRef { name: named(&name)?, id: log_id(id) };
+        let log = LogRef::new(named(&name)?, log_id(id));
         let altered = logs::alter(&self.shared, log, change.unwrap_or_default()).await.map_err(status)?;
         Ok(Response::new(v1::AlterLogResponse { log: Some(reports::summary(altered.log)), changed: altered.changed }))
     }
@@ -50,7 +50,7 @@ impl Cluster for ClusterService {
     ) -> Result<Response<v1::DeleteLogResponse>, Status> {
         let _busy = self.shared.active_requests.token();
         let v1::DeleteLogRequest { name, id } = request.into_inner();
-        let log = LogRef { name: named(&name)?, id: log_id(id) };
+        let log = LogRef::new(named(&name)?, log_id(id));
         let (id, deleted) = logs::delete(&self.shared, log).await.map_err(status)?;
         Ok(Response::new(v1::DeleteLogResponse { id: id.get(), deleted }))
     }
@@ -84,7 +84,7 @@ impl Cluster for ClusterService {
         request: Request<v1::DescribeLogRequest>,
     ) -> Result<Response<v1::DescribeLogResponse>, Status> {
         let v1::DescribeLogRequest { name, id } = request.into_inner();
-        let log = LogRef { name: named(&name)?, id: log_id(id) };
+        let log = LogRef::new(named(&name)?, log_id(id));
         let described = logs::describe(&self.shared, log).await.map_err(status)?;
         Ok(Response::new(reports::description(described)))
     }

@@ -9,7 +9,7 @@ use quipu_protocol::{CursorName, LogId, Offset, stored, v1};
 use quipu_raft::{Cursor, CursorHold, HoldState, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSORS};
 use tonic::{Request, Response, Status};
 
-use super::{log_ref, status};
+use super::{log_ref, status, wake_lane};
 use crate::services::{SharedNode, cursors};
 
 /// Serves the cursors of the logs that this node leads.
@@ -22,19 +22,22 @@ impl CursorsService {
         Self { shared }
     }
 
-    async fn commit(&self, request: v1::CommitCursorRequest) -> Result<v1::CommitCursorResponse, v1::Error> {
-        let v1::CommitCursorRequest { log, commit, request_id, log_id } = request;
+    async fn commit(&self, request: Request<v1::CommitCursorRequest>) -> Result<v1::CommitCursorResponse, v1::Error> {
+        let lane = wake_lane(&request);
+        let v1::CommitCursorRequest { log, commit, request_id, log_id } = request.into_inner();
         let commit = commit.ok_or_else(|| v1::Error::invalid_argument("commit", "it is missing"))?;
         let cursor = cursor_name(&commit.cursor)?;
         let commit = stored::CommitCursor { request_id, ..command(commit) };
-        let log = cursors::commit(&self.shared, log_ref(&log, log_id)?, &cursor, commit).await?;
+        let log = cursors::commit(&self.shared, log_ref(&log, log_id)?.in_lane(lane), &cursor, commit).await?;
         Ok(v1::CommitCursorResponse { log_id: log.get() })
     }
 
-    async fn claim(&self, request: v1::ClaimCursorRequest) -> Result<v1::ClaimCursorResponse, v1::Error> {
-        let v1::ClaimCursorRequest { log, cursor, generation, log_id } = request;
+    async fn claim(&self, request: Request<v1::ClaimCursorRequest>) -> Result<v1::ClaimCursorResponse, v1::Error> {
+        let lane = wake_lane(&request);
+        let v1::ClaimCursorRequest { log, cursor, generation, log_id } = request.into_inner();
         let name = cursor_name(&cursor)?;
-        let (log, claimed) = cursors::claim(&self.shared, log_ref(&log, log_id)?, &name, generation).await?;
+        let (log, claimed) =
+            cursors::claim(&self.shared, log_ref(&log, log_id)?.in_lane(lane), &name, generation).await?;
         Ok(v1::ClaimCursorResponse { cursor: claimed.map(|it| message(cursor, it)), log_id: log.get() })
     }
 
@@ -88,7 +91,7 @@ impl Cursors for CursorsService {
         request: Request<v1::CommitCursorRequest>,
     ) -> Result<Response<v1::CommitCursorResponse>, Status> {
         let _busy = self.shared.active_requests.token();
-        self.commit(request.into_inner()).await.map(Response::new).map_err(status)
+        self.commit(request).await.map(Response::new).map_err(status)
     }
 
     async fn claim_cursor(
@@ -96,7 +99,7 @@ impl Cursors for CursorsService {
         request: Request<v1::ClaimCursorRequest>,
     ) -> Result<Response<v1::ClaimCursorResponse>, Status> {
         let _busy = self.shared.active_requests.token();
-        self.claim(request.into_inner()).await.map(Response::new).map_err(status)
+        self.claim(request).await.map(Response::new).map_err(status)
     }
 
     async fn get_cursor(

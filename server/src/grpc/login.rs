@@ -13,6 +13,7 @@ use quipu_protocol::access::Action;
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::transport::CertifiedNode;
 use quipu_protocol::v1;
+use quipu_raft::WakeLane;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::server::Connected;
@@ -29,11 +30,19 @@ const APPEND_STREAM: &str = "quipu.v1.Records/Append";
 /// Size limit of a request from a caller that may append to no log, in bytes.
 const SMALL_BYTES: usize = 512 << 10;
 
+/// State that all calls of a connection share.
+#[derive(Clone)]
+pub(crate) struct ConnectionInfo {
+    /// `None` on a node without TLS.
+    session: Option<Arc<Session>>,
+    pub(super) wake_lane: WakeLane,
+}
+
 impl Connected for Accepted {
-    type ConnectInfo = Option<Arc<Session>>;
+    type ConnectInfo = ConnectionInfo;
 
     fn connect_info(&self) -> Self::ConnectInfo {
-        self.session()
+        ConnectionInfo { session: self.session(), wake_lane: WakeLane::default() }
     }
 }
 
@@ -99,7 +108,7 @@ enum Size {
 }
 
 async fn identify(security: Arc<Security>, head: &mut http::request::Parts) -> Result<Size, v1::Error> {
-    let session = head.extensions.remove::<Option<Arc<Session>>>().flatten();
+    let session = head.extensions.get_mut::<ConnectionInfo>().and_then(|connection| connection.session.take());
     let session = session.ok_or_else(|| v1::Error::unauthenticated("the connection is unknown"))?;
     let (call, header) = (head.uri.path().trim_start_matches('/'), head.headers.remove(AUTHORIZATION));
     let caller = if WITHOUT_LOGIN.contains(&call) {

@@ -23,6 +23,7 @@ mod writer_sessions;
 mod writers;
 
 use quipu_protocol::{LogId, LogName, v1};
+use quipu_raft::WakeLane;
 use tonic::{Request, Status};
 
 use crate::security::Caller;
@@ -52,6 +53,11 @@ fn caller<T>(request: &Request<T>) -> Result<Caller, v1::Error> {
     request.extensions().get().cloned().ok_or_else(|| v1::Error::unauthenticated("the call has passed no login"))
 }
 
+/// Queue for the wake-ups that the request's connection needs.
+fn wake_lane<T>(request: &Request<T>) -> Option<WakeLane> {
+    request.extensions().get::<login::ConnectionInfo>().map(|connection| connection.wake_lane.clone())
+}
+
 /// The sender and the message of a request.
 fn split<T>(request: Request<T>) -> Result<(Caller, T), v1::Error> {
     Ok((caller(&request)?, request.into_inner()))
@@ -68,7 +74,7 @@ fn log_id(id: u64) -> Option<LogId> {
 
 /// Log in a request's fields `log` and `log_id`.
 fn log_ref(name: &str, id: u64) -> Result<LogRef, v1::Error> {
-    Ok(LogRef { name: log_name(name)?, id: log_id(id) })
+    Ok(LogRef::new(log_name(name)?, log_id(id)))
 }
 
 /// Converts a refusal to the status of an RPC.

@@ -12,7 +12,7 @@ use quipu_raft::{HoldPolicy, Trimmed};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::append::{self, Pipeline};
-use super::{caller, log_ref, split, status, writers};
+use super::{caller, log_ref, split, status, wake_lane, writers};
 use crate::security::Traffic;
 use crate::services::log::Log;
 use crate::services::read::{self, Offsets, ReadRequest, Reader, Start};
@@ -43,11 +43,11 @@ impl Records for RecordsService {
         let _busy = self.shared.active_requests.token();
         caller(&request)?.pace(Traffic::Append, request.get_ref().batch.len() as u64).await?;
         let client_span = append::client_span(request.metadata());
-        let message = request.into_inner();
+        let (lane, message) = (wake_lane(&request), request.into_inner());
         let conditions = append::conditions(&message);
         let v1::AppendRequest { request, log, batch, log_id, .. } = message;
         let bytes = batch.len();
-        let log = async { Log::find(&self.shared, log_ref(&log, log_id)?).await }.await;
+        let log = async { Log::find(&self.shared, log_ref(&log, log_id)?.in_lane(lane)).await }.await;
         let id = log.as_ref().map_or_else(|_| LogId::default(), Log::id);
         let appended = async { log?.append(batch, conditions?, client_span)?.await }.await;
         self.shared.metrics.append(bytes, &appended);
@@ -55,8 +55,10 @@ impl Records for RecordsService {
     }
 
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
+        let lane = wake_lane(&request);
         let (caller, request) = split(request)?;
-        let opened = async { Reader::open(&self.shared, caller, parse_read(request)?).await }.await;
+        let request = parse_read(request).map(|request| ReadRequest { log: request.log.in_lane(lane), ..request });
+        let opened = async { Reader::open(&self.shared, caller, request?).await }.await;
         self.shared.metrics.read(&opened);
         let answers = stream::unfold(opened.map_err(status)?, |mut reader| async move {
             let answer = reader.answer().await?;
@@ -66,9 +68,9 @@ impl Records for RecordsService {
     }
 
     async fn offsets(&self, request: Request<v1::OffsetsRequest>) -> Result<Response<v1::OffsetsResponse>, Status> {
-        let request = request.into_inner();
+        let (lane, request) = (wake_lane(&request), request.into_inner());
         let consistency = consistency(request.consistency).map_err(status)?;
-        let log = log_ref(&request.log, request.log_id).map_err(status)?;
+        let log = log_ref(&request.log, request.log_id).map_err(status)?.in_lane(lane);
         let Offsets { log, range, staleness } = read::offsets(&self.shared, &log, consistency).await.map_err(status)?;
         Ok(Response::new(v1::OffsetsResponse {
             start: range.start().get(),

@@ -11,10 +11,14 @@ use quipu_raft::{AppendError, CommandError, CursorError, CursorRefusal, RaftNode
 
 use super::Shared;
 
+/// Setting that limits the wake-ups of sleeping logs.
+const WAKE_UP_LIMIT: &str = "raft.concurrent_wake_ups";
+
 /// Converts the error of a lookup for an operation of the log's leader.
 pub(super) fn of_lookup_for_leader(name: &LogName, error: LogLookupError) -> v1::Error {
     match error {
         LogLookupError::Unknown { .. } => v1::Error::unknown_log(name.as_str()),
+        LogLookupError::WakeUpsExhausted { limit } => v1::Error::overloaded(WAKE_UP_LIMIT, limit),
         // No other node can answer.
         LogLookupError::Damaged { reason, replicas } | LogLookupError::Starting { reason, replicas }
             if replicas.is_empty() =>
@@ -36,6 +40,7 @@ pub(super) fn of_lookup_for_replica(shared: &Shared, name: &LogName, error: LogL
         }
         LogLookupError::Damaged { reason, .. } => v1::Error::damaged(shared.node_id, reason),
         LogLookupError::Starting { reason, .. } => v1::Error::unavailable(reason),
+        LogLookupError::WakeUpsExhausted { limit } => v1::Error::overloaded(WAKE_UP_LIMIT, limit),
     }
 }
 

@@ -10,8 +10,8 @@ use quipu_protocol::trace::TraceContext;
 use quipu_protocol::{CursorName, LogId, LogName, v1};
 use quipu_raft::group::BarrierError;
 use quipu_raft::{
-    AppendConditions, Appended, CommandError, CursorAction, CursorAnswer, LogReplica, WeakReplica, check_batch,
-    limits_timestamps,
+    AppendConditions, Appended, CommandError, CursorAction, CursorAnswer, LogReplica, WakeLane, WeakReplica,
+    check_batch, limits_timestamps,
 };
 
 use super::traced_append::TracedAppend;
@@ -23,6 +23,19 @@ pub(crate) struct LogRef {
     pub(crate) name: LogName,
     /// Id, if no other log of that name is meant.
     pub(crate) id: Option<LogId>,
+    /// Queue in which the request waits if the log sleeps; `None` for that of all other requests.
+    pub(crate) lane: Option<WakeLane>,
+}
+
+impl LogRef {
+    pub(crate) const fn new(name: LogName, id: Option<LogId>) -> Self {
+        Self { name, id, lane: None }
+    }
+
+    /// For requests that a client may send to thousands of logs at once.
+    pub(crate) fn in_lane(self, lane: Option<WakeLane>) -> Self {
+        Self { lane, ..self }
+    }
 }
 
 /// Outcome of a proposed append.
@@ -55,8 +68,8 @@ impl CachedLog {
 impl Log {
     /// Finds a log for an operation of its leader. Waits a short time during an election.
     pub(crate) async fn find(shared: &SharedNode, log: LogRef) -> Result<Self, v1::Error> {
-        let LogRef { name, id } = log;
-        let found = shared.node.log_as(&name, id).await;
+        let LogRef { name, id, lane } = log;
+        let found = shared.node.log_in_lane(&name, id, lane.as_ref()).await;
         let replica = found.map_err(|error| error_mapping::of_lookup_for_leader(&name, error))?;
         replica.wait_for_leader().await;
         Ok(Self { name, replica, shared: Arc::clone(shared) })

@@ -107,7 +107,7 @@ async fn settled_range(
         let range = replica.view().range();
         return Ok((replica, range));
     }
-    let found = shared.node.log_as(name, log.id).await;
+    let found = shared.node.log_in_lane(name, log.id, log.lane.as_ref()).await;
     let replica = found.map_err(|error| error_mapping::of_lookup_for_leader(name, error))?;
     replica.wait_for_leader().await;
     let range =

@@ -37,6 +37,7 @@ use super::commands::{Commands, IssuedProducers};
 use super::{AppendError, Appended, CommandError, LogMachine};
 use crate::clocks::NodeClock;
 use crate::group::{Group, ProposeError, StopReason};
+use crate::rounds::{Round, RoundBudget};
 use crate::traces::{Proposal, Traces};
 use crate::types::{BatchOutcome, Reply};
 use waiting::{CommandResponder, QueuedCommand};
@@ -76,6 +77,8 @@ pub struct LogOptions {
     pub clock: Option<NodeClock>,
     /// Producer ids that are accepted; `None` accepts all.
     pub issued_producers: Option<IssuedProducers>,
+    /// Budget that the log shares with the others of its node; `None` for a log without a node.
+    pub rounds: Option<RoundBudget>,
 }
 
 /// Defaults, also of the settings of a node.
@@ -107,6 +110,7 @@ impl Default for LogOptions {
             exclusive: false,
             clock: None,
             issued_producers: None,
+            rounds: None,
         }
     }
 }
@@ -260,6 +264,12 @@ impl AppendQueue {
         Ok(outcome)
     }
 
+    /// Waits until there is something to propose, and then for the log's turn on its node.
+    async fn next_round(&self, clock: &dyn Clock, turn: Duration) -> Option<Round> {
+        self.arrival(clock, turn).await;
+        Some(self.options.rounds.as_ref()?.begin().await)
+    }
+
     /// Waits until there is a batch, or until commands are due. Commands without a deadline are
     /// due at `turn`.
     async fn arrival(&self, clock: &dyn Clock, turn: Duration) {
@@ -357,7 +367,7 @@ pub(super) async fn propose(
                 queue.close(reason);
                 break;
             }
-            () = queue.arrival(&*clock, turn), if !full => {
+            round = queue.next_round(&*clock, turn), if !full => {
                 let taken = queue.take();
                 let asked = || taken.iter().filter_map(|waiting| Some((waiting.trace?, waiting.since)));
                 let traced = traces.as_ref().and_then(|traces| traces.proposed(asked()));
@@ -389,6 +399,7 @@ pub(super) async fn propose(
                 match group.submit(encoder.at(stamp, Command::Append(append), trace)).await {
                     Ok(reply) => in_flight.push(async move {
                         let reply = reply.await;
+                        drop(round);
                         if let Some(traced) = traced {
                             traced.answered(reply.as_ref().err().map(ToString::to_string));
                         }

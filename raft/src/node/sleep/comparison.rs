@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use quipu_protocol::peer::refusal::Reason;
 use quipu_protocol::peer::{self, CompareReply, LastEntry, Refusal};
 use quipu_protocol::{LogId, NodeId, point};
@@ -18,10 +17,10 @@ use crate::node::{Inner, LocalLog, LogState};
 use crate::peers::{convert, refusal};
 
 /// Largest number of logs in one request.
-const MAX_LOGS: usize = 4096;
+pub(super) const MAX_LOGS: usize = 4096;
 
 /// Longest wait for an answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Comparisons that wait for one peer.
 #[derive(Default)]
@@ -97,26 +96,12 @@ impl Inner {
         Ok(reply)
     }
 
-    /// Returns true if a majority of the log's nodes has no newer entries than this one, where the
-    /// log sleeps.
-    pub(in crate::node) async fn has_newest_entries(&self, log: LogId) -> bool {
-        let (Some(own), others) = (self.sleeping_entry(log), self.other_nodes_of(log)) else { return false };
-        let mut missing = others.len().div_ceil(2);
-        let mut answers: FuturesUnordered<_> =
-            others.into_iter().map(|peer| self.peers.compare(peer, vec![own], ANSWER_TIMEOUT)).collect();
-        while missing > 0 {
-            let Some(answer) = answers.next().await else { return false };
-            missing -= usize::from(answer.is_ok_and(|reply| reply.newer.is_empty()));
-        }
-        true
-    }
-
     /// Last entry that a replica has, or that its snapshot covers.
     pub(in crate::node) fn last_entry(&self, key: ReplicaKey) -> Option<EntryId> {
         self.journal.replica(key).and_then(|held| held.last.max(held.snapshot))
     }
 
-    fn sleeping_entry(&self, group: LogId) -> Option<LastEntry> {
+    pub(super) fn sleeping_entry(&self, group: LogId) -> Option<LastEntry> {
         let LocalLog { replica, state: LogState::Asleep(_) } = self.logs.lock().get(group)? else { return None };
         let last = self.last_entry(ReplicaKey { group, replica });
         Some(LastEntry { group: group.get(), last: last.map(convert::send_entry_id) })
@@ -138,7 +123,7 @@ impl Inner {
         2 * silent > others.len()
     }
 
-    fn other_nodes_of(&self, log: LogId) -> Vec<NodeId> {
+    pub(super) fn other_nodes_of(&self, log: LogId) -> Vec<NodeId> {
         let others = self.view(|catalog| {
             let places = catalog.logs().get(&log).into_iter().flat_map(|log| &log.wanted);
             places.map(|place| place.node).filter(|node| !self.is_me(*node)).collect()

@@ -8,6 +8,11 @@
 //! A member that does not answer does not keep the log awake: it catches up after a
 //! [comparison](super::comparison). A follower that misses the decision campaigns after its timeout,
 //! which wakes the log once more. An unused replica without a leader falls asleep by itself.
+//!
+//! # Invariant
+//! Without requests, replicas do not keep waking each other. An unused replica that has had no leader
+//! campaigns only in the first half of the time for which it stays awake. So its votes wake others
+//! early enough that their campaigns end before it sleeps, or wake it only once more.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -23,14 +28,11 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::Cause;
 use crate::group::{Role, StopReason};
 use crate::log::LogReplica;
-use crate::node::{Inner, LogState};
+use crate::node::{Inner, LogState, NodeConfig};
 use crate::peers::{GroupNetwork, convert};
 
-/// With more replicas awake on a node, logs sleep after [`CROWDED_SLEEP_AFTER`] at the latest.
+/// With more replicas awake on a node, most logs sleep after [`CROWDED_SLEEP_AFTER`] at the latest.
 const CROWDED: usize = 256;
-/// The same limit for logs whose last sleep was short. With more replicas awake, heartbeats would
-/// leave little CPU time for requests.
-const CROWDED_FOR_LIGHT_SLEEPERS: usize = 2_048;
 /// Heartbeats for this long cost about as much CPU time as a sleep and a wake-up.
 const CROWDED_SLEEP_AFTER: Duration = Duration::from_secs(1);
 
@@ -49,16 +51,38 @@ struct Decision {
 impl Inner {
     /// Looks after a replica that has woken up, until it begins to fall asleep.
     pub(in crate::node) async fn run_until_idle(self: &Arc<Self>, replica: &LogReplica, cause: Cause) {
-        let (permit, should_lead) = match cause {
-            Cause::Work { permit, should_lead } => (Some(permit), Some(should_lead)),
-            Cause::Request => (None, Some(false)),
-            Cause::Message | Cause::NeverSleeps => (None, None),
+        let (work_permit, election_permit, should_lead) = match cause {
+            Cause::Work { permit, should_lead } => (Some(permit), None, Some(should_lead)),
+            Cause::Request { permit } => (None, permit, Some(false)),
+            Cause::Message { permit } => {
+                drop(permit);
+                (None, None, None)
+            }
+            Cause::NeverSleeps => (None, None, None),
+        };
+        let hold_until_elected = async {
+            if let Some(_permit) = election_permit {
+                // A log without a majority must not keep the others asleep.
+                let limit = self.config.group.election_max;
+                let _ = self.environment.clock.timeout(limit, replica.group().leader_known()).await;
+            }
         };
         tokio::select! {
             biased;
-            () = self.wait_until_idle(replica, permit) => {}
-            never = self.find_leader(replica, should_lead) => match never {},
+            () = self.wait_until_idle(replica, work_permit) => {}
+            (never, ()) = join(self.find_leader(replica, should_lead), hold_until_elected) => match never {},
         }
+    }
+
+    /// Returns true if clients keep `replica` awake, or if it never sleeps.
+    pub(in crate::node) fn is_used(&self, replica: &LogReplica) -> bool {
+        self.sleep_after(replica).is_none_or(|limit| !replica.activity().until_idle(limit).is_zero())
+    }
+
+    /// Returns true if `replica` campaigns even without clients. See the module.
+    pub(in crate::node) fn campaigns_unused(&self, replica: &LogReplica) -> bool {
+        let awake_for = self.environment.clock.monotonic().saturating_sub(replica.activity().started());
+        replica.group().last_heartbeat().is_some() || awake_for < self.election_limit() / 2
     }
 
     /// Calls an election if `should_lead` is set. A learner has no election timeout, and calls
@@ -124,7 +148,8 @@ impl Inner {
     /// Time without requests after which `replica` sleeps at present.
     fn sleep_after(&self, replica: &LogReplica) -> Option<Duration> {
         let awake = self.logs.lock().active().len();
-        Some(idle_limit(self.config.sleep_after?, awake, replica.activity().last_sleep()))
+        let is_written_often = replica.activity().is_written_often(self.config.sleep_after?, replica.range().end());
+        idle_limit(&self.config, awake, is_written_often)
     }
 
     /// Returns a decision if neither this leader nor a member that answers has work left.
@@ -139,6 +164,8 @@ impl Inner {
             let leads = status.role == Role::Leader && status.term == last.term;
             (leads && !replica.has_proposals()).then_some((last, status.membership.replicas))
         };
+        quiet()?;
+        let _round = self.rounds.begin().await;
         let (last, mut members) = quiet()?;
         members.remove(&key.replica);
         let network = GroupNetwork::new(Arc::clone(&self.peers), key.group, key.replica);
@@ -243,13 +270,19 @@ impl Inner {
 }
 
 /// Time without requests after which a log sleeps, while so many replicas are `awake` on its node.
-/// `last_sleep` is the length of the sleep from which it woke up.
 ///
-/// A log that was needed again soon gets the full time. Otherwise logs that are used in turn would
-/// each sleep before their next request, and the wake-ups would make the turns longer still.
-fn idle_limit(configured: Duration, awake: usize, last_sleep: Option<Duration>) -> Duration {
-    let crowded = if last_sleep.is_some_and(|it| it < configured) { CROWDED_FOR_LIGHT_SLEEPERS } else { CROWDED };
-    if awake > crowded { configured.min(CROWDED_SLEEP_AFTER) } else { configured }
+/// A log that was written again soon after its last sleep gets the full time. Otherwise logs that are
+/// written in turn would each sleep before their next append, and the wake-ups would make the turns
+/// longer still.
+fn idle_limit(config: &NodeConfig, awake: usize, is_written_often: bool) -> Option<Duration> {
+    let longest = if awake >= config.max_awake_logs {
+        config.group.heartbeat
+    } else if awake > CROWDED && !is_written_often {
+        CROWDED_SLEEP_AFTER
+    } else {
+        Duration::MAX
+    };
+    Some(config.sleep_after?.min(longest))
 }
 
 #[cfg(test)]
@@ -257,10 +290,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn crowded_node_keeps_only_logs_awake_that_were_needed_again_soon() {
-        let seconds = Duration::from_secs;
-        let limit = |awake, last_sleep: Option<u64>| idle_limit(seconds(30), awake, last_sleep.map(seconds)).as_secs();
-        assert_eq!([limit(256, None), limit(257, None), limit(257, Some(30))], [30, 1, 1]);
-        assert_eq!([limit(2_048, Some(29)), limit(2_049, Some(29))], [30, 1]);
+    fn crowded_node_keeps_only_logs_awake_that_are_written_often() {
+        let config = NodeConfig::new(NodeId::new(1), "node:1");
+        let limit = |awake, is_written| idle_limit(&config, awake, is_written).expect("logs sleep").as_millis();
+        assert_eq!([limit(256, false), limit(257, false)], [30_000, 1_000]);
+        assert_eq!([limit(1_023, true), limit(1_024, true)], [30_000, 150]);
     }
 }

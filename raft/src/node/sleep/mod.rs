@@ -1,7 +1,7 @@
 //! Stops the replicas of idle logs, and starts them again when they are needed.
 //!
 //! ```text
-//!   a request, a peer's message ─────────┐
+//!   a request in its turn, a message ────┐
 //!                                        ▼
 //!   comparison ─▶ checks, N at a time ─▶ wake ─▶ election ─▶ … ─▶ idle ─▶ asleep
 //!       ▲            ▲                                                     │
@@ -18,9 +18,11 @@
 //! them is awake or will compare its last entry with it. Nothing is stored for this: a node
 //! checks and compares all replicas after its start.
 
+mod admission;
 mod checks;
 mod comparison;
 mod idle;
+mod newest;
 mod wake;
 
 use std::sync::Arc;
@@ -35,7 +37,10 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::Inner;
 use crate::peers::SleepControl;
 
+pub use admission::WakeLane;
+pub(super) use admission::{QueueTimeout, WakeAdmission};
 pub(super) use comparison::Uncompared;
+pub(super) use newest::NewestChecks;
 
 /// Longest wait of a request for a replica that is being started.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,9 +50,15 @@ pub(super) enum Cause {
     /// It belongs to a coordinator, or the node keeps all logs awake.
     NeverSleeps,
     /// A client needs it.
-    Request,
+    Request {
+        /// Limits the number of elections for clients; `None` for a new log.
+        permit: Option<OwnedSemaphorePermit>,
+    },
     /// Another replica has sent a message, and leads or is being elected.
-    Message,
+    Message {
+        /// Limits the number of such starts.
+        permit: OwnedSemaphorePermit,
+    },
     /// A check has found work.
     Work {
         /// Limits the number of such replicas.
@@ -62,6 +73,7 @@ pub(super) fn spawn_tasks(node: &Arc<Inner>) {
     node.peers.registry().set_sleep_control(Arc::<Inner>::downgrade(node));
     node.spawn("sleep-checks", checks::run(Arc::clone(node)));
     node.spawn("sleep-comparison", comparison::run(Arc::clone(node)));
+    node.spawn("newest-checks", newest::run(Arc::clone(node)));
 }
 
 impl Inner {

@@ -11,7 +11,7 @@ use quipu_protocol::peer::{Wake, request};
 use quipu_protocol::{LogId, Term, point};
 use quipu_storage::journal::ReplicaKey;
 
-use super::{Cause, START_TIMEOUT};
+use super::{Cause, QueueTimeout, START_TIMEOUT, WakeLane};
 use crate::catalog::{CatalogLog, Place};
 use crate::group::Role;
 use crate::log::LogReplica;
@@ -20,25 +20,31 @@ use crate::peers::GroupNetwork;
 
 impl Inner {
     /// State of this node's replica of `group` once it runs or has failed, for a client's request.
-    /// `None` if that takes too long.
-    pub(in crate::node) async fn awake(self: &Arc<Self>, group: LogId) -> Option<LogState> {
-        let awake = self.logs.wait_for(group, |here| {
-            let LocalLog { replica, state } = here?;
-            match &state {
-                LogState::Asleep(sleep) => {
-                    point!("woken-by-request");
-                    self.wake(ReplicaKey { group, replica }, *sleep, Cause::Request);
-                    None
+    /// `None` if its start takes too long.
+    pub(in crate::node) async fn awake(
+        self: &Arc<Self>,
+        group: LogId,
+        lane: Option<&WakeLane>,
+    ) -> Result<Option<LogState>, QueueTimeout> {
+        loop {
+            let settled = self.logs.wait_for(group, |here| {
+                here.filter(|here| match &here.state {
+                    LogState::Starting | LogState::Stopping => false,
+                    LogState::Running(running) => running.activity().touch(),
+                    LogState::Asleep(_) | LogState::Coordinator(_) | LogState::Failed { .. } => true,
+                })
+            });
+            match self.environment.clock.timeout(START_TIMEOUT, settled).await {
+                Ok(LocalLog { replica, state: LogState::Asleep(sleep) }) => {
+                    Box::pin(self.wake_in_turn(ReplicaKey { group, replica }, sleep, lane)).await?;
                 }
-                LogState::Starting | LogState::Stopping => None,
-                LogState::Running(running) => running.activity().touch().then_some(state),
-                LogState::Coordinator(_) | LogState::Failed { .. } => Some(state),
+                settled => return Ok(settled.ok().map(|here| here.state)),
             }
-        });
-        self.environment.clock.timeout(START_TIMEOUT, awake).await.ok()
+        }
     }
 
-    /// Wakes `key` for a peer's message, unless its sender has put the log to sleep since.
+    /// Wakes `key` for a peer's message, unless its sender has put the log to sleep since, or too many
+    /// replicas are being started.
     pub(super) async fn wake_unless_late(self: &Arc<Self>, key: ReplicaKey, leader_term: Option<Term>) {
         let settled = self.logs.wait_for(key.group, |here| match here.filter(|here| here.replica == key.replica) {
             Some(LocalLog { state: LogState::Asleep(sleep), .. }) => {
@@ -48,7 +54,11 @@ impl Inner {
                     point!("late-message-ignored");
                     return Some(());
                 }
-                self.wake(key, sleep, Cause::Message);
+                let Some(permit) = self.wake_admission.admit_message() else {
+                    point!("wake-up-by-message-refused");
+                    return Some(());
+                };
+                self.wake(key, sleep, Cause::Message { permit });
                 None
             }
             Some(here) if here.state.is_changing() => None,

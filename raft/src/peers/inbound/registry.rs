@@ -47,8 +47,8 @@ pub(crate) trait Endpoint: Send + Sync {
     fn heartbeat(&self, echo: u64) -> Option<Heartbeat>;
     /// Processes the progress that the leader reports.
     fn on_heartbeat(&self, heartbeat: Heartbeat);
-    /// Sends heartbeats, as a leader. Called once in each heartbeat interval.
-    fn on_beat(&self);
+    /// Waits until the replica accepts commands, or knows another leader that is not lost.
+    fn leader_known(&self) -> BoxFuture<'_, ()>;
     /// Stamp for an answer to the leader.
     fn stamp(&self) -> u64;
     /// Status of the group, as the replica knows it.
@@ -157,8 +157,8 @@ impl<M: Machine> Endpoint for Group<M> {
         Self::on_heartbeat(self, heartbeat);
     }
 
-    fn on_beat(&self) {
-        Self::on_beat(self);
+    fn leader_known(&self) -> BoxFuture<'_, ()> {
+        Box::pin(Self::leader_known(self))
     }
 
     fn stamp(&self) -> u64 {

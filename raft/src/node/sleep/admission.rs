@@ -1,0 +1,116 @@
+//! Limits the wake-ups that run at a time, so that each one ends.
+//!
+//! ```text
+//!   requests of one connection ─▶ lane ─┐
+//!   requests of another one ────▶ lane ─┼▶ door ─▶ a permit ─▶ a place among the awake ─▶ wake
+//!   all other requests ─────────▶ lane ─┘
+//! ```
+//!
+//! Each lane has at most one request at the door, so that lanes take turns: a client that needs
+//! 10,000 logs delays another client by one wake-up. The permit lasts until the log has a leader.
+//!
+//! A wake-up by a peer's message does not wait, because its sender has a permit or leads. Only the
+//! number of such starts is limited. Beyond it the message is refused, and its sender repeats it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quipu_protocol::point;
+use quipu_storage::journal::ReplicaKey;
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+
+use super::Cause;
+use crate::gauge::Gauge;
+use crate::node::{Inner, LogState, NodeConfig, SleepId};
+
+/// Longest wait of a request for its turn. A client's attempt lasts 5 s.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Largest number of replicas that are being started for messages of peers.
+const MAX_STARTS_BY_MESSAGE: usize = 64;
+
+/// Queue of one client's requests for sleeping logs. Queues take turns. Clones are the same queue.
+#[derive(Clone, Debug, Default)]
+pub struct WakeLane(Arc<Mutex<()>>);
+
+/// A request has waited too long for its turn.
+pub(in crate::node) struct QueueTimeout;
+
+/// See the module.
+pub(in crate::node) struct WakeAdmission {
+    common_lane: WakeLane,
+    door: Mutex<()>,
+    requests: Arc<Semaphore>,
+    messages: Arc<Semaphore>,
+}
+
+impl WakeAdmission {
+    pub(in crate::node) fn new(config: &NodeConfig) -> Self {
+        Self {
+            common_lane: WakeLane::default(),
+            door: Mutex::default(),
+            requests: Arc::new(Semaphore::new(config.concurrent_wake_ups)),
+            messages: Arc::new(Semaphore::new(MAX_STARTS_BY_MESSAGE)),
+        }
+    }
+
+    /// Permit to start a replica for a message; `None` at the limit.
+    pub(super) fn admit_message(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.messages).try_acquire_owned().ok()
+    }
+
+    pub(in crate::node) fn gauges(&self, config: &NodeConfig) -> [Gauge; 2] {
+        let gauge = |name, permits: &Semaphore, bound: usize| Gauge {
+            name,
+            value: (bound - permits.available_permits()) as u64,
+            bound: bound as u64,
+        };
+        [
+            gauge("wake-ups-by-request", &self.requests, config.concurrent_wake_ups),
+            gauge("wake-ups-by-message", &self.messages, MAX_STARTS_BY_MESSAGE),
+        ]
+    }
+}
+
+impl Inner {
+    /// Wakes `key` for a request once it is the turn of `lane`. Returns earlier if `sleep` ends for
+    /// another reason.
+    pub(in crate::node) async fn wake_in_turn(
+        self: &Arc<Self>,
+        key: ReplicaKey,
+        sleep: SleepId,
+        lane: Option<&WakeLane>,
+    ) -> Result<(), QueueTimeout> {
+        let has_ended = self.logs.wait_for(key.group, |here| {
+            (!matches!(here.map(|here| here.state), Some(LogState::Asleep(current)) if current == sleep)).then_some(())
+        });
+        let turn = async {
+            let WakeAdmission { common_lane, door, requests, .. } = &self.wake_admission;
+            let _lane = lane.unwrap_or(common_lane).0.lock().await;
+            let _door = door.lock().await;
+            if requests.available_permits() == 0 {
+                point!("wake-up-postponed");
+            }
+            let permit = Arc::clone(requests).acquire_owned().await.expect("the semaphore is never closed");
+            self.wait_for_place().await;
+            point!("woken-by-request");
+            self.wake(key, sleep, Cause::Request { permit: Some(permit) });
+        };
+        let woken = async {
+            tokio::select! {
+                biased;
+                () = has_ended => {}
+                () = turn => {}
+            }
+        };
+        self.environment.clock.timeout(QUEUE_TIMEOUT, woken).await.map_err(|_| QueueTimeout)
+    }
+
+    /// Waits until fewer replicas than the limit are awake, for at most one heartbeat interval. At the
+    /// limit, every unused log falls asleep. Logs in constant use stay, and must not keep all
+    /// others asleep.
+    async fn wait_for_place(&self) {
+        let place = self.logs.wait_for_fewer_active(self.config.max_awake_logs);
+        let _ = self.environment.clock.timeout(self.config.group.heartbeat, place).await;
+    }
+}
