@@ -51,6 +51,11 @@ pub const ALL: &[(&str, &str)] = &[
     ),
     ("killed-leader-is-replaced-early", "Without other faults, a killed leader is replaced before its lease ends."),
     ("sleeping-replicas-catch-up", "After the faults, every replica gets all committed entries without any request."),
+    (
+        "a-burst-is-served",
+        "Hundreds of logs that are needed at once are all served, although the nodes' processors are overloaded.",
+    ),
+    ("a-bystander-is-served", "Meanwhile, each append of another client to another log takes at most 2 s."),
     ("idle-logs-sleep", "Once there are no more requests, all logs without retention fall asleep and stay so."),
     ("tasks-end", "Once there are no more requests, a node has only the tasks of its replicas and peers."),
     ("equal-states", "Replicas that have applied the same entries have the same state, byte for byte."),

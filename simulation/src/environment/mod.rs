@@ -3,7 +3,7 @@
 //! ```text
 //!   Clock    turmoil's time, and suspensions; the wall clock with the host's own skew
 //!   Random   from the run's seed and the host's number
-//!   Tasks    on the host's runtime, which has one thread; a pause holds them
+//!   Tasks    on the host's runtime, which has one thread; a pause holds them, and polls may take time
 //!   Network  turmoil's, through connections that can be reset
 //!   Tls      identities from the run's registry of certificates, in secured runs
 //!   Disk     a MemoryDisk whose operations take drawn times and may go wrong
@@ -14,6 +14,7 @@
 //! gets the operating system's.
 
 pub(crate) mod clock;
+pub(crate) mod cpu;
 pub(crate) mod disk;
 pub(crate) mod kv;
 pub(crate) mod network;
@@ -27,6 +28,7 @@ use std::sync::Arc;
 use quipu_protocol::environment::{Clock, Environment, Tls};
 
 use clock::{SimulatedClock, Suspensions, WallClock};
+use cpu::Cpu;
 use network::{ClosedPorts, PassedAddresses, Resets, SimulatedNetwork};
 use pause::Pause;
 use random::SeededRandom;
@@ -48,6 +50,7 @@ pub(crate) struct Host {
     /// Faults of messages from a node's peers, if these pass through relays.
     pub(crate) message_faults: Option<Arc<MessageFaults>>,
     pub(crate) pause: Arc<Pause>,
+    pub(crate) cpu: Arc<Cpu>,
     pub(crate) running_tasks: Arc<RunningTasks>,
     /// Suspensions of the whole run.
     pub(crate) suspensions: Arc<Suspensions>,
@@ -66,6 +69,7 @@ impl Host {
             closed: Arc::default(),
             message_faults: None,
             pause: Arc::default(),
+            cpu: Arc::default(),
             running_tasks: Arc::default(),
             suspensions: Arc::default(),
             identity: None,
@@ -85,7 +89,11 @@ impl Host {
         let environment = Environment {
             clock,
             random: Arc::clone(&self.random) as _,
-            tasks: Arc::new(HostTasks::new(Arc::clone(&self.pause), Arc::clone(&self.running_tasks))),
+            tasks: Arc::new(HostTasks::new(
+                Arc::clone(&self.pause),
+                Arc::clone(&self.cpu),
+                Arc::clone(&self.running_tasks),
+            )),
             network: Arc::new(network()),
             tls,
             spans: None,

@@ -6,12 +6,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quipu_protocol::environment::{BoxFuture, Spawn, Task};
 
+use super::cpu::{Cpu, OnCpu};
 use super::pause::{Pausable, Pause};
 
 /// Starts tasks on the current host's runtime, which has one thread. No task runs while the host's
 /// process is paused.
 pub(crate) struct HostTasks {
     pause: Arc<Pause>,
+    cpu: Arc<Cpu>,
     running: Arc<RunningTasks>,
 }
 
@@ -60,8 +62,8 @@ impl Drop for RunningTask {
 }
 
 impl HostTasks {
-    pub(crate) fn new(pause: Arc<Pause>, running: Arc<RunningTasks>) -> Self {
-        Self { pause, running }
+    pub(crate) fn new(pause: Arc<Pause>, cpu: Arc<Cpu>, running: Arc<RunningTasks>) -> Self {
+        Self { pause, cpu, running }
     }
 }
 
@@ -73,6 +75,6 @@ impl Spawn for HostTasks {
             future.await;
             drop(task);
         });
-        Task::new(tokio::spawn(Pausable::new(Arc::clone(&self.pause), future)))
+        Task::new(tokio::spawn(Pausable::new(Arc::clone(&self.pause), OnCpu::new(Arc::clone(&self.cpu), future))))
     }
 }

@@ -20,9 +20,11 @@ use crate::cluster::Cluster;
 use crate::environment::Host;
 use crate::environment::clock::now;
 use crate::history::{AppendConditions, Call, Copies, Outcome, UNSEEN};
-use crate::scenario::LogPlan;
+use crate::scenario::{BurstPlan, LogPlan};
 use crate::violation::Violation;
-use crate::workloads::{Context, Shared, checkpoints, create, fight, groups, pipeline, read, record, replica, wal};
+use crate::workloads::{
+    Context, Shared, burst, checkpoints, create, fight, groups, pipeline, read, record, replica, wal,
+};
 
 /// Client number of the judge.
 const NUMBER: u64 = 0;
@@ -52,6 +54,10 @@ pub(super) enum JudgeTask {
     Audit,
     /// Read the log of PostgreSQL's WAL.
     Wal,
+    /// Create the logs of a burst.
+    PrepareBurst(BurstPlan),
+    /// Use all of them at once.
+    Burst(BurstPlan),
 }
 
 /// Results of tasks.
@@ -67,6 +73,8 @@ pub(super) enum JudgeResult {
     Audit(AuditLog),
     /// Contents of the log of PostgreSQL's WAL.
     Wal(StoredWal),
+    /// Longest time that an append took beside a burst.
+    LongestAppend(Duration),
 }
 
 /// The run's handle of the judge.
@@ -154,6 +162,11 @@ async fn execute(context: &Context, question: JudgeTask) -> JudgeResult {
             }
             context.environment.clock.sleep(RETRY_DELAY).await;
         },
+        JudgeTask::PrepareBurst(plan) => {
+            Box::pin(burst::prepare(context, plan)).await;
+            JudgeResult::Done
+        }
+        JudgeTask::Burst(plan) => JudgeResult::LongestAppend(Box::pin(burst::run(context, plan)).await),
         JudgeTask::Copies => JudgeResult::Copies(all_copies(context).await),
         JudgeTask::Wal => loop {
             if let Some(stored) = Box::pin(wal::read(context)).await {

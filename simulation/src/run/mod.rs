@@ -12,6 +12,7 @@
 //! the run observes all nodes, ends and begins faults, and starts nodes in place of an operator.
 
 mod access;
+mod burst;
 mod checkpoints;
 mod ends;
 mod failover;
@@ -124,6 +125,7 @@ pub(crate) struct Run<'a> {
     access: Arc<Mutex<AccessHistory>>,
     database: Arc<Mutex<Database>>,
     verdicts: Judge,
+    observe_every: Duration,
     observed_at: Duration,
     durable_at: Duration,
     chunks_at: Duration,
@@ -210,6 +212,7 @@ impl<'a> Run<'a> {
             access: Arc::clone(&shared.access),
             database: Arc::clone(&shared.database),
             verdicts,
+            observe_every: OBSERVE_EVERY,
             observed_at: Duration::ZERO,
             durable_at: Duration::ZERO,
             chunks_at: Duration::ZERO,
@@ -363,7 +366,10 @@ impl<'a> Run<'a> {
         self.check_leaders();
         self.check_idle_logs();
         self.check_leftover_tasks();
-        self.check_failover();
+        match self.scenario.burst {
+            Some(plan) => self.check_burst(plan),
+            None => self.check_failover(),
+        }
     }
 
     /// Checks that a reader at a log's end soon gets the next record, if nothing is wrong.
@@ -428,11 +434,11 @@ impl<'a> Run<'a> {
         self.remove_ended();
         self.restart_due();
         let now = self.now();
-        if now.saturating_sub(self.observed_at) >= OBSERVE_EVERY {
+        if now.saturating_sub(self.observed_at) >= self.observe_every {
             self.observed_at = now;
             self.observe_nodes();
         }
-        if now.saturating_sub(self.durable_at) >= DURABLE_EVERY {
+        if now.saturating_sub(self.durable_at) >= DURABLE_EVERY.max(self.observe_every) {
             self.durable_at = now;
             for violation in self.always.committed_is_durable(self.copy_status.node()) {
                 self.recorder.violated(now, violation, None);

@@ -4,6 +4,7 @@
 //! is how a failure is shrunk. Random choices *during* a run (latencies, targets) follow from the
 //! seed and from the scenario's own draws, so that a smaller scenario is just as repeatable.
 
+mod burst;
 mod clients;
 mod security;
 mod specials;
@@ -18,6 +19,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 
 use crate::faults::Kind;
+pub use burst::BurstPlan;
 use clients::client;
 pub use clients::{ClientPlan, Job, ReplicaPlan, WalPlan};
 pub(crate) use security::OVERLAP_MS;
@@ -45,6 +47,9 @@ pub struct Scenario {
     /// True if nodes and clients use TLS. Clients are the administrator then.
     #[serde(default)]
     pub secured: bool,
+    /// Overload at the end of the run.
+    #[serde(default)]
+    pub burst: Option<BurstPlan>,
 }
 
 /// Work and breaks of all clients, in turn.
@@ -156,7 +161,7 @@ impl Scenario {
         if chance.random_range(0..4) == 0 {
             settings.insert("journal.staged_bytes".to_owned(), (64 << 10) * chance.random_range(1..=8));
         }
-        Self { seed, nodes, logs, settings, timing, clients, faults, breaks: None, secured: false }
+        Self { seed, nodes, logs, settings, timing, clients, faults, breaks: None, secured: false, burst: None }
             .with_rot()
             .with_copies_to_spare()
             .with_trims()
@@ -179,6 +184,7 @@ impl Scenario {
             .with_replicas()
             .with_security()
             .with_wal()
+            .or_burst()
     }
 
     /// Numbers of the clients that compete for a leadership.
@@ -231,6 +237,7 @@ impl Scenario {
             ("disk".to_owned(), format!("{} to {} µs an operation", self.timing.disk_us.0, self.timing.disk_us.1)),
         ];
         lines.extend(self.secured.then(|| ("TLS".to_owned(), "on".to_owned())));
+        lines.extend(self.burst.map(|it| ("burst".to_owned(), format!("{} logs, {} µs a poll", it.logs, it.poll_us))));
         lines.extend(self.settings.iter().map(|(key, value)| (key.clone(), value.to_string())));
         lines
     }

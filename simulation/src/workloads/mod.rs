@@ -6,6 +6,7 @@
 mod access;
 mod append;
 mod barrier;
+pub(crate) mod burst;
 pub(crate) mod checkpoints;
 mod contested;
 pub(crate) mod create;
