@@ -61,6 +61,10 @@ build: set-up ## build the quipu binary
 restart-bench: build ## measure how fast a node with 2 GiB serves again after SIGKILL
 	scripts/restart-bench "$(QUIPU)"
 
+.PHONY: bench-burst
+bench-burst: optimized ## wake 10,000 logs at once on one core, beside another client's appends
+	scripts/bench-burst "$(TARGET)/dist/quipu"
+
 .PHONY: bench-postgres
 bench-postgres: optimized ## compare Quipu with other standbys of PostgreSQL (options in BENCH, such as "--rounds 5")
 	@QUIPU_REQUIRE_POSTGRES=1 scripts/set-up postgresql

@@ -172,6 +172,18 @@ impl Node {
         self.signal(Signal::STOP)
     }
 
+    /// Lets all its threads run only on the first core that this process may use.
+    pub fn confine_to_one_core(&self) -> &Self {
+        let status = fs::read_to_string("/proc/self/status").expect("Linux");
+        let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:")).expect("its cores");
+        let core = allowed.trim().split([',', '-']).next().expect("one core at least");
+        let pid = self.pid().expect("it runs").to_string();
+        let done =
+            std::process::Command::new("taskset").args(["--all-tasks", "--cpu-list", "--pid", core, &pid]).output();
+        assert!(done.as_ref().is_ok_and(|done| done.status.success()), "taskset: {done:?}");
+        self
+    }
+
     /// Sends SIGCONT.
     pub fn goes_on(&self) -> &Self {
         self.signal(Signal::CONT)

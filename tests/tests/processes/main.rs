@@ -22,6 +22,7 @@ mod groups;
 mod leadership;
 mod moved_address;
 mod network;
+mod overload;
 mod postgres;
 mod power;
 mod primary_standby;
