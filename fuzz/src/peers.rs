@@ -75,6 +75,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         entries: entries.collect(),
         session: 4,
         heartbeat: None,
+        retained: None,
     };
     let candidate = Some(peer::Ballot { term: 3, voted_for: 1, committed: false });
     let vote = peer::Vote { ballot: candidate, last: Some(id(7)), leadership_transfer: true };

@@ -141,8 +141,15 @@ fn placed(replica: &Replica, kind: request::Kind) -> request::Kind {
                 payload: entry.payload,
             };
             let entries = append.entries.into_iter().zip(0..).map(entry).collect();
-            let sent =
-                peer::Append { ballot, previous, entries, commit: None, session: 0, heartbeat: append.heartbeat };
+            let sent = peer::Append {
+                ballot,
+                previous,
+                entries,
+                commit: None,
+                session: 0,
+                heartbeat: append.heartbeat,
+                retained: None,
+            };
             let commit = append.commit.and_then(|commit| committed(replica, &own, &sent, commit));
             request::Kind::Append(peer::Append { commit, ..sent })
         }

@@ -133,7 +133,7 @@ pub fn request(body: &[u8]) -> bool {
         Some(request::Kind::Append(append)) => {
             let session = append.session;
             // openraft has no field for the heartbeat.
-            let append = peer::Append { heartbeat: None, ..append };
+            let append = peer::Append { heartbeat: None, retained: None, ..append };
             comes_back(append, convert::receive_append, |request| convert::send_append(&request, session))
         }
         Some(request::Kind::Vote(vote) | request::Kind::PreVote(vote)) => {
@@ -155,7 +155,7 @@ pub fn reply(body: &[u8]) -> bool {
         None => false,
         Some(reply::Kind::Refusal(_) | reply::Kind::TransferLeader(_) | reply::Kind::Agrees(_)) => true,
         Some(reply::Kind::Appended(appended)) => {
-            let appended = peer::Appended { stamp: 0, boot: 0, ..appended };
+            let appended = peer::Appended { stamp: 0, boot: 0, low_space: None, ..appended };
             comes_back(appended, convert::receive_appended, convert::send_appended)
         }
         Some(reply::Kind::Vote(vote) | reply::Kind::PreVote(vote)) => {

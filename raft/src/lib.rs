@@ -33,7 +33,7 @@ mod traces;
 pub mod types;
 
 pub use clocks::{NodeClock, Skew, Stamp};
-pub use group::{Group, GroupOptions, GroupStatus, ProposeError, Role, Staleness, StartError, StopReason};
+pub use group::{Group, GroupOptions, GroupStatus, PeerSpace, ProposeError, Role, Staleness, StartError, StopReason};
 pub use log::{
     AppendConditions, AppendError, Appended, BatchRefusal, CommandError, Cursor, CursorAction, CursorError, CursorHold,
     CursorTotals, CursorView, Hold, HoldPolicy, HoldState, HoldUsage, LogMachine, LogOptions, LogReplica, LogView,

@@ -119,6 +119,7 @@ pub use quipu_protocol::batch::{Codecs, Compression, Header, Record};
 pub use quipu_protocol::chunk_list::ChunkSize;
 pub use quipu_protocol::environment::{self, Environment};
 pub use quipu_protocol::trace::{TraceContext, TraceContextError};
+pub use quipu_protocol::v1::DiskAccount;
 pub use quipu_protocol::{
     ByteCount, Checkpoint, CheckpointId, ClusterId, CursorName, Digest, DiskHold, DiskUsage, Generation, LOG_SETTINGS,
     LogAlteration, LogConfig, LogId, LogName, LogPattern, LogSetting, LogUnit, MemberId, NameError, NodeId, Offset,

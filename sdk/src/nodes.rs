@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quipu_protocol::access::KeyId;
+use quipu_protocol::v1::DiskAccount;
 use quipu_protocol::{ClusterId, DiskUsage, NodeId, Timestamp};
 
 /// Status of the cluster, as one node reports it.
@@ -50,10 +51,12 @@ pub struct NodeStatus {
     /// Time for which its disk has completed no write although some are pending, from 2 s on. The
     /// node leads no log during this time.
     pub disk_stalled: Option<Duration>,
-    /// Set while the logs that it leads reject appends for lack of disk space.
+    /// Set while its disk is too full for appends.
     pub low_space: Option<LowSpace>,
     /// The logs that use the most space on its disk, largest first: at most 3.
     pub largest_logs: Vec<DiskUsage>,
+    /// Use of its file system; `None` if it is down.
+    pub disk: Option<DiskAccount>,
     /// State of its TLS; `None` if it uses none, or is down.
     pub security: Option<NodeSecurity>,
 }

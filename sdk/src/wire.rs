@@ -162,6 +162,7 @@ impl FromMessage<v1::NodeStatus> for NodeStatus {
                 .low_space
                 .map(|v1::LowSpace { free_bytes, needed_bytes }| LowSpace { free_bytes, needed_bytes }),
             largest_logs: node.largest_logs.into_iter().map(Into::into).collect(),
+            disk: node.disk,
             security: node.security.map(|security| NodeSecurity {
                 certificate_expires_at: Timestamp::new(security.certificate_expires_at),
                 authority_expires_at: Timestamp::new(security.authority_expires_at),

@@ -476,6 +476,7 @@ fn node_config(config: &ServerConfig) -> NodeConfig {
             segment_bytes: settings.segment_bytes,
             tail_cache_bytes: settings.tail_cache_bytes,
             low_space_bytes: settings.low_space_bytes,
+            allocates_reserve: true,
             ..JournalConfig::default()
         },
         scrub_bytes_per_second: settings.scrub_bytes_per_second,

@@ -22,6 +22,7 @@ pub struct Cluster {
     stalls: Vec<Stall>,
     hosts: Option<Hosts>,
     disk: Option<LossyDisk>,
+    own_disks: Vec<LossyDisk>,
     client: Client,
     directory: TempDir,
     ports: Ports,
@@ -36,6 +37,7 @@ pub struct ClusterShape {
     on_hosts: bool,
     with_http: bool,
     disk_bytes: Option<u64>,
+    own_disk_bytes: Vec<u64>,
 }
 
 impl ClusterShape {
@@ -82,6 +84,13 @@ impl ClusterShape {
         self
     }
 
+    /// Gives each node a disk of its own, with so many bytes. See [`Cluster::disk_of`].
+    #[must_use]
+    pub fn on_own_disks(mut self, bytes: &[u64]) -> Self {
+        self.own_disk_bytes = bytes.to_vec();
+        self
+    }
+
     /// Creates the directories. Starts no node.
     pub fn prepare(self) -> Cluster {
         let ports = Ports::take();
@@ -92,6 +101,12 @@ impl ClusterShape {
             LossyDisk::mount(&directory.path().join("disk"), bytes)
         });
         let below = if disk.is_some() { directory.path().join("disk") } else { directory.path().to_owned() };
+        let mount_point = |i: usize| below.join(format!("disk-{}", i + 1));
+        let mount = |(i, bytes): (usize, &u64)| {
+            std::fs::create_dir(mount_point(i)).expect("the directory is new");
+            LossyDisk::mount(&mount_point(i), *bytes)
+        };
+        let own_disks: Vec<LossyDisk> = self.own_disk_bytes.iter().enumerate().map(mount).collect();
         let address = |i: u16| match &hosts {
             None => format!("127.0.0.1:{}", ports.get(i)),
             Some(hosts) => format!("{}:{}", hosts.address(NodeId::new(u64::from(i) + 1)), ports.get(i)),
@@ -103,6 +118,7 @@ impl ClusterShape {
         };
         let node = |i: u16| {
             let id = NodeId::new(u64::from(i) + 1);
+            let below = if own_disks.is_empty() { below.clone() } else { mount_point(i.into()) };
             let data: PathBuf = below.join(format!("node-{id}"));
             let mut arguments: Vec<OsString> = ["serve", "--node-id", &id.to_string(), "--listen", &address(i)]
                 .iter()
@@ -128,7 +144,7 @@ impl ClusterShape {
         let nodes = (0..self.nodes).map(node).collect();
         let bootstrap: Vec<String> = (0..self.nodes).map(address).collect();
         let client = Client::new(ClientConfig::new(bootstrap), system::environment()).expect("a client");
-        Cluster { nodes, stalls, hosts, disk, client, directory, ports }
+        Cluster { nodes, stalls, hosts, disk, own_disks, client, directory, ports }
     }
 
     /// Starts all nodes and waits until they are ready.
@@ -151,6 +167,7 @@ impl Cluster {
             on_hosts: false,
             with_http: false,
             disk_bytes: None,
+            own_disk_bytes: Vec::new(),
         }
     }
 
@@ -181,6 +198,15 @@ impl Cluster {
     pub fn lose_power(&self) -> usize {
         self.kill_all();
         self.disk.as_ref().expect("the cluster was not started `on_lossy_disk`").lose_power()
+    }
+
+    /// The disk of a node.
+    ///
+    /// # Panics
+    /// Without [`ClusterShape::on_own_disks`].
+    pub fn disk_of(&self, node: &Node) -> &LossyDisk {
+        let number = usize::try_from(node.id().get()).expect("a small number");
+        self.own_disks.get(number - 1).expect("the cluster was not started `on_own_disks`")
     }
 
     /// Network namespaces of the nodes.

@@ -4,7 +4,7 @@
 //!   applied ─▶ snapshot in the journal ─▶ openraft knows the snapshot ─▶ purge
 //! ```
 //!
-//! Each replica compacts its own log. The result depends only on the applied entries, so it is
+//! Each replica compacts its own log. A snapshot depends only on the applied entries, so it is
 //! the same on every replica. A replica that lacks purged entries receives the snapshot and all
 //! entries after it.
 
@@ -48,7 +48,7 @@ pub(super) async fn run<M: Machine>(
             environment.clock.sleep(RETRY_DELAY).await;
             continue;
         }
-        let trigger = shared.view(Machine::compaction_trigger);
+        let trigger = shared.compaction_trigger();
         if checked != Some(trigger) || M::COMPACTION_POINT == CompactionPoint::Applied {
             checked = Some(trigger);
             match shared.compact_if_due(step).await {
@@ -76,6 +76,7 @@ pub(super) async fn run<M: Machine>(
                 return;
             },
             () = shared.rows_are_needed() => {}
+            () = shared.trim_is_reported() => {}
         }
     }
 }

@@ -19,8 +19,10 @@ mod leader_wait;
 mod membership_change;
 mod options;
 mod pacing;
+mod peer_space;
 mod purges;
 mod quiet;
+mod space_gate;
 mod staleness;
 mod status;
 mod succession;
@@ -57,6 +59,7 @@ pub use errors::{BarrierError, ProposeError, StartError, StopReason};
 pub(crate) use membership_change::MembershipChange;
 pub use options::{GroupOptions, OptionsError};
 pub(crate) use pacing::Standing;
+pub use peer_space::PeerSpace;
 pub use staleness::Staleness;
 pub use status::{GroupStatus, Membership, Role};
 pub(crate) use succession::{ElectionState, is_successor};
@@ -90,6 +93,7 @@ struct Inner<M: Machine> {
     /// Kept, because each heartbeat reads them.
     metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     admission: admission::Admission,
+    space_gate: Arc<space_gate::SpaceGate>,
     server_metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     acks: Arc<AckTracker>,
     leader_wait: Mutex<leader_wait::LeaderWait>,
@@ -148,8 +152,11 @@ impl<M: Machine> Group<M> {
         let compaction = environment.tasks.spawn("group-compaction", Box::pin(compaction));
         let environment = environment.clone();
         let staleness = Mutex::new(staleness::StalenessTracker::new(environment.random.next()));
+        let gate =
+            space_gate::SpaceGate::new(key, journal.clone(), Arc::clone(&environment.clock), options.election_max);
         let inner = Inner {
             key,
+            space_gate: Arc::new(gate),
             metrics: raft.metrics(),
             admission: admission::Admission::new(key, journal.clone(), shared.applied()),
             server_metrics: raft.server_metrics(),
@@ -187,6 +194,10 @@ impl<M: Machine> Group<M> {
     /// [`raft`](Self::raft) needs.
     pub fn scope<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F, M> {
         scope(&self.inner.environment, future)
+    }
+
+    pub(crate) fn environment(&self) -> &Environment {
+        &self.inner.environment
     }
 
     /// Proposes a command and waits for its result. Has no deadline: a leader without a

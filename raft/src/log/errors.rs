@@ -28,12 +28,14 @@ pub enum CommandError {
         /// Value of the limit, in its unit.
         limit: u64,
     },
-    /// The leader's disk is nearly full. Nothing was changed. Trims and releases of holds still
-    /// work.
+    /// The disk of the leader, or of a follower that it needs for a majority, is nearly full. Nothing
+    /// was changed. Trims and releases of holds still work.
     #[error(
         "the disk is nearly full: {free} bytes are free, {bound} are required (low_space_bytes and a file of the journal)"
     )]
     NoSpace {
+        /// Node of that follower; `None` for the leader's own disk.
+        follower: Option<NodeId>,
         /// Free bytes.
         free: u64,
         /// Required free bytes.
@@ -69,7 +71,7 @@ impl From<ProposeError> for CommandError {
 
 impl From<LowSpace> for CommandError {
     fn from(LowSpace { free, bound }: LowSpace) -> Self {
-        Self::NoSpace { free, bound }
+        Self::NoSpace { follower: None, free, bound }
     }
 }
 

@@ -43,7 +43,7 @@ use quipu_protocol::stored::waiting_command::Command;
 use quipu_protocol::trace::TraceContext;
 use quipu_protocol::{Checkpoint, CheckpointId, LogConfig, Offset, OffsetRange, Timestamp, stored};
 use quipu_storage::Kv;
-use quipu_storage::journal::{Journal, LowSpace, ReplicaKey};
+use quipu_storage::journal::{Journal, ReplicaKey};
 use tokio::sync::{Notify, RwLock};
 
 use self::commands::Commands;
@@ -280,19 +280,14 @@ impl LogReplica {
     ) -> impl Future<Output = Result<Appended, AppendError>> + Send + use<> {
         let pushed = match self.space_shortage() {
             None => Ok(self.inner.queue.push(batch, conditions, trace, &*self.inner.environment.clock)),
-            Some(low) => Err(CommandError::from(low)),
+            Some(shortage) => Err(shortage),
         };
         async move { pushed?.await }
     }
 
-    /// The shortage that forbids appends, if the disk is nearly full. `None` on a follower, which
-    /// refuses appends for not being the leader.
-    pub(crate) fn space_shortage(&self) -> Option<LowSpace> {
-        let low = self.journal.low_space()?;
-        (self.inner.group.status().role == Role::Leader).then(|| {
-            quipu_protocol::point!("low-space-refused");
-            low
-        })
+    /// The error for appends, if this replica leads and a disk that it needs is nearly full.
+    pub(crate) fn space_shortage(&self) -> Option<CommandError> {
+        queue::space_shortage(&self.inner.group, &self.journal, self.inner.queue.options())
     }
 
     /// Current size of the append queue, and the options that bound it.

@@ -4,7 +4,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::{DiskHold, LogConfig, Offset, OffsetRange, RetentionDelay, Timestamp, Writers};
+use prost::Message as _;
+use quipu_protocol::{
+    CheckpointId, DiskHold, LogConfig, Offset, OffsetRange, RetentionDelay, Timestamp, Writers, stored,
+};
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 use quipu_storage::{Kv, KvError};
 
@@ -66,10 +69,23 @@ impl LogView {
         self.state.has_purgeable(step)
     }
 
-    /// Time until a leader on this node may have to trim the log, unless the log changes: zero if
-    /// it has to now, and `None` if it never has to.
+    /// Time until a leader on this node may have to trim the log or to end an upload, unless the log
+    /// changes: zero if it has to now, and `None` if it never has to.
     pub(crate) fn until_retention(&self, config: &LogConfig) -> Result<Option<Duration>, ReadError> {
-        self.view_rows(|log| log.until_retention(config, &self.clock, &*self.kv, self.key()))
+        let trim = self.view_rows(|log| log.until_retention(config, &self.clock, &*self.kv, self.key()))?;
+        Ok(self.uploads().into_iter().map(|(_, left)| left).chain(trim).min())
+    }
+
+    /// The running uploads, and the time until each expires. Only an entry ends one that has expired.
+    pub(crate) fn uploads(&self) -> Vec<(CheckpointId, Duration)> {
+        self.state.view(|log| {
+            let left = |id| {
+                let ms =
+                    log.checkpoints().expiry(id)?.get().saturating_sub(log.log_time().at(self.clock.stamp()).get());
+                Some((id, Duration::from_millis(u64::try_from(ms).unwrap_or_default())))
+            };
+            log.checkpoints().running().into_iter().filter_map(left).collect()
+        })
     }
 
     /// Readable range of the log, as of the last entry applied here.
@@ -102,6 +118,21 @@ impl LogView {
     /// Checkpoints and uploads of the log as of the last entry applied here.
     pub(crate) fn local_checkpoints(&self) -> Checkpoints {
         self.state.view(|log| log.checkpoints().clone())
+    }
+
+    /// Like [`local_checkpoints`](Self::local_checkpoints), or as the leader has reported them to a
+    /// replica that has no space for its entries.
+    pub(crate) fn newest_checkpoints(&self) -> Checkpoints {
+        let newer = self.state.reported().filter(|it| Some(it.applied) > self.applied().map(|id| id.index.get()));
+        let state = newer.and_then(|newer| stored::LogState::decode(newer.checkpoints).ok());
+        state
+            .and_then(|mut state| Checkpoints::from_snapshot(&mut state).ok())
+            .unwrap_or_else(|| self.local_checkpoints())
+    }
+
+    /// Size of the readable batches in bytes; 0 if the rows cannot be read.
+    pub(crate) fn record_bytes(&self) -> u64 {
+        self.view_rows(|log| log.bytes_from(log.range().start(), &*self.kv, self.key())).unwrap_or_default()
     }
 
     /// Size of the batches with these `offsets` in bytes. Both ends are rounded down to the first

@@ -27,7 +27,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_protocol::Index;
+use quipu_protocol::{Index, peer};
 use quipu_storage::journal::{EntryId, JournalError, ReplicaKey};
 use quipu_storage::{Kv, KvError, Space};
 
@@ -103,13 +103,27 @@ pub trait Machine: Sized + Send + Sync + 'static {
         (0, 0)
     }
 
-    /// Applied entries of replica `key` that can be purged; `None` if unchanged. Only called for
+    /// True if `command` adds data that a nearly full disk may refuse. Other commands are small, or
+    /// free space.
+    fn has_records(command: &Bytes) -> bool {
+        let _ = command;
+        false
+    }
+
+    /// Data that the group still needs, for a follower that has no space for its entries. The
+    /// caller sets `applied`.
+    fn still_needed(&self) -> Option<peer::Retained> {
+        None
+    }
+
+    /// Applied entries of replica `key` that can be purged; `None` if unchanged. A later entry is
+    /// known to move the log's start to `start`, or that is 0. Only called for
     /// [`CompactionPoint::Trimmed`].
     ///
     /// # Errors
     /// When the rows in `kv` cannot be read.
-    fn purgeable(&self, kv: &dyn Kv, key: ReplicaKey) -> Result<Option<Purgeable>, MachineError> {
-        let _ = (kv, key);
+    fn purgeable(&self, kv: &dyn Kv, key: ReplicaKey, start: u64) -> Result<Option<Purgeable>, MachineError> {
+        let _ = (kv, key, start);
         Ok(None)
     }
 

@@ -1,9 +1,15 @@
-//! The logs that take the most space on this node's disk, for its operator.
+//! The use of this node's disk, and the logs that take the most space on it, for its operator.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::{DiskHold, DiskUsage};
+use quipu_protocol::peer::DiskAccount;
+use quipu_protocol::{DiskHold, DiskUsage, LogId};
+use quipu_storage::Disk;
+use quipu_storage::journal::{Journal, JournalBytes};
 
 use super::inner::POISONED;
 use super::{Inner, RaftNode};
@@ -18,6 +24,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Largest number of logs whose rows are read for one computation.
 const MAX_READ: usize = 1_000;
+
+/// Longest wait for a measurement of the disk. After it, the one before is reported.
+const MEASURE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The largest logs, and the monotonic time at which they were computed.
 pub(super) type LargestLogs = Option<(Duration, Vec<DiskUsage>)>;
@@ -44,6 +53,31 @@ impl Inner {
         }
     }
 
+    /// Use of the file system. `None` if the disk has never answered.
+    pub(super) async fn disk_account(&self) -> Option<DiskAccount> {
+        let (asleep, active) = {
+            let logs = self.logs.lock();
+            (logs.sleeping_record_bytes(), logs.active().clone())
+        };
+        let awake: u64 = active.values().filter_map(|here| here.state.log()).map(|log| log.record_bytes()).sum();
+        let known = DiskAccount {
+            records: asleep + awake,
+            checkpoints: self.chunks.sizes().values().sum(),
+            needed_for_uploads: self.config.journal.free_bytes_for_other_files(),
+            ..DiskAccount::default()
+        };
+        let (disk, journal, last) = (Arc::clone(&self.disk), self.journal.clone(), Arc::clone(&self.disk_account));
+        let measured = self.chunks.on_disk(move |_| {
+            let account = measure(&*disk, &journal, known)?;
+            *last.lock().expect(POISONED) = Some(account);
+            Ok(())
+        });
+        if let Ok(Err(error)) = self.environment.clock.timeout(MEASURE_TIMEOUT, measured).await {
+            tracing::warn!(%error, "the use of the disk cannot be determined");
+        }
+        *self.disk_account.lock().expect(POISONED)
+    }
+
     fn find_largest_logs(&self) -> Vec<DiskUsage> {
         let mut logs: Vec<(u64, LogReplica)> = {
             let logs = self.logs.lock().active().clone();
@@ -66,19 +100,56 @@ impl Inner {
             largest.sort_by_key(|(bytes, ..)| Reverse(*bytes));
             largest.truncate(REPORTED);
         }
-        let usage = |(bytes, hold, log): (u64, Option<DiskHold>, LogReplica)| {
-            let id = log.group().key().group;
+        let chunks = self.chunks.sizes().clone();
+        let usage = |id: LogId, bytes, hold, delay| {
+            let checkpoint_bytes = chunks.get(&id).copied().unwrap_or_default();
+            (id, DiskUsage { log: self.log_name(id), bytes, checkpoint_bytes, hold, delay })
+        };
+        let of_running = |(bytes, hold, log): (u64, Option<DiskHold>, LogReplica)| {
             let leads = log.group().status().role == Role::Leader;
             let delay = leads.then(|| log.retention_delay(&log.settings()).ok().flatten()).flatten();
-            DiskUsage { log: self.log_name(id), bytes, hold, delay }
+            usage(log.group().key().group, bytes, hold, delay)
         };
-        let mut largest: Vec<_> = largest.into_iter().filter(|(bytes, ..)| *bytes > 0).map(usage).collect();
+        let mut largest: BTreeMap<LogId, DiskUsage> = largest.into_iter().map(of_running).collect();
         let asleep: Vec<_> = self.logs.lock().largest_sleeping().take(REPORTED).collect();
-        for (log, bytes, hold) in asleep {
-            largest.push(DiskUsage { log: self.log_name(log), bytes, hold, delay: None });
+        largest.extend(asleep.into_iter().map(|(log, bytes, hold)| usage(log, bytes, hold, None)));
+        let mut by_chunks: Vec<LogId> = chunks.keys().copied().collect();
+        by_chunks.sort_by_key(|log| Reverse(chunks[log]));
+        for log in by_chunks.into_iter().take(REPORTED) {
+            largest.entry(log).or_insert_with(|| usage(log, self.record_bytes(log), None, None).1);
         }
-        largest.sort_by_key(|usage| Reverse(usage.bytes));
+        let total = |usage: &DiskUsage| usage.bytes + usage.checkpoint_bytes;
+        let mut largest: Vec<DiskUsage> = largest.into_values().filter(|usage| total(usage) > 0).collect();
+        largest.sort_by_key(|usage| Reverse(total(usage)));
         largest.truncate(REPORTED);
         largest
     }
+
+    fn record_bytes(&self, log: LogId) -> u64 {
+        let mut logs = self.logs.lock();
+        if let Some(sleeper) = logs.sleeper(log) {
+            return sleeper.record_bytes;
+        }
+        let running = logs.get(log).and_then(|here| here.state.log().cloned());
+        drop(logs);
+        running.map_or(0, |log| log.record_bytes())
+    }
+}
+
+/// Completes an account whose records and checkpoints are `known`.
+fn measure(disk: &dyn Disk, journal: &Journal, known: DiskAccount) -> io::Result<DiskAccount> {
+    let JournalBytes { written, reserved } = journal.bytes()?;
+    // Includes a damaged store that was moved aside.
+    let stores = disk.list("")?.into_iter().filter(|name| name.starts_with("metadata"));
+    let metadata = stores.map(|name| disk.bytes_below(&name)).sum::<io::Result<u64>>()?;
+    let (total, free) = (disk.total_bytes()?, disk.free_bytes()?);
+    let own = written + reserved + metadata + known.checkpoints;
+    Ok(DiskAccount {
+        reclaimable: written.saturating_sub(known.records),
+        reserved,
+        metadata,
+        other_files: total.map_or(0, |total| total.saturating_sub(free).saturating_sub(own)),
+        free: total.map(|_| free),
+        ..known
+    })
 }

@@ -33,6 +33,7 @@ impl Inner {
         kv: impl FnOnce() -> Result<Arc<dyn Kv>, KvError>,
     ) -> Result<Arc<Self>, NodeStartError> {
         config.validate()?;
+        quipu_storage::journal::make_space_to_start(&*disk, &config.journal);
         let mut identity = identity::open(&*disk, &*environment.random, config.node, None)?.identity;
         // A node creates its journal before it has a cluster. If the journal is gone since,
         // votes and acknowledged entries are gone, too. This disk must not act for the old one.
@@ -89,9 +90,9 @@ impl Inner {
         peers.restore(journal.peer_commits());
         Ok(Arc::new(Self {
             wake_admission: super::sleep::WakeAdmission::new(&config),
+            chunks: super::checkpoints::Chunks::new(Arc::clone(&disk), config.journal.free_bytes_for_other_files()),
             config,
             environment,
-            chunks: super::checkpoints::Chunks::new(Arc::clone(&disk)),
             disk,
             kv,
             journal,
@@ -112,6 +113,7 @@ impl Inner {
             damage: Arc::default(),
             repairs: Mutex::default(),
             largest_logs: Mutex::default(),
+            disk_account: Arc::default(),
             nudge: Arc::default(),
             unchecked: Mutex::default(),
             lost_disks: Mutex::default(),

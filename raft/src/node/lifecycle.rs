@@ -14,7 +14,7 @@ use tokio::sync::{Notify, oneshot};
 use super::inner::POISONED;
 use super::{
     Fatal, Inner, beat, bootstrap, checkpoints, disk_watch, errors, failover, reconcile, repair, replica_start, scrub,
-    sleep,
+    sleep, space_watch,
 };
 use crate::catalog::{self, Catalog, Place};
 use crate::group::{Group, Role, StartError, StopReason};
@@ -44,7 +44,7 @@ impl Inner {
         self.spawn("peer-commits", Arc::clone(self).save_peer_commits());
         self.spawn("heartbeats", beat::run(Arc::clone(self)));
         self.spawn("disk-watch", disk_watch::run(Arc::downgrade(self)));
-        self.spawn("space", scrub::watch_space(Arc::downgrade(self)));
+        self.spawn("space", space_watch::run(Arc::downgrade(self)));
         self.spawn("scrub", scrub::run(self.journal.clone(), Arc::clone(&self.environment.clock), &self.config));
         let node = Arc::clone(self);
         self.spawn("node", async move {
@@ -294,7 +294,10 @@ impl Inner {
         let status = local.endpoint.status();
         let others = status.matched.iter().filter(|(id, _)| **id != local.replica);
         let others = others.filter(|(id, _)| status.membership.is_voter(**id));
-        let Some((to, _)) = others.max_by_key(|(_, matched)| **matched) else { return false };
+        let Some((to, _)) = others.max_by_key(|(id, matched)| (self.is_ready_with_space(&status, **id), **matched))
+        else {
+            return false;
+        };
         if status.role != Role::Leader {
             return false;
         }

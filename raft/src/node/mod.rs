@@ -44,6 +44,7 @@ mod reports;
 mod restarts;
 mod scrub;
 mod sleep;
+mod space_watch;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -145,6 +146,8 @@ pub(crate) struct Inner {
     /// Repairs of damaged replicas.
     repairs: Mutex<BTreeMap<ReplicaKey, RepairStatus>>,
     largest_logs: Mutex<LargestLogs>,
+    /// The last measurement of the disk.
+    disk_account: Arc<Mutex<Option<quipu_protocol::peer::DiskAccount>>>,
     /// Wakes the reconciler for a pass.
     nudge: Arc<Notify>,
     /// Groups that the reconciler has to check again.

@@ -175,11 +175,16 @@ impl PeersRpc for PeersService {
             let key = ReplicaKey { group: LogId::new(group), replica: ReplicaId::new(replica) };
             let leader = from.as_ref().map(|from| NodeId::new(from.node));
             let chunks = chunks.ok_or_else(|| refusal(refused::Reason::Malformed, "the call names no chunks"))?;
-            Ok(self.node.secure_chunks(key, &chunks, leader).await?)
+            match self.node.secure_chunks(key, &chunks, leader).await {
+                Err(super::CheckpointError::NoSpace(low)) => {
+                    Ok((false, Some(crate::peers::convert::send_low_space(low))))
+                }
+                secured => Ok((secured?, None)),
+            }
         };
         Ok(Response::new(match secured.await {
-            Ok(is_complete) => SecureChunksReply { is_complete, refusal: None },
-            Err(refusal) => SecureChunksReply { is_complete: false, refusal: Some(refusal) },
+            Ok((is_complete, low_space)) => SecureChunksReply { is_complete, low_space, refusal: None },
+            Err(refusal) => SecureChunksReply { is_complete: false, low_space: None, refusal: Some(refusal) },
         }))
     }
 

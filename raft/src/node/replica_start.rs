@@ -178,6 +178,7 @@ async fn start_log(
             clock: Some(node.peers().clock().clone()),
             issued_producers: Some(issued_producers),
             rounds: Some(node.rounds.clone()),
+            peer_space: Some(node.peers().space().clone()),
             ..node.config().log.clone()
         },
     )

@@ -121,6 +121,8 @@ pub(crate) struct Sleeper {
     pub(crate) is_behind: bool,
     /// True if a trim is due, and another replica was given time to propose it.
     pub(crate) is_trim_overdue: bool,
+    /// See [`LogView::record_bytes`]. Known after the first check.
+    pub(crate) record_bytes: u64,
     /// Time of the next check.
     check_at: Option<Duration>,
     /// See [`LogView::disk_usage`]. Known after the first check.
@@ -348,6 +350,11 @@ impl Replicas {
     /// The sleeping replicas with records, the largest first.
     pub(crate) fn largest_sleeping(&self) -> impl Iterator<Item = (LogId, u64, Option<DiskHold>)> {
         self.sizes.iter().rev().map(|(bytes, log)| (*log, *bytes, self.asleep[log].hold.as_deref().cloned()))
+    }
+
+    /// Size of the records of all sleeping replicas in bytes.
+    pub(crate) fn sleeping_record_bytes(&self) -> u64 {
+        self.asleep.values().map(|sleeper| sleeper.record_bytes).sum()
     }
 
     /// The view of a sleeping replica, if it is in memory.

@@ -38,7 +38,9 @@ impl Inner {
         // Requests for single replicas are frequent, and need nothing else. So no work is done
         // for the other replicas.
         let is_whole = groups.is_empty();
+        let disk = if is_whole { self.disk_account().await } else { None };
         NodeReport {
+            disk,
             version: self.config.version.clone(),
             journal: Some(self.journal_counters()),
             cpu_micros: (self.config.cpu_micros)(),

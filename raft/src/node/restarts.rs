@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   start failed, or stopped by an error ─► wait 1 s, 2 s, … 60 s ─► start
-//!                                           └ ends once the disk has space again
+//!                                           └ ends once a full disk has space again
 //! ```
 //!
 //! The node checks the free space each [`space_check_interval`]. The first check that finds

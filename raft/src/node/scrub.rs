@@ -1,14 +1,13 @@
-//! Reads stored data to find corruption early, and watches the free space.
+//! Reads stored data to find corruption early.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_protocol::environment::Clock;
 use quipu_storage::journal::{Journal, Scrubbed};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
-use super::restarts::Restarts;
-use super::{Inner, NodeConfig};
+use super::NodeConfig;
 
 /// Approximate number of reads per second.
 const PORTIONS_PER_SECOND: u64 = 4;
@@ -57,39 +56,5 @@ async fn pass(journal: &Journal, clock: &dyn Clock, rate: u64) {
         from = Some(next);
         let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(rate);
         clock.sleep(Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))).await;
-    }
-}
-
-/// Keeps the journal's view of the free space up to date, and restarts failed replicas. Those
-/// that stopped for lack of space start as soon as there is space again.
-///
-/// ```text
-///   a check finds space ─► a segment is prepared ─► the journal reports it ─► start
-/// ```
-pub(super) async fn watch_space(node: Weak<Inner>) {
-    let is_back = Arc::new(Notify::new());
-    if let Some(node) = node.upgrade() {
-        let hook = Arc::clone(&is_back);
-        node.journal.set_space_hook(Box::new(move || hook.notify_one()));
-    }
-    let mut was_low = false;
-    let mut restarts = Restarts::default();
-    loop {
-        let Some(node) = node.upgrade() else { return };
-        // The space may have run out and come back since the last check.
-        was_low |= node.journal.low_space().is_some();
-        if let Err(error) = node.journal.check_space() {
-            tracing::warn!(%error, "cannot read the free space of the file system");
-        }
-        let is_low = node.journal.low_space().is_some();
-        if is_low {
-            was_low = true;
-        } else {
-            // Replicas whose entries are not durable yet are retried with the next check.
-            was_low = !restarts.run(&node, was_low).await && was_low;
-        }
-        let (clock, interval) = (Arc::clone(&node.environment.clock), node.config.space_check_interval);
-        drop(node);
-        let _ = clock.timeout(interval, is_back.notified()).await;
     }
 }

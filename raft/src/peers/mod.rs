@@ -48,6 +48,7 @@ use outbound::link::Link;
 
 use crate::clocks::{NodeClock, Source};
 use crate::gauge::Gauge;
+use crate::group::PeerSpace;
 
 pub(crate) use disk_history::{DiskReports, check_starts, refusal};
 pub(crate) use framing::pieces::{Arrived, Incoming};
@@ -73,6 +74,7 @@ pub(crate) struct Peers {
     environment: Environment,
     deadlines: Deadlines,
     clock: NodeClock,
+    space: PeerSpace,
     /// Last commit of this node's own journal, which is reported to the peers.
     journal: LastCommit,
     /// Random number that identifies this start.
@@ -109,6 +111,7 @@ impl Peers {
             clock.expect_peers();
         }
         Arc::new(Self {
+            space: PeerSpace::new(Arc::clone(&environment.clock), deadlines.data),
             registry: Registry::new(Arc::clone(&environment.clock)),
             environment,
             deadlines,
@@ -161,6 +164,11 @@ impl Peers {
     /// This node's clock, compared with the clocks of its peers.
     pub(crate) fn clock(&self) -> &NodeClock {
         &self.clock
+    }
+
+    /// Free space on the disks of the peers.
+    pub(crate) fn space(&self) -> &PeerSpace {
+        &self.space
     }
 
     /// Records the clocks that `node` reported, its own and those of others. Clocks of unknown

@@ -345,21 +345,22 @@ impl Cluster {
         .await
     }
 
-    /// Leaves no space on the node's disk, and appends to a log until the node's replica has
-    /// stopped for that reason. Returns the log's end.
+    /// Leaves no space on the node's disk, and trims a log until the node's replica has stopped for
+    /// that reason: it would refuse records in time. Then appends, and returns the log's end.
     pub(crate) async fn fill_disk(&self, node: u64, log: &str) -> Offset {
+        self.append(log, "before").await;
         let disk = &self.nodes[&node].disk;
         disk.limit_bytes(Some(disk.size()));
-        // More than fits into the prepared segments.
-        let value = "x".repeat(200_000);
-        let mut end = Offset::ZERO;
+        let mut trims = 0;
         while self.node(node).failed_replicas().is_empty() {
-            assert!(end < Offset::new(200), "the node takes more than it has room for");
-            end = self.append(log, &value).await.end();
+            trims += 1;
+            assert!(trims < 20_000, "the node takes more than it has room for");
+            let (_, leader) = self.leader(log).await;
+            let _ = self.within("a trim", leader.trim(Offset::ZERO, quipu_raft::HoldPolicy::Refuse)).await;
         }
         let failed = self.node(node).failed_replicas();
         assert!(failed[0].reason.contains("no space") && !failed[0].damaged, "{failed:?}");
-        end
+        self.append(log, "after").await.end()
     }
 
     /// Waits until the node's replica of a log has everything up to `end`. The replica need not

@@ -19,12 +19,19 @@ async fn leader_on_a_full_disk_refuses_appends_serves_reads_and_recovers_by_itse
     let hold = stored::CommitCursor { position: 4, hold_ms: 1_000_000, ..stored::CommitCursor::default() };
     let hold = log.run_cursor("nightly-report".to_owned(), CursorAction::Commit(hold));
     cluster.within("a hold begins", hold).await.expect("the offset is there");
-    let disk = cluster.image(leader).0;
-    disk.limit_bytes(Some(disk.size() + 1000));
-    let refused =
-        cluster.eventually("appends are refused", async || log.append(batch(&[b"refused"])).await.err()).await;
+    let fill = |node: u64| {
+        let disk = cluster.image(node).0;
+        disk.limit_bytes(Some(disk.size() + 1000));
+    };
+    (1..=3).filter(|node| *node != leader).for_each(fill);
+    let refusal = async || log.append(batch(&[b"refused"])).await.err();
+    let refused = cluster.eventually("the followers are full", refusal).await;
+    assert!(matches!(refused, AppendError::Command(CommandError::NoSpace { follower: Some(_), .. })), "{refused}");
+    fill(leader);
+    let is_own = |it: &AppendError| matches!(it, AppendError::Command(CommandError::NoSpace { follower: None, .. }));
+    let refused = cluster.eventually("the leader is full", async || refusal().await.filter(is_own)).await;
     assert!(
-        matches!(refused, AppendError::Command(CommandError::NoSpace { free: 1000, bound }) if bound > 256 << 20),
+        matches!(refused, AppendError::Command(CommandError::NoSpace { free: 1000, bound, .. }) if bound > 256 << 20),
         "{refused}"
     );
     assert!(refused.has_no_side_effects());
@@ -45,7 +52,7 @@ async fn leader_on_a_full_disk_refuses_appends_serves_reads_and_recovers_by_itse
     let range =
         cluster.within("trims go on", log.trim(Offset::new(4), HoldPolicy::Refuse)).await.expect("it is trimmed").range;
     assert_eq!(range.start(), Offset::new(4));
-    disk.limit_bytes(None);
+    (1..=3).for_each(|node| cluster.image(node).0.limit_bytes(None));
     let range = cluster.append("orders", "taken").await;
     assert!(range.start() >= end, "nothing that was refused landed later");
 }

@@ -1,4 +1,4 @@
-//! Disk usage of logs, described for operators.
+//! Disk usage of logs and nodes, described for operators.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,6 +12,8 @@ pub struct DiskUsage {
     pub log: String,
     /// Bytes of its batches.
     pub bytes: u64,
+    /// Bytes of the chunks of its checkpoints and uploads.
+    pub checkpoint_bytes: u64,
     /// Hold that keeps them, if one keeps more than half of the log.
     pub hold: Option<DiskHold>,
     /// Reason why records are kept past their retention time. Set if the node leads the log.
@@ -64,38 +66,80 @@ impl fmt::Display for RetentionDelay {
 
 impl From<v1::DiskUsage> for DiskUsage {
     fn from(usage: v1::DiskUsage) -> Self {
-        let v1::DiskUsage { log, bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at } = usage;
+        let v1::DiskUsage { log, bytes, checkpoint_bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at } = usage;
         let hold = DiskHold { cursor: hold_cursor, until: Timestamp::new(hold_until) };
         let hold = Some(hold).filter(|hold| !hold.cursor.is_empty());
-        Self { log, bytes, hold, delay: RetentionDelay::of_fields(uncounted_ms, trimmed_at) }
+        Self { log, bytes, checkpoint_bytes, hold, delay: RetentionDelay::of_fields(uncounted_ms, trimmed_at) }
     }
 }
 
 impl From<DiskUsage> for v1::DiskUsage {
     fn from(usage: DiskUsage) -> Self {
-        let DiskUsage { log, bytes, hold, delay } = usage;
+        let DiskUsage { log, bytes, checkpoint_bytes, hold, delay } = usage;
         let (hold_cursor, hold_until) = hold.map(|it| (it.cursor, it.until.get())).unwrap_or_default();
         let (uncounted_ms, trimmed_at) = RetentionDelay::fields(delay);
-        Self { log, bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at }
+        Self { log, bytes, checkpoint_bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at }
     }
 }
 
 impl From<DiskUsage> for peer::DiskUsage {
     fn from(usage: DiskUsage) -> Self {
-        let v1::DiskUsage { log, bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at } = usage.into();
-        Self { log, bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at }
+        let v1::DiskUsage { log, bytes, checkpoint_bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at } =
+            usage.into();
+        Self { log, bytes, checkpoint_bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at }
     }
 }
 
 impl fmt::Display for DiskUsage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { log, bytes, hold, .. } = self;
+        let Self { log, bytes, checkpoint_bytes, hold, .. } = self;
         match hold {
             Some(DiskHold { cursor, until }) => {
-                write!(f, "{} of {log} are kept for {cursor}{}", ByteCount(*bytes), Until(*until))
+                write!(f, "{} of {log} are kept for {cursor}{}", ByteCount(*bytes), Until(*until))?;
             }
-            None => write!(f, "{log} has {}", ByteCount(*bytes)),
+            None => write!(f, "{log} has {}", ByteCount(*bytes))?,
         }
+        match checkpoint_bytes {
+            0 => Ok(()),
+            bytes => write!(f, ", and {} in checkpoints and uploads", ByteCount(*bytes)),
+        }
+    }
+}
+
+impl fmt::Display for v1::DiskAccount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { records, checkpoints, reclaimable, reserved, metadata, other_files, free, .. } = *self;
+        let shares = [
+            (records, "records"),
+            (checkpoints, "checkpoints and uploads"),
+            (reclaimable, "trimmed records and padding"),
+            (reserved, "reserved files"),
+            (metadata, "metadata"),
+            (other_files, "other programs' files"),
+        ];
+        for (bytes, name) in shares.into_iter().filter(|(bytes, _)| *bytes > 0) {
+            write!(f, "{} of {name}, ", ByteCount(bytes))?;
+        }
+        match free {
+            Some(free) => write!(f, "{} free", ByteCount(free)),
+            None => write!(f, "on a file system that reports no size"),
+        }
+    }
+}
+
+impl From<peer::DiskAccount> for v1::DiskAccount {
+    fn from(account: peer::DiskAccount) -> Self {
+        let peer::DiskAccount {
+            records,
+            checkpoints,
+            reclaimable,
+            reserved,
+            metadata,
+            other_files,
+            free,
+            needed_for_uploads,
+        } = account;
+        Self { records, checkpoints, reclaimable, reserved, metadata, other_files, free, needed_for_uploads }
     }
 }
 
@@ -177,7 +221,9 @@ mod tests {
     #[test]
     fn disk_usage_names_the_log_and_the_hold_that_keeps_it() {
         let hold = |until| Some(DiskHold { cursor: "nightly-report".to_owned(), until: Timestamp::new(until) });
-        let said = |bytes, hold| DiskUsage { log: "events".to_owned(), bytes, hold, delay: None }.to_string();
+        let said = |bytes, hold| {
+            DiskUsage { log: "events".to_owned(), bytes, checkpoint_bytes: 0, hold, delay: None }.to_string()
+        };
         assert_eq!(
             said(251_900_000, hold(1_800_178_259_999)),
             "251 MB of events are kept for nightly-report until 17 January 2027, 09:30 UTC"

@@ -149,7 +149,7 @@ refusals! {
         status: ResourceExhausted, retry: Later, changed: Nothing,
         message: format!("{bound} ({limit}) is used up: try again later");
 
-    /// The disk of `node`, which leads the log, has `free` bytes left and needs `bound`.
+    /// The disk of `node`, which the log needs, has `free` bytes left and needs `bound`.
     /// `largest_logs` take the most space.
     no_space(node: NodeId, free: u64, bound: u64, largest_logs: Vec<v1::DiskUsage>) => NoSpace {
             node: node.get(),

@@ -22,7 +22,7 @@ operation_error! {
             end: Offset,
         },
         /// The checkpoint was deleted, or its upload has ended: it was aborted, it was idle for 10
-        /// minutes, eight newer ones have begun, or a forced trim has passed it.
+        /// minutes, eight newer ones have begun, its log has run out of disk space, or a forced trim has passed it.
         #[error("checkpoint {id} was deleted, or its upload has ended")]
         Gone {
             /// Its id.
@@ -55,6 +55,16 @@ operation_error! {
             /// Its id.
             id: CheckpointId,
         },
+        /// The log's leader, or a majority of its replicas, has no disk space for the state. The upload
+        /// has ended, and its chunks are removed.
+        #[error(
+            "upload {id} has ended: the disks of its log have no space for it (storage.low_space_bytes); see what \
+             fills them with quipu status --disks"
+        )]
+        NoSpace {
+            /// Id of the upload.
+            id: CheckpointId,
+        },
         /// The state has more chunks than a checkpoint may have. With chunks of the default size, it
         /// has more than 512 GiB.
         #[error("the checkpoint has too many chunks after {bytes} bytes")]
@@ -82,6 +92,7 @@ impl CheckpointError {
                 (Reason::ChunkMissing, id) => Some(Self::ChunkMissing { id }),
                 (Reason::AlreadyCommitted, id) => Some(Self::AlreadyCommitted { id }),
                 (Reason::NotCommitted, id) => Some(Self::NotCommitted { id }),
+                (Reason::NoSpace, id) => Some(Self::NoSpace { id }),
                 (Reason::Superseded, _) => Some(Self::Superseded),
                 (Reason::OtherUpload, id) => Some(Self::OtherUpload { id }),
                 (Reason::NotNeeded | Reason::Unspecified, _) => None,

@@ -154,7 +154,7 @@ settings! {
         staged_bytes = "journal.staged_bytes", Bytes, LogOptions::STAGED_BYTES, 64 * KIB => 64 * GIB,
             "Maximum amount of data that waits for this node's disk. Beyond it, the node's logs reject appends as overloaded: a majority of other nodes may be faster than this disk.";
         low_space_bytes = "storage.low_space_bytes", Bytes, JOURNAL.low_space_bytes, 0 => 1024 * GIB,
-            "Free disk space to reserve, in addition to one journal file. While there is less, logs that this node leads reject appends, and no journal files are prepared. Reads and trims continue. Votes, the catalog and replication may use three quarters of the reserve.";
+            "Free disk space to reserve, in addition to one journal file. While there is less, the node hands over its leaderships, and logs that need it for a majority reject appends. Reads, trims and deletions continue. Checkpoints need a quarter more, and a second journal file.";
         scrub_bytes_per_second = "storage.scrub_bytes_per_second", Bytes, NodeConfig::SCRUB_BYTES_PER_SECOND, 0 => 16 * GIB,
             "Amount of stored data to read per second in search of damage; 0 disables the search.";
         scrub_interval_ms = "storage.scrub_interval_ms", Milliseconds, ms(NodeConfig::SCRUB_INTERVAL), 1_000 => 31_536_000_000_u64,

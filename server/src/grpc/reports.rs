@@ -115,6 +115,7 @@ fn node(status: NodeStatus) -> v1::NodeStatus {
         disk_stalled_ms: report.disk_stalled_ms,
         low_space: report.low_space.map(low_space),
         largest_logs: report.largest_logs.into_iter().map(disk_usage).collect(),
+        disk: report.disk.map(Into::into),
         security: report.security.map(security),
     }
 }
@@ -158,6 +159,6 @@ fn hold_usage(usage: peer::HoldUsage) -> v1::HoldUsage {
 }
 
 fn disk_usage(usage: peer::DiskUsage) -> v1::DiskUsage {
-    let peer::DiskUsage { log, bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at } = usage;
-    v1::DiskUsage { log, bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at }
+    let peer::DiskUsage { log, bytes, checkpoint_bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at } = usage;
+    v1::DiskUsage { log, bytes, checkpoint_bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at }
 }

@@ -109,6 +109,7 @@ fn refused(led: Option<&Log>, id: CheckpointId, error: CheckpointError) -> v1::E
             v1::Error::checkpoint_refused(id, reason, refusal)
         }
         (error @ CheckpointError::ChunkMissing(_), _) => v1::Error::checkpoint_refused(id, Reason::ChunkMissing, error),
+        (error @ CheckpointError::NoSpace(_), _) => v1::Error::checkpoint_refused(id, Reason::NoSpace, error),
         (CheckpointError::Invalid(reason), _) => v1::Error::invalid_argument("chunks", reason),
         (CheckpointError::Barrier(error), Some(log)) => log.unanswered(error),
         (CheckpointError::Command(error), Some(log)) => log.refused(error),

@@ -101,7 +101,10 @@ pub(super) fn of_command(node: &RaftNode, log: &LogName, error: CommandError) ->
         CommandError::NotLeader { leader } => of_other_leader(node, log, leader),
         CommandError::Stopped(reason) => of_stopped(node, log, &reason),
         CommandError::Overloaded { bound, limit } => v1::Error::overloaded(bound, limit),
-        CommandError::NoSpace { free, bound } => {
+        CommandError::NoSpace { follower: Some(follower), free, bound } => {
+            v1::Error::no_space(follower, free, bound, Vec::new())
+        }
+        CommandError::NoSpace { follower: None, free, bound } => {
             // The caller may not be allowed to see these logs. `quipu status` shows those that it is.
             let largest = if node.uses_tls() { Vec::new() } else { node.largest_logs() };
             v1::Error::no_space(node.id(), free, bound, largest.into_iter().map(Into::into).collect())

@@ -254,6 +254,14 @@ impl Disk for SimulatedDisk {
         self.inner.free_bytes()
     }
 
+    fn total_bytes(&self) -> io::Result<Option<u64>> {
+        self.inner.total_bytes()
+    }
+
+    fn bytes_below(&self, path: &str) -> io::Result<u64> {
+        self.inner.bytes_below(path)
+    }
+
     fn sync_directory(&self, path: &str) -> io::Result<()> {
         self.inner.sync_directory(path)
     }

@@ -51,7 +51,7 @@ pub(super) enum Found {
 }
 
 impl Directory<'_> {
-    fn path(self) -> String {
+    pub(super) fn path(self) -> String {
         format!("{ROOT}/{}", self.log)
     }
 

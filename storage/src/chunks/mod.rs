@@ -91,6 +91,11 @@ impl ChunkStore {
         Ok(listing.chunks)
     }
 
+    /// Size of the files of `log` in bytes.
+    pub fn bytes(&self, log: LogId) -> io::Result<u64> {
+        self.disk.bytes_below(&self.directory(log).path())
+    }
+
     /// Chunks of `log` whose files were found damaged.
     pub fn damaged(&self, log: LogId) -> BTreeSet<Digest> {
         self.damaged.iter().filter(|(of, _)| *of == log).map(|(_, hash)| *hash).collect()

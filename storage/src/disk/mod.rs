@@ -104,8 +104,15 @@ pub trait Disk: Send + Sync + 'static {
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Free space on the file system for this process, in bytes; `u64::MAX` if there is
-    /// no limit.
+    /// no limit, or the file system reports no size.
     fn free_bytes(&self) -> io::Result<u64>;
+
+    /// Size of the file system in bytes; `None` if it has no limit, or reports no size.
+    fn total_bytes(&self) -> io::Result<Option<u64>>;
+
+    /// Length of the file at `path`, or of all files below that directory, in bytes; 0 if
+    /// there is none.
+    fn bytes_below(&self, path: &str) -> io::Result<u64>;
 
     /// Makes the names in the directory at `path` durable.
     fn sync_directory(&self, path: &str) -> io::Result<()>;

@@ -63,6 +63,9 @@ pub struct JournalConfig {
     /// segment is prepared ahead, and [`Journal::low_space`](super::Journal::low_space)
     /// reports it.
     pub low_space_bytes: u64,
+    /// True to allocate the space that garbage collection needs ahead of time, so that no
+    /// other program can take it: nearly two segments, and some small files.
+    pub allocates_reserve: bool,
 }
 
 impl JournalConfig {
@@ -76,6 +79,7 @@ impl JournalConfig {
         max_dead_percent: 15,
         rewrite_bytes: MIB / 2,
         low_space_bytes: 256 * MIB,
+        allocates_reserve: false,
     };
 }
 
@@ -159,6 +163,24 @@ impl JournalConfig {
             return Err(ConfigError::LowSpaceBytes { found: self.low_space_bytes });
         }
         Ok(())
+    }
+
+    /// Free space that files beside the journal have to leave, in bytes. Appends continue
+    /// for at least one segment after such files are refused.
+    pub const fn free_bytes_for_other_files(&self) -> u64 {
+        self.low_space_bytes + self.low_space_bytes / 4 + 2 * self.segment_bytes
+    }
+
+    /// Space in segments with which garbage collection can always continue, in bytes: for
+    /// the live data of a whole segment, and for small writes meanwhile.
+    pub(super) const fn room_for_gc(&self) -> u64 {
+        self.segment_bytes + self.segment_bytes / 2
+    }
+
+    /// Unused space in segments below which an allocated reserve needs another one, in
+    /// bytes. Only that attempt shows that the disk is full, so appends in flight use some.
+    pub(super) const fn prepared_room(&self) -> u64 {
+        2 * self.segment_bytes - self.segment_bytes / 8
     }
 
     /// Maximum size of a frame with several entries, in bytes: it fits into any segment.

@@ -53,7 +53,8 @@ pub use read::queue::{MAX_WAITING_CLIENT_READS, ReadTicket, WaitingReads};
 pub use repair::scrub::{ScrubDone, ScrubPosition, Scrubbed};
 pub use repair::{CorruptRange, RepairDone, RepairError, Survey, SurveyDone};
 pub use report::{Counters, Footprint, LastCommit, RecoveryReport};
-pub use write::space::LowSpace;
+pub use write::reserve_files::make_space_to_start;
+pub use write::space::{JournalBytes, LowSpace, Urgency};
 pub use write::stall::{CHECK_PROGRESS_EVERY, STALLED_AFTER};
 
 use gc::relocate::GcState;
@@ -356,6 +357,20 @@ impl Journal {
     /// that can wait.
     pub fn low_space(&self) -> Option<LowSpace> {
         self.shared.lock().low_space
+    }
+
+    /// Returns whether entries of these lengths in bytes may be appended for another node.
+    /// They may unless space is low.
+    pub fn has_room(&self, lengths: &[u64], urgency: Urgency) -> bool {
+        self.shared.has_room(lengths, urgency)
+    }
+
+    /// Disk space of the journal. Reads the disk.
+    ///
+    /// # Errors
+    /// If the reserve files cannot be measured.
+    pub fn bytes(&self) -> std::io::Result<JournalBytes> {
+        self.shared.bytes()
     }
 
     /// Memory in use. Exact between two operations of the disk.

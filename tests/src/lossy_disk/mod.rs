@@ -58,6 +58,17 @@ impl LossyDisk {
         Self { tree, session: Some(session) }
     }
 
+    /// Takes all the free space, as the files of another program would.
+    pub fn fill(&self) {
+        let mut tree = locked(&self.tree);
+        tree.foreign += tree.capacity.saturating_sub(tree.used());
+    }
+
+    /// Reports no size and no free space from now on, as some network file systems do.
+    pub fn hide_size(&self) {
+        locked(&self.tree).hides_size = true;
+    }
+
     /// Drops all unsynced changes and returns their number. No process may use the disk.
     pub fn lose_power(&self) -> usize {
         locked(&self.tree).lose_power()
@@ -322,6 +333,7 @@ impl Filesystem for Served {
         let tree = self.tree();
         let blocks = tree.capacity / u64::from(BLOCK);
         let free = tree.capacity.saturating_sub(tree.used()) / u64::from(BLOCK);
+        let [blocks, free] = if tree.hides_size { [0, 0] } else { [blocks, free] };
         reply.statfs(blocks, free, free, 1 << 20, 1 << 20, BLOCK, 255, BLOCK);
     }
 }

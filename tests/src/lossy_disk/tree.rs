@@ -64,11 +64,21 @@ pub(super) struct Tree {
     next: Number,
     /// Limit of the total length of all files, in bytes.
     pub(super) capacity: u64,
+    /// Bytes that count as used although no file has them.
+    pub(super) foreign: u64,
+    /// True if the file system reports a size of 0.
+    pub(super) hides_size: bool,
 }
 
 impl Tree {
     pub(super) fn new(capacity: u64) -> Self {
-        Self { nodes: BTreeMap::from([(ROOT, Node::Directory(Directory::default()))]), next: ROOT + 1, capacity }
+        Self {
+            nodes: BTreeMap::from([(ROOT, Node::Directory(Directory::default()))]),
+            next: ROOT + 1,
+            capacity,
+            foreign: 0,
+            hides_size: false,
+        }
     }
 
     pub(super) fn node(&self, number: Number) -> Result<&Node, Refused> {
@@ -96,7 +106,7 @@ impl Tree {
             Some(Node::File(file)) => file.bytes.len() as u64,
             Some(Node::Directory(_)) | None => 0,
         };
-        self.reachable().iter().map(length).sum()
+        self.foreign + self.reachable().iter().map(length).sum::<u64>()
     }
 
     pub(super) fn lookup(&self, parent: Number, name: &OsStr) -> Result<Number, Refused> {

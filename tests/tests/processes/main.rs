@@ -18,6 +18,7 @@ mod data_directory;
 mod disk_loss;
 mod durability;
 mod failover;
+mod full_disks;
 mod groups;
 mod leadership;
 mod moved_address;

@@ -74,7 +74,7 @@ async fn hold_that_fills_the_disk_is_named_in_errors_and_in_the_status() {
     };
     append.complains_of(" MB of events are kept for nightly-report until ");
     let status = cluster.quipu(["status"]).succeeds().await;
-    for part in ["node 1 rejects appends", " MB of events are kept for nightly-report until "] {
+    for part in ["node 1 is too full for appends", " MB of events are kept for nightly-report until "] {
         assert!(status.text().contains(part), "{status}");
     }
 }

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use prost::Message;
 use quipu_protocol::batch::{BatchHeader, Producer};
 use quipu_protocol::stored::waiting_command::Command as Waiting;
-use quipu_protocol::{Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence, Timestamp, WriterEpoch, stored};
+use quipu_protocol::{Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence, Timestamp, WriterEpoch, peer, stored};
 use quipu_storage::Kv;
 use quipu_storage::journal::{EntryId, ReplicaKey};
 
@@ -509,17 +509,29 @@ impl Machine for LogMachine {
         (self.start.get(), if is_empty { self.since_compaction / EMPTY_STEP_BYTES } else { 0 })
     }
 
-    fn purgeable(&self, kv: &dyn Kv, key: ReplicaKey) -> Result<Option<Purgeable>, MachineError> {
-        if self.start == self.end {
+    fn has_records(command: &Bytes) -> bool {
+        let command = stored::LogCommand::decode(command.clone()).ok().and_then(|command| command.command);
+        matches!(command, Some(stored::log_command::Command::Append(_)))
+    }
+
+    fn still_needed(&self) -> Option<peer::Retained> {
+        let (start, end, checkpoints) = (self.start.get(), self.end.get(), self.checkpoints.snapshot());
+        let state = stored::LogState { start, end, checkpoints, ..stored::LogState::default() };
+        Some(peer::Retained { applied: 0, start, checkpoints: state.encode_to_vec().into() })
+    }
+
+    fn purgeable(&self, kv: &dyn Kv, key: ReplicaKey, start: u64) -> Result<Option<Purgeable>, MachineError> {
+        let start = Offset::new(start).clamp(self.start, self.end);
+        if start == self.end {
             // No entry contains a retained record, and a snapshot includes cursors and
             // the writer. After a restart, `since_compaction` lacks the earlier entries.
             let bytes = self.since_compaction.max(self.bytes.saturating_sub(self.local_start.bytes));
             return Ok((bytes > 0).then_some(Purgeable { first_needed: None, bytes }));
         }
-        if self.start <= self.local_start.offset {
+        if start <= self.local_start.offset {
             return Ok(None);
         }
-        let row = self.row(self.start, kv, key)?;
+        let row = self.row(start, kv, key)?;
         let bytes = row.position.saturating_sub(self.local_start.bytes);
         Ok(Some(Purgeable { first_needed: Some(row.entry.index), bytes }))
     }

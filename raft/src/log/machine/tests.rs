@@ -293,12 +293,12 @@ fn entries_before_that_of_the_start_are_purgeable() {
         apply(&mut machine, index, NOW, vec![batch(2, None)]);
     }
     let bytes = batch(2, None).len() as u64;
-    assert_eq!(machine.purgeable(&kv, key).unwrap(), None);
+    assert_eq!(machine.purgeable(&kv, key, 0).unwrap(), None);
     trim(&mut machine, 5, 5);
     let expected = Purgeable { first_needed: Some(Index::new(3)), bytes: 2 * bytes };
-    assert_eq!(machine.purgeable(&kv, key).unwrap(), Some(expected));
+    assert_eq!(machine.purgeable(&kv, key, 0).unwrap(), Some(expected));
     trim(&mut machine, 6, 8);
-    let all = machine.purgeable(&kv, key).unwrap().expect("nothing is needed");
+    let all = machine.purgeable(&kv, key, 0).unwrap().expect("nothing is needed");
     assert_eq!(all.first_needed, None);
     assert!(all.bytes > 4 * bytes, "the batches and what they came in: {all:?}");
 }
@@ -308,7 +308,7 @@ fn entries_with_cursor_commits_only_are_purgeable() {
     let kv = quipu_storage::MemoryKv::new();
     let key = ReplicaKey { group: quipu_protocol::LogId::new(1), replica: quipu_protocol::ReplicaId::new(1) };
     let mut machine = LogMachine::new();
-    assert_eq!(machine.purgeable(&kv, key).unwrap(), None);
+    assert_eq!(machine.purgeable(&kv, key, 0).unwrap(), None);
     let before = machine.compaction_trigger();
     for index in 1..=1_000 {
         let action = stored::cursor_command::Action::Commit(stored::CommitCursor {
@@ -323,14 +323,14 @@ fn entries_with_cursor_commits_only_are_purgeable() {
         run(&mut machine, index, stored::log_command::Command::Append(append));
     }
     assert_ne!(machine.compaction_trigger(), before, "the entries may be purgeable");
-    let all = machine.purgeable(&kv, key).unwrap().expect("nothing is needed");
+    let all = machine.purgeable(&kv, key, 0).unwrap().expect("nothing is needed");
     assert_eq!(all.first_needed, None);
     assert!(all.bytes > 100 * 1_000, "{all:?}");
     machine.compacted(&machine.snapshot()).unwrap();
-    assert_eq!(machine.purgeable(&kv, key).unwrap(), None);
+    assert_eq!(machine.purgeable(&kv, key, 0).unwrap(), None);
     // The next record's entry stays, even if many cursor commands follow.
     apply(&mut machine, 1_001, NOW, vec![batch(1, None)]);
-    assert_eq!(machine.purgeable(&kv, key).unwrap(), None);
+    assert_eq!(machine.purgeable(&kv, key, 0).unwrap(), None);
 }
 
 #[test]

@@ -36,7 +36,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use super::commands::{Commands, IssuedProducers};
 use super::{AppendError, Appended, CommandError, LogMachine};
 use crate::clocks::NodeClock;
-use crate::group::{Group, ProposeError, StopReason};
+use crate::group::{Group, PeerSpace, ProposeError, Role, StopReason};
 use crate::rounds::{Round, RoundBudget};
 use crate::traces::{Proposal, Traces};
 use crate::types::{BatchOutcome, Reply};
@@ -79,6 +79,8 @@ pub struct LogOptions {
     pub issued_producers: Option<IssuedProducers>,
     /// Budget that the log shares with the others of its node; `None` for a log without a node.
     pub rounds: Option<RoundBudget>,
+    /// Free space on the disks of the other nodes; `None` if it is unknown.
+    pub peer_space: Option<PeerSpace>,
 }
 
 /// Defaults, also of the settings of a node.
@@ -111,6 +113,7 @@ impl Default for LogOptions {
             clock: None,
             issued_producers: None,
             rounds: None,
+            peer_space: None,
         }
     }
 }
@@ -376,7 +379,7 @@ pub(super) async fn propose(
                     taken.into_iter().map(|waiting| (waiting.batch, waiting.answer)).unzip();
                 // The callers of all batches may have gone.
                 let has_batches = !batches.is_empty();
-                if let Some(error) = refused_for(&journal, options) {
+                if let Some(error) = refused_for(&group, &journal, options) {
                     refuse(answers, &error);
                     refuse(queue.take_commands().into_iter().map(|waiting| waiting.answer), &error);
                     continue;
@@ -430,10 +433,26 @@ fn conditions_of(taken: &[QueuedAppend]) -> Vec<stored::AppendConditions> {
     numbered.map(conditions).collect()
 }
 
+/// The shortage that forbids appends: of this disk, or of one that a majority needs. `None` on a
+/// follower, which refuses appends for not being the leader.
+pub(super) fn space_shortage(
+    group: &Group<LogMachine>,
+    journal: &Journal,
+    options: &LogOptions,
+) -> Option<CommandError> {
+    let (own, peers) = (journal.low_space(), options.peer_space.as_ref().filter(|space| space.is_any_low()));
+    let status = (own.is_some() || peers.is_some()).then(|| group.status()).filter(|it| it.role == Role::Leader)?;
+    let shortage = own.map(CommandError::from).or_else(|| {
+        let (node, low) = peers?.needed_follower(&status.membership, group.key().replica)?;
+        Some(CommandError::NoSpace { follower: Some(node), free: low.free, bound: low.bound })
+    });
+    shortage.inspect(|_| quipu_protocol::point!("low-space-refused"))
+}
+
 /// Reason why nothing can be proposed now, if there is one.
-fn refused_for(journal: &Journal, options: &LogOptions) -> Option<CommandError> {
-    if let Some(low) = journal.low_space() {
-        return Some(low.into());
+fn refused_for(group: &Group<LogMachine>, journal: &Journal, options: &LogOptions) -> Option<CommandError> {
+    if let Some(shortage) = space_shortage(group, journal, options) {
+        return Some(shortage);
     }
     if journal.stalled().is_some() {
         // The disk hangs, and another replica is about to lead. This one may not notice before its

@@ -18,6 +18,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use openraft::{EntryPayload, StoredMembership as RaftStoredMembership};
 use quipu_protocol::Index;
+use quipu_protocol::peer::Retained;
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 use quipu_storage::{Batch, Space};
 
@@ -30,6 +31,9 @@ use crate::{entry, log_store, types};
 /// A snapshot with more bytes than this is written only if as many bytes of entries can be
 /// purged. Otherwise a catalog of many logs would be written again and again.
 const LARGE_SNAPSHOT_BYTES: u64 = 1 << 20;
+
+/// Smallest size of entries in bytes that is worth a snapshot while the disk is nearly full.
+const LOW_SPACE_STEP_BYTES: u64 = 16 << 10;
 
 /// Maximum size of one read of entries in bytes.
 const READ_BYTES: u64 = 1 << 20;
@@ -52,7 +56,7 @@ impl<M: Machine> Shared<M> {
     /// Compacts the replica if entries of at least `step` bytes can be purged. Returns the new
     /// compaction point, or `None` if nothing is due.
     pub(crate) async fn compact_if_due(&self, step: u64) -> io::Result<Option<EntryId>> {
-        let step = worthwhile(step, self.snapshot_bytes.load(Ordering::Relaxed));
+        let step = self.step(step);
         let to = match M::COMPACTION_POINT {
             // Compaction would delete no records here, and its snapshot would need space.
             CompactionPoint::Applied if self.journal.low_space().is_some() => None,
@@ -66,9 +70,55 @@ impl<M: Machine> Shared<M> {
         }
     }
 
+    /// Size of purgeable entries that is worth a new snapshot. On a nearly full disk, the trims of
+    /// many small logs have to free space too.
+    fn step(&self, configured: u64) -> u64 {
+        let last_bytes = self.snapshot_bytes.load(Ordering::Relaxed);
+        let most = if self.journal.low_space().is_some() { LOW_SPACE_STEP_BYTES.max(2 * last_bytes) } else { u64::MAX };
+        worthwhile(configured.min(most), last_bytes)
+    }
+
+    /// Returns another value whenever more entries may have become purgeable.
+    pub(crate) fn compaction_trigger(&self) -> impl Copy + Eq + use<M> {
+        let (trigger, reach) = self.view(|machine| (machine.compaction_trigger(), machine.reach()));
+        (trigger, self.reported_start().min(reach), self.journal.low_space().is_some())
+    }
+
+    /// Data that the group still needs, as of the last entry applied here.
+    pub(crate) fn still_needed(&self) -> Option<Retained> {
+        let state = self.state.read().expect(POISONED);
+        Some(Retained { applied: state.applied.as_ref()?.index, ..state.machine.still_needed()? })
+    }
+
+    /// Records [`still_needed`](Self::still_needed) of another replica. That is committed, even if
+    /// its sender does not lead any more.
+    pub(crate) fn on_report(&self, retained: Retained) {
+        let mut reported = self.reported.lock().expect(POISONED);
+        if reported.as_ref().is_none_or(|before| before.applied < retained.applied) {
+            let start = retained.start;
+            if reported.replace(retained).is_none_or(|before| before.start < start) {
+                self.reported_trim.notify_one();
+            }
+        }
+    }
+
+    /// The newest report of another replica.
+    pub(crate) fn reported(&self) -> Option<Retained> {
+        self.reported.lock().expect(POISONED).clone()
+    }
+
+    fn reported_start(&self) -> u64 {
+        self.reported.lock().expect(POISONED).as_ref().map_or(0, |reported| reported.start)
+    }
+
+    /// Waits until a report moves the log's start.
+    pub(crate) async fn trim_is_reported(&self) {
+        self.reported_trim.notified().await;
+    }
+
     /// Returns true if a running replica of a log would purge entries now.
     pub(crate) fn has_purgeable(&self, step: u64) -> bool {
-        let step = worthwhile(step, self.snapshot_bytes.load(Ordering::Relaxed));
+        let step = self.step(step);
         self.unpurged().is_some() || self.purgeable(step).is_ok_and(|last| last.map(|last| last.index) > self.purged())
     }
 
@@ -97,7 +147,8 @@ impl<M: Machine> Shared<M> {
     fn purgeable(&self, step: u64) -> io::Result<Option<EntryId>> {
         let (found, applied) = {
             let state = self.state.read().expect(POISONED);
-            let found = state.machine.purgeable(&*self.kv, self.key).map_err(io::Error::other)?;
+            let found =
+                state.machine.purgeable(&*self.kv, self.key, self.reported_start()).map_err(io::Error::other)?;
             (found, state.applied.as_ref().map(types::entry_id))
         };
         let Some(found) = found.filter(|found| found.bytes >= step) else { return Ok(None) };

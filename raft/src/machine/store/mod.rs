@@ -61,6 +61,10 @@ pub(crate) struct Shared<M> {
     pub(super) saving: Mutex<Saving>,
     /// Notified when a caller needs rows that Kv has lost.
     lacks_rows: Notify,
+    /// The newest report of a leader, which a follower gets while its disk is nearly full.
+    reported: Mutex<Option<quipu_protocol::peer::Retained>>,
+    /// Notified when such a report has a new start.
+    reported_trim: Notify,
 }
 
 pub(super) struct AppliedState<M> {
@@ -140,6 +144,8 @@ impl<M: Machine> Shared<M> {
             traced_after: last.map_or(0, |last| last.index.get()),
             saving: Mutex::new(Saving { saved: in_kv, pending: None, losses }),
             lacks_rows: Notify::new(),
+            reported: Mutex::default(),
+            reported_trim: Notify::new(),
         }))
     }
 

@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use quipu_protocol::{CheckpointId, Digest, LogId, NodeId, point};
 
 use super::CheckpointError;
-use crate::log::{CommandError, LogView};
+use crate::log::LogView;
 use crate::node::{Inner, RaftNode};
 use crate::types::CheckpointRefusal;
 
@@ -43,11 +43,6 @@ impl Fetcher<'_> {
     pub(super) async fn read_quietly(&self, hash: Digest) -> Result<Option<Bytes>, CheckpointError> {
         let log = self.log;
         Ok(self.node.chunks.on_disk(move |store| store.read(log, hash)).await?)
-    }
-
-    /// Fails if there is no space to store chunks.
-    pub(super) fn check_space(&self) -> Result<(), CommandError> {
-        self.node.journal.low_space().map_or(Ok(()), |low| Err(low.into()))
     }
 
     /// Gets a chunk from a peer.

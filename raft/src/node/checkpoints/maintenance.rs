@@ -14,6 +14,7 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use quipu_protocol::chunk_list::{ChunkList, ChunkRef, Level};
 use quipu_protocol::{CheckpointId, Digest, LogId, point};
 
@@ -101,7 +102,7 @@ impl Drop for Pinning<'_> {
 impl Chunks {
     /// Schedules a pass if the checkpoints or uploads of `view` have changed.
     pub(in crate::node) fn follow(&self, view: &LogView) {
-        let (log, state) = (view.key().group, view.local_checkpoints());
+        let (log, state) = (view.key().group, view.newest_checkpoints());
         if state.last_id().get() == 0 {
             return;
         }
@@ -154,11 +155,15 @@ impl Chunks {
 }
 
 /// Follows the checkpoints of the running replicas. Those of sleeping ones come from their checks.
+/// Ends uploads that only take space.
 pub(super) async fn watch(node: Arc<Inner>) {
     loop {
         node.environment.clock.sleep(WATCH_INTERVAL).await;
         let running: Vec<_> = node.logs.lock().active().values().filter_map(|it| it.state.log().cloned()).collect();
-        running.into_iter().for_each(|replica| node.chunks.follow(&replica));
+        running.iter().for_each(|replica| node.chunks.follow(replica));
+        // The next round repeats what has not been committed by then.
+        let ended = join_all(running.iter().map(super::upload::end_futile_uploads));
+        let _ = node.environment.clock.timeout(WATCH_INTERVAL, ended).await;
     }
 }
 
@@ -172,7 +177,7 @@ pub(super) async fn run(node: Arc<Inner>) {
     loop {
         let next = chunks.schedule().take(clock.monotonic());
         match next {
-            Ok((log, state)) => match pass(&node, log, &state).await {
+            Ok((log, state)) => match measured_pass(&node, log, &state).await {
                 Ok(()) => chunks.update(log, |tracked| tracked.retry_delay = Duration::ZERO),
                 Err(error) => {
                     let mut delay = Duration::ZERO;
@@ -191,6 +196,12 @@ pub(super) async fn run(node: Arc<Inner>) {
             Err(None) => chunks.is_due.notified().await,
         }
     }
+}
+
+async fn measured_pass(node: &Inner, log: LogId, state: &Checkpoints) -> Result<(), CheckpointError> {
+    let passed = pass(node, log, state).await;
+    node.chunks.measure(log).await?;
+    passed
 }
 
 async fn pass(node: &Inner, log: LogId, state: &Checkpoints) -> Result<(), CheckpointError> {
@@ -279,7 +290,7 @@ impl Pass<'_> {
     /// Fetches and stores a chunk, unless it is lost.
     async fn restore(&mut self, hash: Digest) -> Result<(), CheckpointError> {
         let Fetcher { node, log, .. } = self.fetcher;
-        self.fetcher.check_space()?;
+        node.chunks.check_space().await?;
         if let Some(data) = self.fetch(hash).await? {
             node.chunks.on_disk(move |store| store.restore(log, hash, &data)).await?;
             point!("chunk-restored");

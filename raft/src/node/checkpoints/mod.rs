@@ -25,13 +25,14 @@ mod upload;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use quipu_protocol::chunk_list::{ChunkListError, MAX_CHUNK_BYTES};
 use quipu_protocol::peer::refusal::Reason;
-use quipu_protocol::{CheckpointId, Digest, DigestError, LogId, NodeId, peer};
+use quipu_protocol::{ByteCount, CheckpointId, Digest, DigestError, LogId, NodeId, peer};
 use quipu_storage::chunks::ChunkStore;
+use quipu_storage::journal::LowSpace;
 use quipu_storage::{Disk, Lane, Operation};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -59,6 +60,9 @@ pub enum CheckpointError {
     /// Every replica has answered, and none has an intact copy of this chunk.
     #[error("no replica has an intact copy of chunk {0}")]
     ChunkMissing(Digest),
+    /// A disk that the upload needs has no space for its chunks. An upload ends with this error.
+    #[error("a disk has {} free, and checkpoints need {} (storage.low_space_bytes)", ByteCount(.0.free), ByteCount(.0.bound))]
+    NoSpace(LowSpace),
     /// A disk has failed, or too few replicas have answered. A repetition may succeed.
     #[error("{0}")]
     Unavailable(String),
@@ -86,6 +90,10 @@ pub struct ChunkCounters {
 /// The chunks of a node.
 pub(super) struct Chunks {
     disk: Arc<dyn Disk>,
+    /// Free space that chunks have to leave, in bytes.
+    min_free_bytes: u64,
+    /// Bytes of the chunks of each log that has some. Changed on the disk's lane only.
+    sizes: Arc<Mutex<BTreeMap<LogId, u64>>>,
     /// Locked on the disk's lane only.
     store: Arc<Mutex<ChunkStore>>,
     turns: Arc<Semaphore>,
@@ -98,8 +106,10 @@ pub(super) struct Chunks {
 }
 
 impl Chunks {
-    pub(super) fn new(disk: Arc<dyn Disk>) -> Self {
+    pub(super) fn new(disk: Arc<dyn Disk>, min_free_bytes: u64) -> Self {
         Self {
+            min_free_bytes,
+            sizes: Arc::default(),
             store: Arc::new(Mutex::new(ChunkStore::new(Arc::clone(&disk)))),
             disk,
             turns: Arc::new(Semaphore::new(MAX_SUBMITTED)),
@@ -128,7 +138,7 @@ impl Chunks {
     }
 
     /// Runs `work` on the disk's lane. Once submitted, it runs even if the caller stops waiting.
-    async fn on_disk<T: Send + 'static>(
+    pub(super) async fn on_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut ChunkStore) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
@@ -143,6 +153,30 @@ impl Chunks {
         result.await.unwrap_or_else(|_| Err(io::Error::other("the disk did not run an operation on chunks")))
     }
 
+    /// Bytes of the chunks of each log that has some.
+    pub(super) fn sizes(&self) -> MutexGuard<'_, BTreeMap<LogId, u64>> {
+        self.sizes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Updates the size of the chunks of `log`, after some may have been removed or restored.
+    async fn measure(&self, log: LogId) -> io::Result<()> {
+        let sizes = Arc::clone(&self.sizes);
+        let measured = self.on_disk(move |store| {
+            let bytes = store.bytes(log)?;
+            let mut sizes = sizes.lock().unwrap_or_else(PoisonError::into_inner);
+            sizes.remove(&log);
+            sizes.extend((bytes > 0).then_some((log, bytes)));
+            Ok(())
+        });
+        measured.await
+    }
+
+    /// Fails if there is no space for another chunk.
+    async fn check_space(&self) -> Result<(), CheckpointError> {
+        let (disk, bound) = (Arc::clone(&self.disk), self.min_free_bytes);
+        self.on_disk(move |_| check_space(&*disk, bound)).await?
+    }
+
     /// Pins a chunk for `upload` and returns its size. If it is missing or damaged, stores `data`, or
     /// returns `None` without them.
     async fn pin(
@@ -152,6 +186,7 @@ impl Chunks {
         hash: Digest,
         data: Option<Bytes>,
     ) -> Result<Option<u64>, CheckpointError> {
+        let (disk, bound, sizes) = (Arc::clone(&self.disk), self.min_free_bytes, Arc::clone(&self.sizes));
         let pinned = self.on_disk(move |store| match data {
             Some(data) if data.is_empty() || data.len() > MAX_CHUNK_BYTES || Digest::of(&data) != hash => {
                 let expected = format!("1 to {MAX_CHUNK_BYTES} bytes with that BLAKE3 hash");
@@ -160,13 +195,37 @@ impl Chunks {
                     data.len()
                 ))))
             }
-            Some(data) => store.store(log, upload, hash, &data).map(|()| Ok(Some(data.len() as u64))),
+            Some(data) => {
+                let bytes = data.len() as u64;
+                if store.pin(log, upload, hash)?.is_none() {
+                    if let Err(shortage) = check_space(&*disk, bound)? {
+                        return Ok(Err(shortage));
+                    }
+                    match store.store(log, upload, hash, &data) {
+                        // A file system that reports no size, or a quota.
+                        Err(error)
+                            if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
+                        {
+                            return Ok(Err(CheckpointError::NoSpace(LowSpace { free: 0, bound })));
+                        }
+                        stored => stored?,
+                    }
+                    *sizes.lock().unwrap_or_else(PoisonError::into_inner).entry(log).or_default() += bytes;
+                }
+                Ok(Ok(Some(bytes)))
+            }
             None => store.pin(log, upload, hash).map(Ok),
         });
         // Also if the caller stops waiting.
         let _pinning = self.begin_pin(log, upload);
         pinned.await?
     }
+}
+
+/// Reads the free space for each chunk: uploads fill a disk faster than the node checks it.
+fn check_space(disk: &dyn Disk, bound: u64) -> io::Result<Result<(), CheckpointError>> {
+    let free = disk.free_bytes()?;
+    Ok(if free < bound { Err(CheckpointError::NoSpace(LowSpace { free, bound })) } else { Ok(()) })
 }
 
 /// Starts the tasks that keep the chunks of this node complete and intact.

@@ -122,7 +122,7 @@ impl Work<'_> {
         if let Some(size) = chunks.pin(log, upload, hash, None).await? {
             return Ok(size);
         }
-        self.fetcher.check_space()?;
+        chunks.check_space().await?;
         let data = self.fetcher.fetch(hash).await?;
         let size = data.len() as u64;
         chunks.pin(log, upload, hash, Some(data)).await?;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use quipu_protocol::peer::LowSpace;
 use quipu_protocol::peer::secure_chunks_request::{Chunks, Kept, Part, Whole};
 use quipu_protocol::stored::checkpoint_command::Action;
 use quipu_protocol::{Checkpoint, CheckpointId, Digest, KEPT_CHECKPOINTS, LogId, NodeId, ReplicaId, point, stored};
@@ -16,8 +17,9 @@ use tokio::sync::{OwnedRwLockWriteGuard, oneshot};
 
 use super::CheckpointError;
 use crate::group::{Membership, MembershipChange, Role};
-use crate::log::{CommandError, LogReplica};
+use crate::log::LogReplica;
 use crate::node::{Inner, RaftNode};
+use crate::peers::convert;
 use crate::types::{CheckpointAnswer, CheckpointRefusal};
 
 /// Longest wait for the answer of one replica: its time to work, and one fetch.
@@ -38,7 +40,9 @@ impl RaftNode {
         log: &LogReplica,
         request: stored::BeginUpload,
     ) -> Result<CheckpointId, CheckpointError> {
-        check_space(log)?;
+        if let Some(shortage) = log.space_shortage() {
+            return Err(shortage.into());
+        }
         match log.run_checkpoint(Action::Begin(request)).await?? {
             CheckpointAnswer::Running(id) => Ok(id),
             answer => unreachable!("the begin of an upload was answered by {answer:?}"),
@@ -49,18 +53,18 @@ impl RaftNode {
     /// have no data and are missing here.
     ///
     /// # Errors
-    /// The call may be repeated.
+    /// The call may be repeated, unless the upload has ended for lack of space.
     pub async fn put_chunks(
         &self,
         log: &LogReplica,
         upload: CheckpointId,
         chunks: Vec<(Digest, Option<Bytes>)>,
     ) -> Result<Vec<u32>, CheckpointError> {
-        check_space(log)?;
         renew(log, upload).await?;
         let (mut missing, mut hashes) = (Vec::new(), Vec::new());
         for (position, (hash, data)) in (0..).zip(chunks) {
-            match self.inner().chunks.pin(log.key().group, upload, hash, data).await? {
+            let pinned = self.inner().chunks.pin(log.key().group, upload, hash, data).await;
+            match end_without_space(log, upload, pinned).await? {
                 Some(_) => hashes.push(hash.to_bytes()),
                 None => missing.push(position),
             }
@@ -121,7 +125,7 @@ impl RaftNode {
             log.linearizable_range().await?;
             renew(log, upload).await?;
         }
-        secured
+        end_without_space(log, upload, secured).await
     }
 
     /// Ends `upload`. Returns true if it was running.
@@ -141,8 +145,31 @@ impl RaftNode {
     }
 }
 
-fn check_space(log: &LogReplica) -> Result<(), CommandError> {
-    log.space_shortage().map_or(Ok(()), |low| Err(low.into()))
+/// Returns `outcome`. If that is a lack of space, ends `upload` first, so that its chunks are removed.
+async fn end_without_space<T>(
+    log: &LogReplica,
+    upload: CheckpointId,
+    outcome: Result<T, CheckpointError>,
+) -> Result<T, CheckpointError> {
+    if let Err(CheckpointError::NoSpace(_)) = outcome {
+        point!("upload-without-space");
+        log.run_checkpoint(Action::Abort(upload.get())).await??;
+    }
+    outcome
+}
+
+/// Ends the uploads that have expired, as the leader. While appends lack space, ends all of them.
+pub(super) async fn end_futile_uploads(log: &LogReplica) {
+    let uploads = log.uploads();
+    if uploads.is_empty() || log.group().status().role != Role::Leader {
+        return;
+    }
+    let lacks_space = log.space_shortage().is_some();
+    for (upload, _) in uploads.into_iter().filter(|(_, left)| lacks_space || left.is_zero()) {
+        if log.run_checkpoint(Action::Abort(upload.get())).await.is_err() {
+            return;
+        }
+    }
 }
 
 /// Checks that this replica leads and that `upload` is running. Renews it now and then.
@@ -180,12 +207,21 @@ impl Inner {
         answers.as_mut().peek().now_or_never();
         let gather = async {
             let (mut complete, mut working) = (BTreeSet::from([here.replica]), BTreeSet::from([here.replica]));
+            let mut with_space: BTreeSet<ReplicaId> = membership.replicas.keys().copied().collect();
             let mut failure = String::new();
             while !has_majority(membership, &complete) {
                 match answers.next().await {
-                    Some((replica, _, Ok(is_complete))) => {
+                    Some((replica, _, Ok(Ok(is_complete)))) => {
                         working.insert(replica);
                         complete.extend(is_complete.then_some(replica));
+                    }
+                    Some((replica, node, Ok(Err(low)))) => {
+                        let shortage = CheckpointError::NoSpace(convert::receive_low_space(low));
+                        with_space.remove(&replica);
+                        if !has_majority(membership, &with_space) {
+                            return Err(shortage);
+                        }
+                        failure = format!("node {node}: {shortage}");
                     }
                     Some((_, node, Err(error))) => failure = format!("node {node}: {error}"),
                     None if has_majority(membership, &working) => return Ok(false),
@@ -203,7 +239,12 @@ impl Inner {
 
     /// Makes the replica `key` on `node` secure `chunks`. A call that has begun continues without its caller. A
     /// replica whose call has not begun gets the chunks with the commit, or by its own checks after it.
-    async fn secure_on_peer(&self, node: NodeId, key: ReplicaKey, chunks: Chunks) -> Result<bool, String> {
+    async fn secure_on_peer(
+        &self,
+        node: NodeId,
+        key: ReplicaKey,
+        chunks: Chunks,
+    ) -> Result<Result<bool, LowSpace>, String> {
         let permit = self.chunks.permit_to_call(node).await;
         let (peers, (answer, answered)) = (Arc::clone(&self.peers), oneshot::channel());
         self.spawn("secure-chunks", async move {
@@ -244,7 +285,9 @@ impl Inner {
         for replica in added.into_iter().filter(|_| !checkpoints.is_empty()) {
             let node = *status.membership.replicas.get(&replica).ok_or(NotReady)?;
             let kept = Chunks::Kept(Kept { checkpoints: checkpoints.clone() });
-            if self.peers.secure_chunks(node, ReplicaKey { group, replica }, kept, MAJORITY_TIMEOUT).await != Ok(true) {
+            if self.peers.secure_chunks(node, ReplicaKey { group, replica }, kept, MAJORITY_TIMEOUT).await
+                != Ok(Ok(true))
+            {
                 point!("voter-waits-for-chunks");
                 return Err(NotReady);
             }

@@ -20,6 +20,10 @@ use crate::node::{Inner, SleepId};
 /// the rate of such checks.
 const RETRY_DELAY_PER_REPLICA: Duration = Duration::from_millis(1);
 
+/// Shortest sleep of a replica that lacks entries while its disk is nearly full. It wakes to learn of
+/// trims that it may have missed.
+const MIN_SLEEP_WITHOUT_SPACE: Duration = Duration::from_secs(60);
+
 /// Work of a sleeping replica.
 enum Work {
     None,
@@ -55,6 +59,8 @@ impl Inner {
         let work = view.as_ref().map_or(Work::Replicate, |view| self.work_of(view, &log));
         view.iter().for_each(|view| self.chunks.follow(view));
         let usage = view.as_ref().and_then(|view| view.disk_usage().ok());
+        let record_bytes = view.as_ref().map_or(0, LogView::record_bytes);
+        let is_full = self.journal.low_space().is_some();
         let reports_cursors = self.last_leader(key, &log).is_some_and(|place| place.replica == key.replica)
             && view.as_ref().is_some_and(|view| view.local_cursors(|cursors| cursors.totals().count > 0));
         let (lacks_majority, is_clock_untrusted) = (self.lacks_majority(key.group), self.peers.clock().is_untrusted());
@@ -79,7 +85,10 @@ impl Inner {
         let retry_delay = self.config.group.election_max + RETRY_DELAY_PER_REPLICA * sleeping;
         let Some(sleeper) = logs.sleeper(key.group) else { return };
         let rested_at = sleeper.since.map(|since| since + self.config.group.election_max).unwrap_or_default();
+        sleeper.record_bytes = record_bytes;
+        let waits_for_space = is_full && sleeper.since.is_some_and(|since| now < since + MIN_SLEEP_WITHOUT_SPACE);
         let should_lead = match work {
+            _ if sleeper.is_behind && waits_for_space => return logs.schedule_check(key.group, now + retry_delay),
             _ if sleeper.is_behind => false,
             // Its last run has left this work, and the next one may do so too.
             Work::Replicate if now < rested_at => return logs.schedule_check(key.group, rested_at),

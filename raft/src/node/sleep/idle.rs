@@ -187,6 +187,11 @@ impl Inner {
             LogState::Failed { damaged: true, .. } => return Some(false),
             _ => return None,
         };
+        if request.last.is_some_and(|last| replica.group().waits_for_space(last.index)) {
+            // It counts as a member that is down, and catches up after a comparison.
+            self.chunks.follow(&replica);
+            return request.decided.then(|| self.fall_asleep(&replica, Duration::ZERO, None));
+        }
         let last = replica.group().quiet_at().filter(|last| Some(convert::send_entry_id(*last)) == request.last);
         let (Some(last), Some(limit)) = (last, self.sleep_after(&replica)) else { return Some(false) };
         if !request.decided {

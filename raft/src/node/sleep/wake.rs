@@ -122,7 +122,8 @@ impl Inner {
         let Some(LogState::Running(replica)) = self.logs.state(key) else { return false };
         let group = replica.group();
         let is_leaving = self.is_leaving.load(Ordering::Relaxed);
-        if is_leaving || self.journal.stalled().is_some() || group.status().role == Role::Learner {
+        let is_unfit = self.journal.stalled().is_some() || self.should_leave_lead_to_others(key);
+        if is_leaving || is_unfit || group.status().role == Role::Learner {
             return false;
         }
         if group.last_heartbeat().is_none() && replica.activity().claim_campaign() {

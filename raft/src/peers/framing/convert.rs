@@ -14,7 +14,7 @@ use openraft::raft::{
 use openraft::{Snapshot, SnapshotMeta};
 use prost::Message;
 use quipu_protocol::{Index, Term, peer, stored};
-use quipu_storage::journal::{EntryId, ReplicaKey};
+use quipu_storage::journal::{EntryId, LowSpace, ReplicaKey};
 
 use crate::entry;
 use crate::group::{ElectionState, MAX_TERM_STEP};
@@ -107,6 +107,7 @@ pub(crate) fn send_append(request: &AppendEntriesRequest<TypeConfig>, session: u
         entries: entries.collect(),
         session,
         heartbeat: None,
+        retained: None,
     }
 }
 
@@ -172,6 +173,14 @@ fn committed(
         return Err(unreadable("an append", format!("its leader's log cannot have the committed entry {commit}")));
     }
     Ok(committed)
+}
+
+pub(crate) fn send_low_space(LowSpace { free, bound }: LowSpace) -> peer::LowSpace {
+    peer::LowSpace { free_bytes: free, needed_bytes: bound }
+}
+
+pub(crate) fn receive_low_space(low: peer::LowSpace) -> LowSpace {
+    LowSpace { free: low.free_bytes, bound: low.needed_bytes }
 }
 
 pub(crate) fn send_appended(response: AppendEntriesResponse<TypeConfig>) -> peer::Appended {

@@ -17,9 +17,9 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use quipu_protocol::environment::{BoxFuture, Clock};
-use quipu_protocol::peer::{Heartbeat, Refusal, Sleep, refusal as refused};
+use quipu_protocol::peer::{Heartbeat, Refusal, Retained, Sleep, refusal as refused};
 use quipu_protocol::{LogId, ReplicaId, Term};
-use quipu_storage::journal::ReplicaKey;
+use quipu_storage::journal::{LowSpace, ReplicaKey};
 use tokio::sync::watch;
 
 use crate::group::{ElectionState, Group, GroupStatus, MembershipChange};
@@ -27,6 +27,7 @@ use crate::machine::Machine;
 use crate::peers::bounds::UNKNOWN_GROUP_WAIT;
 use crate::peers::framing::convert::RaftSnapshot;
 use crate::peers::{POISONED, refusal};
+use crate::runtime::scope;
 use crate::types::{Member, TypeConfig, Vote};
 
 /// Interface of a local replica for its peers, whatever its state machine.
@@ -49,6 +50,12 @@ pub(crate) trait Endpoint: Send + Sync {
     fn on_heartbeat(&self, heartbeat: Heartbeat);
     /// Waits until the replica accepts commands, or knows another leader that is not lost.
     fn leader_known(&self) -> BoxFuture<'_, ()>;
+    /// The shortage of the replica's disk, if that is nearly full.
+    fn low_space(&self) -> Option<LowSpace>;
+    /// Data that the group still needs, for a follower whose disk is nearly full.
+    fn retained(&self) -> Option<Retained>;
+    /// Frees the data that the leader does not report as needed.
+    fn on_retained(&self, retained: Retained);
     /// Stamp for an answer to the leader.
     fn stamp(&self) -> u64;
     /// Status of the group, as the replica knows it.
@@ -76,6 +83,30 @@ fn refused_as_malformed<T: Send + 'static>(why: String) -> ReplyFuture<T> {
     Box::pin(std::future::ready(Err(why)))
 }
 
+/// Handles appends on a nearly full disk. They do not overlap, so that each one finds the space that
+/// the others have left. Ends once the disk has enough space for a pipeline again.
+fn append_while_space_lasts<M: Machine>(
+    group: &Group<M>,
+    requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
+) -> BoxStream<'static, Result<AppendEntriesResponse<TypeConfig>, String>> {
+    let (raft, gate) = (group.raft().clone(), Arc::clone(group.space_gate()));
+    let environment = group.environment().clone();
+    let answers = futures_util::stream::unfold(Some(requests), move |requests| {
+        let (raft, gate) = (raft.clone(), Arc::clone(&gate));
+        scope(&environment, async move {
+            let mut requests = requests?;
+            let request = requests.next().await?;
+            let answer = match gate.check::<M>(&request) {
+                Ok(()) => raft.append_entries(request).await.map_err(|error| error.to_string()),
+                Err(why) => Err(why),
+            };
+            let goes_on = answer.as_ref().is_ok_and(|it| it.is_success()) && gate.journal().low_space().is_some();
+            Some((answer, goes_on.then_some(requests)))
+        })
+    });
+    answers.boxed()
+}
+
 impl<M: Machine> Endpoint for Group<M> {
     fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> ReplyFuture<AppendEntriesResponse<TypeConfig>> {
         if let Err(why) = self.admission().check_append(&request) {
@@ -101,6 +132,11 @@ impl<M: Machine> Endpoint for Group<M> {
             }
             std::future::ready(admitted.is_ok())
         });
+        if self.low_space().is_some() {
+            return append_while_space_lasts(self, requests.boxed());
+        }
+        let journal = self.space_gate().journal().clone();
+        let requests = requests.take_while(move |_| std::future::ready(journal.low_space().is_none()));
         let answers = self.scope(async move { raft.stream_append(requests).boxed() });
         let answer = |answer| match answer {
             Ok(Ok(_)) => Ok(AppendEntriesResponse::Success),
@@ -159,6 +195,18 @@ impl<M: Machine> Endpoint for Group<M> {
 
     fn leader_known(&self) -> BoxFuture<'_, ()> {
         Box::pin(Self::leader_known(self))
+    }
+
+    fn low_space(&self) -> Option<LowSpace> {
+        self.space_gate().journal().low_space()
+    }
+
+    fn retained(&self) -> Option<Retained> {
+        self.state().still_needed()
+    }
+
+    fn on_retained(&self, retained: Retained) {
+        self.state().on_report(retained);
     }
 
     fn stamp(&self) -> u64 {

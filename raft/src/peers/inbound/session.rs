@@ -529,13 +529,21 @@ pub(crate) async fn answer_one(endpoint: &dyn Endpoint, kind: request::Kind) -> 
 async fn try_answer(endpoint: &dyn Endpoint, kind: request::Kind) -> Result<reply::Kind, Refusal> {
     let malformed = |error: convert::Unreadable| refusal(refused::Reason::Malformed, error.to_string());
     Ok(match kind {
-        request::Kind::Append(append) => {
-            let heartbeat = append.heartbeat;
+        request::Kind::Append(mut append) => {
+            let (heartbeat, retained) = (append.heartbeat, append.retained.take());
             let answer = endpoint.append(convert::receive_append(append).map_err(malformed)?).await.map_err(stopped)?;
             if let Some(heartbeat) = heartbeat {
                 endpoint.on_heartbeat(heartbeat);
             }
-            reply::Kind::Appended(peer::Appended { stamp: endpoint.stamp(), ..convert::send_appended(answer) })
+            if let Some(retained) = retained.filter(|_| answer.is_success()) {
+                endpoint.on_retained(retained);
+            }
+            let low_space = endpoint.low_space().map(convert::send_low_space);
+            reply::Kind::Appended(peer::Appended {
+                stamp: endpoint.stamp(),
+                low_space,
+                ..convert::send_appended(answer)
+            })
         }
         request::Kind::Vote(vote) => {
             let answer = endpoint.vote(convert::receive_vote(vote).map_err(malformed)?).await.map_err(stopped)?;

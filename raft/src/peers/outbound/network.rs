@@ -152,7 +152,8 @@ impl ReplicaLink {
         session: u64,
     ) -> impl Future<Output = Result<AppendReply, RpcError>> + Send + use<> {
         let heartbeat = self.heartbeat();
-        let append = peer::Append { heartbeat, ..convert::send_append(request, session) };
+        let append = peer::Append { heartbeat, retained: self.retained(), ..convert::send_append(request, session) };
+        let reports_space = (self.stream_kind == StreamKind::Control).then(|| (self.peers.space().clone(), self.node));
         let echo = Arc::clone(&self.echo);
         let reply = self.send(self.stream_kind, FlowKind::Append, request::Kind::Append(append));
         let failed = self.failed(RPCTypes::AppendEntries);
@@ -163,6 +164,9 @@ impl ReplicaLink {
                 Ok(reply::Kind::Appended(appended)) => {
                     if appended.stamp != 0 {
                         echo.store(appended.stamp, Ordering::Release);
+                    }
+                    if let Some((space, node)) = reports_space {
+                        space.record(node, appended.low_space.map(convert::receive_low_space));
                     }
                     let boot = appended.boot;
                     let response = convert::receive_appended(appended).map_err(|error| unreachable(&error))?;
@@ -187,6 +191,14 @@ impl ReplicaLink {
         }
         let local = self.peers.registry().get(self.group).filter(|local| local.replica == self.from)?;
         local.endpoint.heartbeat(echo)
+    }
+
+    /// Data that the group still needs, for a heartbeat to a node whose disk is nearly full.
+    fn retained(&self) -> Option<peer::Retained> {
+        if self.stream_kind != StreamKind::Control || self.peers.space().low_space(self.node).is_none() {
+            return None;
+        }
+        self.peers.registry().get(self.group).filter(|local| local.replica == self.from)?.endpoint.retained()
     }
 
     /// Requests a vote in `term`.

@@ -170,21 +170,23 @@ impl Peers {
         }
     }
 
-    /// Makes the replica `key` on `node` fetch and fsync `chunks`. Returns true if it has them all.
+    /// Makes the replica `key` on `node` fetch and fsync `chunks`. Returns true if it has them all, or
+    /// the shortage of its disk.
     pub(crate) async fn secure_chunks(
         &self,
         node: NodeId,
         key: ReplicaKey,
         chunks: secure_chunks_request::Chunks,
         deadline: Duration,
-    ) -> Result<bool, UnaryError> {
+    ) -> Result<Result<bool, quipu_protocol::peer::LowSpace>, UnaryError> {
         let address = self.address_of(node)?;
         let mut client = self.client(node, &address)?;
         let (group, replica) = (key.group.get(), key.replica.get());
         let request =
             SecureChunksRequest { from: Some(self.me()), to: node.get(), group, replica, chunks: Some(chunks) };
         let reply = self.within(&address, deadline, client.secure_chunks(request)).await?;
-        reply.refusal.map_or(Ok(reply.is_complete), |refusal| Err(self.refused(&address, refusal)))
+        let secured = reply.low_space.map_or(Ok(reply.is_complete), Err);
+        reply.refusal.map_or(Ok(secured), |refusal| Err(self.refused(&address, refusal)))
     }
 
     /// Ends the pauses of the links to `node`, which has just sent a message. Requests for votes

@@ -1,5 +1,6 @@
 //! `quipu status`: state of the nodes.
 
+mod disks;
 mod security;
 #[cfg(test)]
 mod tests;
@@ -11,11 +12,10 @@ use std::time::Duration;
 
 use clap::Args;
 use quipu_output::{self as output, Table, counted};
-use quipu_sdk::{
-    ByteCount, Client, ClusterStatus, DiskUsage, Environment, LowSpace, NodeId, NodeState, NodeStatus, TimeSpan,
-};
+use quipu_sdk::{Client, ClusterStatus, DiskUsage, Environment, LowSpace, NodeId, NodeState, NodeStatus, TimeSpan};
 use serde::Serialize;
 
+use self::disks::JsonDisk;
 use self::security::JsonSecurity;
 use super::failure::Failure;
 
@@ -31,7 +31,7 @@ const LARGE_HOLD_BYTES: u64 = 100_000_000;
 /// behind if it is negative.
 ///
 /// Lines below the table report nodes that cannot lead logs, trim logs or accept appends, and the
-/// logs and holds that fill a disk. They also report large logs that keep old records for longer
+/// logs, holds and other files that fill a disk. They also report large logs that keep old records for longer
 /// because a clock jumped, and until when.
 ///
 /// With TLS, the table also has the dates in UTC on which each node's certificate and that of its CA
@@ -41,6 +41,9 @@ pub(crate) struct StatusArguments {
     /// Print one line of JSON.
     #[arg(long)]
     json: bool,
+    /// Show what takes the space on the disk of each node.
+    #[arg(long, conflicts_with = "json")]
+    disks: bool,
 }
 
 pub(crate) async fn run(
@@ -61,6 +64,9 @@ pub(crate) async fn run(
     }
     for problem in problems(&status) {
         writeln!(output, "{problem}")?;
+    }
+    for line in status.nodes.iter().filter(|_| arguments.disks).flat_map(disks::account) {
+        writeln!(output, "{line}")?;
     }
     let leader = match status.catalog_leader {
         Some(node) => format!("node {node} leads the catalog"),
@@ -130,11 +136,9 @@ fn problems(status: &ClusterStatus) -> Vec<String> {
             let stalled = TimeSpan(stalled);
             problems.push(format!("node {} leads no log: its disk has completed no write for {stalled}", node.id));
         }
-        if let Some(LowSpace { free_bytes, needed_bytes }) = node.low_space {
-            let (free, needed) = (ByteCount(free_bytes), ByteCount(needed_bytes));
-            let why = format!("its disk has {free} free and needs {needed} (storage.low_space_bytes)");
-            problems.push(format!("node {} rejects appends: {why}", node.id));
-            problems.extend(node.largest_logs.iter().map(|usage| format!("  {usage}")));
+        if let Some(shortage) = disks::shortage(node) {
+            problems.push(shortage);
+            problems.extend(disks::details(node));
             named.extend(node.largest_logs.iter().map(|usage| &usage.log));
         }
     }
@@ -168,9 +172,12 @@ struct JsonNode<'a> {
     age_retention_held: bool,
     /// Null unless the node leads no log because its disk completes no write.
     disk_stalled_ms: Option<u64>,
-    /// Null unless the node rejects appends because its disk is full.
+    /// Null unless the node's disk is too full for appends.
     low_space: Option<JsonLowSpace>,
     largest_logs: Vec<JsonUsage<'a>>,
+    /// Absent if the node is down.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    disk: Option<JsonDisk>,
     /// Absent if the node uses no TLS, or is down.
     #[serde(skip_serializing_if = "Option::is_none")]
     security: Option<JsonSecurity>,
@@ -186,6 +193,7 @@ struct JsonLowSpace {
 struct JsonUsage<'a> {
     log: &'a str,
     bytes: u64,
+    checkpoint_bytes: u64,
     hold_cursor: Option<&'a str>,
     hold_until_ms: Option<i64>,
     /// Time when the oldest records are trimmed, if a jump of a clock delays that.
@@ -194,11 +202,12 @@ struct JsonUsage<'a> {
 
 impl<'a> From<&'a DiskUsage> for JsonUsage<'a> {
     fn from(usage: &'a DiskUsage) -> Self {
-        let DiskUsage { log, bytes, hold, delay } = usage;
+        let DiskUsage { log, bytes, checkpoint_bytes, hold, delay } = usage;
         let hold = hold.as_ref();
         Self {
             log,
             bytes: *bytes,
+            checkpoint_bytes: *checkpoint_bytes,
             hold_cursor: hold.map(|hold| hold.cursor.as_str()),
             hold_until_ms: hold.map(|hold| hold.until.get()),
             retention_delayed_until_ms: delay.map(|delay| delay.until.get()),
@@ -222,6 +231,7 @@ impl<'a> From<&'a ClusterStatus> for JsonStatus<'a> {
                 .low_space
                 .map(|LowSpace { free_bytes, needed_bytes }| JsonLowSpace { free_bytes, needed_bytes }),
             largest_logs: node.largest_logs.iter().map(Into::into).collect(),
+            disk: node.disk.map(Into::into),
             security: node.security.map(Into::into),
         });
         Self {

@@ -20,9 +20,16 @@ fn node(id: u64) -> NodeStatus {
         age_retention_held: false,
         disk_stalled: None,
         low_space: None,
+        disk: None,
         largest_logs: vec![
-            DiskUsage { log: "events".to_owned(), bytes: 251_000_000, hold: Some(hold), delay: None },
-            DiskUsage { log: "orders".to_owned(), bytes: 200_000_000, hold: None, delay: None },
+            DiskUsage {
+                log: "events".to_owned(),
+                bytes: 251_000_000,
+                checkpoint_bytes: 0,
+                hold: Some(hold),
+                delay: None,
+            },
+            DiskUsage { log: "orders".to_owned(), bytes: 200_000_000, checkpoint_bytes: 0, hold: None, delay: None },
         ],
         security: None,
     }
@@ -98,7 +105,7 @@ fn full_disk_is_explained_by_the_logs_and_holds_that_fill_it() {
     assert_eq!(
         problems_of([node(1), NodeStatus { low_space, ..node(2) }]),
         [
-            "node 2 rejects appends: its disk has 12 MB free and needs 536 MB (storage.low_space_bytes)",
+            "node 2 is too full for appends: its disk has 12 MB free and needs 536 MB (storage.low_space_bytes)",
             &format!("  {hold}"),
             "  orders has 200 MB",
         ]
@@ -127,7 +134,7 @@ fn clock_that_delays_retention_is_explained() {
 fn log_that_keeps_old_records_after_a_clock_jump_is_named() {
     let delay =
         RetentionDelay { uncounted: Duration::from_secs(29 * 86_400), until: Timestamp::new(1_800_178_200_000) };
-    let usage = DiskUsage { log: "orders".to_owned(), bytes: 7, hold: None, delay: Some(delay) };
+    let usage = DiskUsage { log: "orders".to_owned(), bytes: 7, checkpoint_bytes: 0, hold: None, delay: Some(delay) };
     assert_eq!(
         problems_of([NodeStatus { largest_logs: vec![usage], ..node(1) }]),
         [format!("orders: {delay}")],

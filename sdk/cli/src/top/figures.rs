@@ -198,6 +198,7 @@ pub(super) mod tests {
             disk_stalled: None,
             low_space: None,
             largest_logs: Vec::new(),
+            disk: None,
             security: None,
         }
     }

@@ -355,6 +355,8 @@ pub struct NodeReport {
     pub low_space: ::core::option::Option<LowSpace>,
     #[prost(message, repeated, tag = "81")]
     pub largest_logs: ::prost::alloc::vec::Vec<DiskUsage>,
+    #[prost(message, optional, tag = "82")]
+    pub disk: ::core::option::Option<DiskAccount>,
     /// Voters of those requested groups whose leader is on the node.
     #[prost(message, repeated, tag = "110")]
     pub voters: ::prost::alloc::vec::Vec<GroupVoters>,
@@ -439,6 +441,28 @@ pub struct DiskUsage {
     pub uncounted_ms: u64,
     #[prost(sint64, tag = "101")]
     pub trimmed_at: i64,
+    #[prost(uint64, tag = "5")]
+    pub checkpoint_bytes: u64,
+}
+/// See quipu.v1.DiskAccount.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiskAccount {
+    #[prost(uint64, tag = "1")]
+    pub records: u64,
+    #[prost(uint64, tag = "2")]
+    pub checkpoints: u64,
+    #[prost(uint64, tag = "3")]
+    pub reclaimable: u64,
+    #[prost(uint64, tag = "4")]
+    pub reserved: u64,
+    #[prost(uint64, tag = "5")]
+    pub metadata: u64,
+    #[prost(uint64, tag = "6")]
+    pub other_files: u64,
+    #[prost(uint64, optional, tag = "7")]
+    pub free: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "8")]
+    pub needed_for_uploads: u64,
 }
 /// Voters of a group, as reported by its leader.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -803,6 +827,9 @@ pub struct SecureChunksReply {
     pub is_complete: bool,
     #[prost(message, optional, tag = "2")]
     pub refusal: ::core::option::Option<Refusal>,
+    /// Set if its disk has no space for further chunks.
+    #[prost(message, optional, tag = "3")]
+    pub low_space: ::core::option::Option<LowSpace>,
 }
 /// See quipu.v1.HoldUsage.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -995,6 +1022,9 @@ pub struct Append {
     /// Set in heartbeats. The receiver computes its staleness from it.
     #[prost(message, optional, tag = "50")]
     pub heartbeat: ::core::option::Option<Heartbeat>,
+    /// Set in heartbeats to a node whose disk is nearly full.
+    #[prost(message, optional, tag = "60")]
+    pub retained: ::core::option::Option<Retained>,
 }
 /// State of the leader, from which a follower computes the maximum age of its own copy.
 /// Clocks of different nodes are not compared.
@@ -1010,6 +1040,20 @@ pub struct Heartbeat {
     /// End of the log, as applied by the sender.
     #[prost(uint64, tag = "3")]
     pub end: u64,
+}
+/// Data that a log still needs, as applied by its leader. A follower without space for the
+/// entries up to there frees everything else.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Retained {
+    /// Index of the last applied entry.
+    #[prost(uint64, tag = "1")]
+    pub applied: u64,
+    /// The log's start.
+    #[prost(uint64, tag = "2")]
+    pub start: u64,
+    /// An encoded quipu.stored.v1.LogState with only the start, the end and the checkpoints.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub checkpoints: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Entry {
@@ -1027,6 +1071,9 @@ pub struct Appended {
     /// heartbeat repeats.
     #[prost(uint64, tag = "50")]
     pub stamp: u64,
+    /// Set in answers to heartbeats while the receiver's disk is nearly full.
+    #[prost(message, optional, tag = "51")]
+    pub low_space: ::core::option::Option<LowSpace>,
     /// The receiver's Introduction.boot.
     #[prost(uint64, tag = "90")]
     pub boot: u64,

@@ -295,8 +295,8 @@ pub struct OutcomeUnknown {}
 /// was changed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Unavailable {}
-/// The leader's disk is nearly full. Nothing was changed. The same append is accepted once
-/// there is free space again.
+/// The disk of `node` is nearly full: it leads the log, or a majority needs it. Nothing was
+/// changed. The same append is accepted once there is free space again.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NoSpace {
     #[prost(uint64, tag = "1")]
@@ -520,6 +520,8 @@ pub mod checkpoint_refused {
         OtherUpload = 6,
         /// Exclusive BeginUpload: the id belongs to a checkpoint that is recent enough.
         NotNeeded = 7,
+        /// The leader or a majority has no disk space for its chunks. The upload has ended.
+        NoSpace = 8,
     }
     impl Reason {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -536,6 +538,7 @@ pub mod checkpoint_refused {
                 Self::NotCommitted => "REASON_NOT_COMMITTED",
                 Self::OtherUpload => "REASON_OTHER_UPLOAD",
                 Self::NotNeeded => "REASON_NOT_NEEDED",
+                Self::NoSpace => "REASON_NO_SPACE",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -549,6 +552,7 @@ pub mod checkpoint_refused {
                 "REASON_NOT_COMMITTED" => Some(Self::NotCommitted),
                 "REASON_OTHER_UPLOAD" => Some(Self::OtherUpload),
                 "REASON_NOT_NEEDED" => Some(Self::NotNeeded),
+                "REASON_NO_SPACE" => Some(Self::NoSpace),
                 _ => None,
             }
         }
@@ -6860,12 +6864,15 @@ pub struct NodeStatus {
     /// 0 below 2000. The node leads no log meanwhile.
     #[prost(uint64, tag = "90")]
     pub disk_stalled_ms: u64,
-    /// Set while the logs that it leads reject appends for lack of disk space.
+    /// Set while its disk is too full for appends.
     #[prost(message, optional, tag = "80")]
     pub low_space: ::core::option::Option<LowSpace>,
     /// Logs that use the most space on its disk, the largest first; at most 3.
     #[prost(message, repeated, tag = "81")]
     pub largest_logs: ::prost::alloc::vec::Vec<DiskUsage>,
+    /// Use of its file system. Unset if the node is down.
+    #[prost(message, optional, tag = "82")]
+    pub disk: ::core::option::Option<DiskAccount>,
     /// Unset if the node does not use TLS, or is down.
     #[prost(message, optional, tag = "120")]
     pub security: ::core::option::Option<NodeSecurity>,
@@ -6962,6 +6969,38 @@ pub struct DiskUsage {
     pub uncounted_ms: u64,
     #[prost(sint64, tag = "101")]
     pub trimmed_at: i64,
+    /// Bytes of the chunks of its checkpoints and uploads.
+    #[prost(uint64, tag = "5")]
+    pub checkpoint_bytes: u64,
+}
+/// Use of a node's file system, in bytes. The first seven fields add up to its size.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiskAccount {
+    /// Batches that logs retain.
+    #[prost(uint64, tag = "1")]
+    pub records: u64,
+    /// Chunks of checkpoints and uploads.
+    #[prost(uint64, tag = "2")]
+    pub checkpoints: u64,
+    /// The rest of the written journal: trimmed and deleted records, padding, and entries
+    /// without records.
+    #[prost(uint64, tag = "3")]
+    pub reclaimable: u64,
+    /// Files that are allocated ahead of their use.
+    #[prost(uint64, tag = "4")]
+    pub reserved: u64,
+    /// The metadata store.
+    #[prost(uint64, tag = "5")]
+    pub metadata: u64,
+    /// Files of other programs, and space that the file system keeps for itself.
+    #[prost(uint64, tag = "6")]
+    pub other_files: u64,
+    /// Unset if the file system reports no size.
+    #[prost(uint64, optional, tag = "7")]
+    pub free: ::core::option::Option<u64>,
+    /// Free bytes below which the node stores no chunks.
+    #[prost(uint64, tag = "8")]
+    pub needed_for_uploads: u64,
 }
 /// Counters of a node's journal since the node's process started.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

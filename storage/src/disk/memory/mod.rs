@@ -542,6 +542,21 @@ impl Disk for MemoryDisk {
         Ok(state.faults.limit_bytes.map_or(u64::MAX, |limit| limit.saturating_sub(size)))
     }
 
+    fn total_bytes(&self) -> io::Result<Option<u64>> {
+        let state = self.state();
+        state.check_power()?;
+        Ok(state.faults.limit_bytes)
+    }
+
+    fn bytes_below(&self, path: &str) -> io::Result<u64> {
+        check_path(path)?;
+        let state = self.state();
+        state.check_power()?;
+        let is_below = |file: &String| path.is_empty() || file == path || file.starts_with(&format!("{path}/"));
+        let length = |file: String| Ok(state.image.file(state.image.find(&file)?).bytes().len() as u64);
+        state.image.list_files().into_iter().filter(is_below).map(length).sum()
+    }
+
     fn sync_directory(&self, path: &str) -> io::Result<()> {
         check_path(path)?;
         let mut state = self.state();

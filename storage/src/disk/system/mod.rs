@@ -136,6 +136,24 @@ impl SystemDisk {
     }
 }
 
+/// Free and total bytes of the file system with `root`. `None` if it reports no size, as some
+/// network and FUSE file systems do.
+fn space_of(root: &Path) -> io::Result<Option<(u64, u64)>> {
+    let space = rustix::fs::statvfs(root).map_err(|error| failed("measure the free space of", "", error.into()))?;
+    // `f_bavail` counts the blocks for unprivileged processes, in units of the fragment size.
+    let [free, total] = [space.f_bavail, space.f_blocks].map(|blocks| blocks.saturating_mul(space.f_frsize));
+    Ok((total > 0).then_some((free, total)))
+}
+
+/// See [`Disk::bytes_below`]. Files may be removed meanwhile.
+fn bytes_below(path: &Path) -> io::Result<u64> {
+    let measured = fs::symlink_metadata(path).and_then(|metadata| match metadata.is_dir() {
+        true => fs::read_dir(path)?.map(|entry| bytes_below(&entry?.path())).sum(),
+        false => Ok(metadata.len()),
+    });
+    measured.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(0) } else { Err(error) })
+}
+
 impl Disk for SystemDisk {
     fn open(&self, path: &str, access: Access) -> io::Result<FileId> {
         check_file_path(path)?;
@@ -211,10 +229,16 @@ impl Disk for SystemDisk {
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        let free =
-            rustix::fs::statvfs(&self.root).map_err(|error| failed("measure the free space of", "", error.into()))?;
-        // Blocks available to unprivileged processes, in units of the fragment size.
-        Ok(free.f_bavail.saturating_mul(free.f_frsize))
+        Ok(space_of(&self.root)?.map_or(u64::MAX, |(free, _)| free))
+    }
+
+    fn total_bytes(&self) -> io::Result<Option<u64>> {
+        Ok(space_of(&self.root)?.map(|(_, total)| total))
+    }
+
+    fn bytes_below(&self, path: &str) -> io::Result<u64> {
+        check_path(path)?;
+        bytes_below(&self.absolute(path)).map_err(|error| failed("measure", path, error))
     }
 
     fn sync_directory(&self, path: &str) -> io::Result<()> {

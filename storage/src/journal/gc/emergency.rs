@@ -15,8 +15,9 @@
 //! to relocated ones, whose new location is kept in memory.
 //!
 //! # Invariants
-//! - Each round frees at least a quarter of a segment and 1/16 of the bytes that it
-//!   reclaims, and leaves an eighth of a segment for small writes.
+//! - Each round leaves an eighth of a segment for small writes. It is a step towards a
+//!   segment up to which at least a quarter of a segment is freed, and either 1/16 of the
+//!   reclaimed bytes or all the missing space.
 //! - A reclaimed segment holds nothing that recovery needs after a crash: all its live
 //!   data is in a later segment, followed by a mark.
 
@@ -26,12 +27,16 @@ use quipu_protocol::point;
 
 use crate::journal::Shared;
 use crate::journal::index;
+use crate::journal::manifest::Segment;
 use crate::journal::write::committer::Event;
 use crate::journal::write::packing::Packing;
 use crate::kv::KvError;
 
 /// Bytes of frames that are examined in one step.
 const LOOK_BYTES: u64 = 4 << 20;
+
+/// Number of index rows that are read at once.
+const ROWS: usize = 1024;
 
 /// Maximum amount of live data that one round relocates, in segments.
 const MAX_RELOCATED_SEGMENTS: u64 = 16;
@@ -68,6 +73,9 @@ impl Shared {
         state.emergency_gc_queued = false;
         let (low, writing) = (state.low_space.is_some(), state.is_writing());
         drop(state);
+        if low && self.kv.has_failed() {
+            self.make_space_for_index();
+        }
         if !writing || self.background().index_behind {
             return;
         }
@@ -143,7 +151,7 @@ impl Shared {
         let missing = low.map_or(0, |low| low.bound.saturating_sub(low.free));
         let (mut written, mut freed) = (0, 0);
         let (mut fitting, mut best) = (None, None);
-        for segment in candidates {
+        for segment in &candidates {
             let state_bytes = state_bytes.in_segment(segment.id);
             let Some(live_bytes) = self.pack(segment.id, state_bytes, &mut packing)? else { break };
             (written, freed) = (packing.reached() - start, freed + segment.bytes);
@@ -163,9 +171,56 @@ impl Shared {
                 }
             }
         }
+        if best.is_none() && fitting.is_some() {
+            best = self.end_of_dead_entries(&candidates, missing)?;
+        }
         let through = fitting.zip(best).map(|(fitting, best)| best.min(fitting));
         tracing::debug!(segments, written, freed, ?through, "estimated gain of an emergency collection");
         Ok(through)
+    }
+
+    /// The segment up to which dead entries take the `missing` bytes, or are worth their
+    /// round. Any number of segments with live data may lie before them: each round moves
+    /// some of those to the end of the journal.
+    fn end_of_dead_entries(&self, candidates: &[Segment], missing: u64) -> Result<Option<u64>, KvError> {
+        let (mut gained, mut freed) = (0, 0);
+        for segment in candidates {
+            let dead_bytes = self.dead_entry_bytes(segment.id)?;
+            freed += segment.bytes;
+            if dead_bytes >= segment.bytes / WORTH {
+                gained += dead_bytes;
+                if gained >= self.config.segment_bytes / 4 && gained >= missing.min(freed / WORTH) {
+                    return Ok(Some(segment.id));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Size of the dead entries in segment `id`, in bytes. Examines its frames only if a
+    /// purge or a retirement has reached it.
+    fn dead_entry_bytes(&self, id: u64) -> Result<u64, KvError> {
+        let usage = self.background().gc.live_bytes.usage(id);
+        let (mut after, mut is_reached) = (None, false);
+        while !is_reached {
+            let page = index::sealed_in(self.kv.as_ref(), id, after, ROWS)?;
+            let state = self.lock();
+            is_reached = page.iter().any(|(key, first, _)| {
+                state
+                    .replicas
+                    .get(key)
+                    .is_none_or(|it| it.is_retired() || it.purged().is_some_and(|it| it.index >= *first))
+            });
+            after = page.last().map(|(key, ..)| *key);
+            if page.len() < ROWS {
+                break;
+            }
+        }
+        let live_bytes = match is_reached {
+            true => self.pack(id, 0, &mut Packing::from(0, self.config.segment_bytes))?,
+            false => Some(usage.live_bytes),
+        };
+        Ok(live_bytes.map_or(0, |live_bytes| usage.entry_bytes.saturating_sub(live_bytes)))
     }
 
     /// Adds the live data of segment `id` to `packing`, as relocation would write it,

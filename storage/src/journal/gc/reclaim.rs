@@ -69,6 +69,7 @@ impl Shared {
     }
 
     pub(in crate::journal) fn reclaim(self: &Arc<Self>, old: Segment) -> io::Result<()> {
+        self.make_space_for_manifest();
         let mut background = self.background();
         let mut shortened = background.manifest.clone();
         shortened.segments.retain(|segment| segment.id != old.id);
@@ -78,7 +79,7 @@ impl Shared {
         let mut state = self.lock();
         state.segments.remove(&old.id);
         state.counters.recycled_segments += 1;
-        let spares = state.committer.spares();
+        let (spares, lacks_spare) = (state.committer.spares(), self.lacks_spare(&state));
         // On a nearly full disk no file is kept for reuse.
         let is_tight = state.low_space.is_some() || !self.has_space_for(&background, old.bytes);
         let recycled = if is_tight { 0 } else { self.config.recycled_segments };
@@ -90,7 +91,7 @@ impl Shared {
         }
         drop(background);
         let kept = self.config.spare_segments + recycled;
-        if spares < kept && old.bytes == self.config.segment_bytes {
+        if (lacks_spare || spares < kept) && old.bytes == self.config.segment_bytes {
             let file = self.reuse(old)?;
             point!("segment-recycled");
             self.spare_ready(file);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::model::Script;
 use super::rig::{Memory, TestJournal, entries, entry, id, key, low, tiny, vote};
 use crate::disk::Lane;
-use crate::journal::{JournalConfig, JournalError};
+use crate::journal::{JournalConfig, JournalError, Urgency};
 
 const SEGMENT_BYTES: u64 = 32 * 1024;
 
@@ -362,5 +362,51 @@ fn repeated_emergency_gc_loses_nothing() {
             }
         }
         assert!(recycled > 60, "seed {seed}: only {recycled} segments were reclaimed");
+    }
+}
+
+#[test]
+fn deletion_frees_space_behind_any_number_of_live_segments() {
+    let memory = Memory::new(3);
+    let (journal, _) = memory.open(config());
+    // About 40 segments of the log that stays, and 4 of the other one.
+    for (log, count) in [(2, 640), (1, 64)] {
+        (0..count).for_each(|index| journal.append(key(log), vec![entry(1, index, ENTRY_BYTES)]).wait().unwrap());
+    }
+    memory.disk.limit_bytes(Some(memory.disk.size() + LOW_SPACE_BYTES + SHARED_BYTES - 1));
+    journal.0.check_space().unwrap();
+    assert_ne!(journal.0.low_space(), None);
+    journal.retire(key(1)).wait().unwrap();
+    for _ in 0..10 {
+        look(&memory, &journal);
+    }
+    assert_eq!(journal.0.low_space(), None);
+    assert_eq!(journal.read_all(key(2)).unwrap(), entries(1, 0..640, ENTRY_BYTES));
+}
+
+#[test]
+fn deletion_frees_space_although_another_program_has_left_no_byte() {
+    // However full the open segment is.
+    for more in 0..16 {
+        let memory = Memory::new(3);
+        let (journal, _) = memory.open(JournalConfig { allocates_reserve: true, ..config() });
+        for (log, count) in [(2, 60), (1, 160 + more)] {
+            (0..count).for_each(|index| journal.append(key(log), vec![entry(1, index, ENTRY_BYTES)]).wait().unwrap());
+        }
+        journal.0.check_space().unwrap();
+        memory.disk.limit_bytes(Some(memory.disk.size()));
+        journal.0.check_space().unwrap();
+        // The leader of another node sends as much as the journal accepts.
+        let has_room = |_: &u64| journal.0.has_room(&[ENTRY_BYTES as u64], Urgency::CanWait);
+        for index in (0..).take_while(has_room) {
+            journal.append(key(4), vec![entry(1, index, ENTRY_BYTES)]).wait().unwrap();
+        }
+        assert!(journal.0.has_room(&[ENTRY_BYTES as u64], Urgency::BlocksTrims));
+        journal.retire(key(1)).wait().unwrap();
+        for _ in 0..3 {
+            look(&memory, &journal);
+        }
+        assert_eq!(journal.0.low_space(), None, "{more} more");
+        assert_eq!(journal.read_all(key(2)).unwrap(), entries(1, 0..60, ENTRY_BYTES));
     }
 }

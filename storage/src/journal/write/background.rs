@@ -44,25 +44,32 @@ impl Shared {
     /// start an attempt by [`retry_spare`](Self::retry_spare).
     pub(in crate::journal) fn wants_spare(&self, state: &JournalState) -> bool {
         let starved = state.committer.is_starved();
-        let wanted = starved || state.committer.spares() < self.config.spare_segments;
+        let wanted = starved || self.lacks_spare(state);
         let is_tight = state.no_space.is_some() || state.low_space.is_some();
         let due = !is_tight || starved;
         let writing = state.committer.stopped().is_none() && !state.committer.is_closed();
         wanted && due && writing && !state.preparing
     }
 
+    /// Returns whether fewer segments are prepared than the configuration wants.
+    pub(in crate::journal) fn lacks_spare(&self, state: &JournalState) -> bool {
+        let lacks_room = self.config.allocates_reserve && state.committer.available() < self.config.prepared_room();
+        lacks_room || state.committer.spares() < self.config.spare_segments
+    }
+
     pub(in crate::journal) fn prepare_spare(self: &Arc<Self>) {
         let state = self.lock();
-        let (spares, starved) = (state.committer.spares(), state.committer.is_starved());
+        let (lacks_spare, starved) = (self.lacks_spare(&state), state.committer.is_starved());
         // An entry, or data from an older configuration, may need a longer one.
         let least = if starved { state.committer.least_segment() } else { 0 };
         drop(state);
         let bytes = self.config.segment_bytes.max(least);
         // A reclaimed segment may have become a spare meanwhile.
-        let wanted = starved || spares < self.config.spare_segments;
+        let wanted = starved || lacks_spare;
         let prepared = if wanted { self.may_prepare_segment(starved, bytes) } else { Ok(false) };
         match prepared.and_then(|has_space| has_space.then(|| self.prepare_segment(bytes)).transpose()) {
             Ok(Some(file)) => {
+                self.note_low_space();
                 let mut state = self.lock();
                 state.preparing = false;
                 state.counters.created_segments += 1;
@@ -219,6 +226,7 @@ impl Shared {
     /// Adds one segment's rows and makes them durable. May be repeated.
     fn index_segment(self: &Arc<Self>, sealed: &SealedSegment) -> Result<(), KvError> {
         let SealedSegment { indexed, replicas, .. } = sealed;
+        self.make_space_for_index();
         let mut background = self.background();
         if background.manifest.seal(indexed.segment, indexed.end)
             && let Err(error) = background.manifest.write(self.disk.as_ref())

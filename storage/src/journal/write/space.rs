@@ -2,10 +2,12 @@
 //!
 //! On a full file system any write may fail: of a segment, of the metadata, of another
 //! program. The journal stops growing before that: below the low-space mark no segment is
-//! prepared ahead, and appends are refused. Accepted writes, replication from leaders on
-//! other nodes and garbage collection continue in the prepared segments. They may use
-//! three quarters of the space below the mark, a segment at a time, if nothing can
-//! continue without it.
+//! prepared ahead, and appends are refused. Accepted writes and garbage collection continue
+//! in the prepared segments. They may use three quarters of the space below the mark, a
+//! segment at a time, if nothing can continue without it.
+//!
+//! Records from leaders on other nodes have to leave the room that garbage collection needs.
+//! Otherwise no trim could free any space.
 
 use std::io;
 use std::sync::Arc;
@@ -13,6 +15,7 @@ use std::sync::Arc;
 use quipu_protocol::point;
 
 use crate::journal::Shared;
+use crate::journal::format::segment_for;
 
 /// The free space is below the required minimum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +28,67 @@ pub struct LowSpace {
     pub bound: u64,
 }
 
+/// Importance of entries for a journal whose disk is nearly full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    /// They have to leave the room for garbage collection.
+    CanWait,
+    /// No trim can follow without them. They have to leave only the room for small writes.
+    BlocksTrims,
+}
+
+/// Disk space of a journal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct JournalBytes {
+    /// Bytes of segments that were written to, live or dead.
+    pub written: u64,
+    /// Bytes of segments that were not, and of the reserve files.
+    pub reserved: u64,
+}
+
 impl Shared {
+    /// See [`Journal::has_room`](crate::journal::Journal::has_room).
+    pub(in crate::journal) fn has_room(&self, lengths: &[u64], urgency: Urgency) -> bool {
+        let (state, segment_bytes) = (self.lock(), self.config.segment_bytes);
+        let Some(low) = state.low_space else { return true };
+        if lengths.iter().any(|length| segment_for(*length) > segment_bytes) {
+            return false;
+        }
+        let kept = match urgency {
+            Urgency::CanWait => self.config.room_for_gc(),
+            Urgency::BlocksTrims => segment_bytes / 8,
+        };
+        let further = if state.no_space.is_some() { 0 } else { self.reserve(low) };
+        let mut packing = state.committer.packing();
+        for length in lengths {
+            if !packing.add(*length) {
+                packing.roll(segment_bytes);
+                packing.add(*length);
+            }
+        }
+        let unused = (state.committer.spares() as u64 + further).checked_sub(packing.segments());
+        unused.is_some_and(|unused| unused.saturating_mul(segment_bytes).saturating_add(packing.left()) >= kept)
+    }
+
+    /// See [`Journal::bytes`](crate::journal::Journal::bytes).
+    pub(in crate::journal) fn bytes(&self) -> io::Result<JournalBytes> {
+        let files = self.reserve_file_bytes()?;
+        let state = self.lock();
+        let (all, unused) = (state.segments.values().map(|it| it.bytes).sum::<u64>(), state.committer.available());
+        Ok(JournalBytes { written: all.saturating_sub(unused), reserved: unused + files })
+    }
+
+    /// Records at once if the segment that was just prepared has left too little space. Until
+    /// the next check, appends would use the room for garbage collection.
+    pub(in crate::journal) fn note_low_space(&self) {
+        let bound = self.space_bound();
+        let Some(free) = self.disk.free_bytes().ok().filter(|free| *free < bound) else { return };
+        let low = LowSpace { free, bound };
+        if self.lock().low_space.replace(low).is_none() {
+            report_low_space(low);
+        }
+    }
+
     /// See [`Journal::check_space`](crate::journal::Journal::check_space).
     pub(in crate::journal) fn check_space(self: &Arc<Self>) -> io::Result<()> {
         // Until these succeed, no segment is reclaimed.
@@ -35,10 +98,12 @@ impl Shared {
         let (free, bound) = (self.disk.free_bytes()?, self.space_bound());
         let mut state = self.lock();
         // There may be free space, but no prepared segment yet.
-        let low = (free < bound || state.no_space.is_some()).then_some(LowSpace { free, bound });
+        // A file system without a size is known to be full only by that.
+        let known = if free == u64::MAX { 0 } else { free };
+        let low = (free < bound || state.no_space.is_some()).then_some(LowSpace { free: known, bound });
         let before = std::mem::replace(&mut state.low_space, low);
         // A round that was too large before may be possible now.
-        state.may_free |= before.is_some_and(|before| free > before.free);
+        state.may_free |= before.is_some_and(|before| known > before.free);
         let makes_room = low.is_some() && !std::mem::replace(&mut state.emergency_gc_queued, true);
         drop(state);
         if makes_room {
@@ -54,6 +119,7 @@ impl Shared {
             }
             _ => {}
         }
+        self.restore_reserve_files(free);
         // Prepares a segment for refused writes, without waiting for their next attempt.
         if self.check_reserve(free).is_ok() {
             self.retry_spare();

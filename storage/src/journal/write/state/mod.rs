@@ -121,6 +121,8 @@ pub(in crate::journal) struct JournalState {
     /// Reason why the last attempt to prepare a segment failed.
     pub(in crate::journal) no_space: Option<Arc<str>>,
     pub(in crate::journal) low_space: Option<LowSpace>,
+    /// True if the reserve files exist, or a task creates them.
+    pub(in crate::journal) has_reserve_files: bool,
     /// True if an emergency round may be worthwhile: since the last one was considered,
     /// entries were purged, a replica was retired or repaired, or the journal was opened.
     pub(in crate::journal) may_free: bool,
@@ -176,6 +178,7 @@ impl JournalState {
             awaits_reads: false,
             no_space: None,
             low_space: None,
+            has_reserve_files: false,
             may_free: true,
             emergency_gc_queued: false,
             progress: Progress::default(),

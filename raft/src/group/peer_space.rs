@@ -1,0 +1,73 @@
+//! Free space on the disks of peers, as their answers to heartbeats report it.
+//!
+//! A trim is an entry behind all earlier appends, and a majority has to store them first. So a
+//! leader refuses appends while the voters with space are no majority.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quipu_protocol::environment::Clock;
+use quipu_protocol::{NodeId, ReplicaId};
+use quipu_storage::journal::LowSpace;
+
+use super::{Membership, POISONED};
+
+/// The last report of each peer. Clones share them.
+#[derive(Clone)]
+pub struct PeerSpace(Arc<Reports>);
+
+struct Reports {
+    clock: Arc<dyn Clock>,
+    /// Age up to which a report shows that its node answers.
+    max_age: Duration,
+    last: Mutex<BTreeMap<NodeId, (Duration, Option<LowSpace>)>>,
+    /// True if any of them reports low space. Each append reads it.
+    is_any_low: AtomicBool,
+}
+
+impl fmt::Debug for PeerSpace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("PeerSpace").field(&self.0.last).finish()
+    }
+}
+
+impl PeerSpace {
+    pub(crate) fn new(clock: Arc<dyn Clock>, max_age: Duration) -> Self {
+        Self(Arc::new(Reports { clock, max_age, last: Mutex::default(), is_any_low: AtomicBool::new(false) }))
+    }
+
+    pub(crate) fn record(&self, node: NodeId, low: Option<LowSpace>) {
+        let mut last = self.0.last.lock().expect(POISONED);
+        last.insert(node, (self.0.clock.monotonic(), low));
+        self.0.is_any_low.store(last.values().any(|(_, low)| low.is_some()), Ordering::Relaxed);
+    }
+
+    /// The shortage in the last report of `node`, however old that is.
+    pub(crate) fn low_space(&self, node: NodeId) -> Option<LowSpace> {
+        self.is_any_low().then(|| self.0.last.lock().expect(POISONED).get(&node)?.1).flatten()
+    }
+
+    /// True if `node` has lately reported enough space.
+    pub(crate) fn has_space(&self, node: NodeId) -> bool {
+        let (now, last) = (self.0.clock.monotonic(), self.0.last.lock().expect(POISONED));
+        last.get(&node).is_some_and(|(at, low)| low.is_none() && now.saturating_sub(*at) < self.0.max_age)
+    }
+
+    pub(crate) fn is_any_low(&self) -> bool {
+        self.0.is_any_low.load(Ordering::Relaxed)
+    }
+
+    /// A follower that lacks space, if `leader` has no majority without those that do.
+    pub(crate) fn needed_follower(&self, membership: &Membership, leader: ReplicaId) -> Option<(NodeId, LowSpace)> {
+        membership.voters.iter().find_map(|voters| {
+            let followers = voters.iter().filter(|voter| **voter != leader);
+            let mut nodes = followers.filter_map(|voter| membership.replicas.get(voter).copied());
+            let able =
+                nodes.clone().filter(|node| self.has_space(*node)).count() + usize::from(voters.contains(&leader));
+            nodes.find_map(|node| Some((node, self.low_space(node)?))).filter(|_| able <= voters.len() / 2)
+        })
+    }
+}

@@ -1,0 +1,62 @@
+//! The part of `quipu status` that shows what takes the space on a node's disk.
+
+use quipu_sdk::{ByteCount, DiskAccount, LowSpace, NodeStatus};
+use serde::Serialize;
+
+/// Returns a line if the node's disk is too full for appends or for checkpoints.
+pub(super) fn shortage(node: &NodeStatus) -> Option<String> {
+    let (what, free, needed) = match (node.low_space, node.disk) {
+        (Some(LowSpace { free_bytes, needed_bytes }), _) => ("appends", free_bytes, needed_bytes),
+        (None, Some(DiskAccount { free: Some(free), needed_for_uploads, .. })) if free < needed_for_uploads => {
+            ("checkpoints", free, needed_for_uploads)
+        }
+        _ => return None,
+    };
+    let why =
+        format!("its disk has {} free and needs {} (storage.low_space_bytes)", ByteCount(free), ByteCount(needed));
+    Some(format!("node {} is too full for {what}: {why}", node.id))
+}
+
+/// Returns indented lines with the use of the node's file system, and with its largest logs.
+pub(super) fn details(node: &NodeStatus) -> impl Iterator<Item = String> {
+    let logs = node.largest_logs.iter().map(|usage| format!("  {usage}"));
+    node.disk.iter().map(|account| format!("  {account}")).chain(logs)
+}
+
+/// Returns the lines of `--disks`, unless the node's shortage has shown them.
+pub(super) fn account(node: &NodeStatus) -> Vec<String> {
+    if node.disk.is_none() || shortage(node).is_some() {
+        return Vec::new();
+    }
+    std::iter::once(format!("the disk of node {}:", node.id)).chain(details(node)).collect()
+}
+
+/// All numbers are bytes.
+#[derive(Serialize)]
+pub(super) struct JsonDisk {
+    records: u64,
+    checkpoints: u64,
+    reclaimable: u64,
+    reserved: u64,
+    metadata: u64,
+    other_files: u64,
+    /// Null if the file system reports no size.
+    free: Option<u64>,
+    needed_for_uploads: u64,
+}
+
+impl From<DiskAccount> for JsonDisk {
+    fn from(account: DiskAccount) -> Self {
+        let DiskAccount {
+            records,
+            checkpoints,
+            reclaimable,
+            reserved,
+            metadata,
+            other_files,
+            free,
+            needed_for_uploads,
+        } = account;
+        Self { records, checkpoints, reclaimable, reserved, metadata, other_files, free, needed_for_uploads }
+    }
+}
