@@ -58,6 +58,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("a-bystander-is-served", "Meanwhile, each append of another client to another log takes at most 2 s."),
     ("idle-logs-sleep", "Once there are no more requests, all logs without retention fall asleep and stay so."),
     ("tasks-end", "Once there are no more requests, a node has only the tasks of its replicas and peers."),
+    ("full-disks-heal", "Whichever disks are full, a trim or a deletion frees them, and all replicas catch up."),
     ("equal-states", "Replicas that have applied the same entries have the same state, byte for byte."),
     // Of the clients' calls and the final contents of the replicas.
     ("created-log-exists", "A log exists once its creation was acknowledged."),

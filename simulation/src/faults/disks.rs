@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use quipu_protocol::NodeId;
 use quipu_storage::MemoryDisk;
-use quipu_storage::journal::JournalConfig;
 
 use super::{CopyStatus, Draw, Kind, OldCopy, Strike, Undo};
 use crate::environment::kv::{Access, Failing};
@@ -42,7 +41,7 @@ impl Run<'_> {
                 let node = draw.one(&up)?;
                 let disk = self.cluster.nodes[&node].disk();
                 // In half of the cases, the reserve of the low-space mark is left.
-                let kept = JournalConfig::default().low_space_bytes;
+                let kept = self.low_space_bytes();
                 let (left, details) = if draw.below(2) == 0 { (0, "no file grows") } else { (kept, "nearly full") };
                 disk.limit_bytes(Some(disk.size() + left));
                 Some(Strike::on([node], details).undone_by(Undo::RestoreSpace(node)))

@@ -13,7 +13,7 @@ use quipu_sdk::{
 };
 use tokio::sync::mpsc;
 
-use super::followers;
+use super::{followers, full_disks};
 use crate::checkers::access::AuditLog;
 use crate::checkers::wal::StoredWal;
 use crate::cluster::Cluster;
@@ -31,7 +31,7 @@ const NUMBER: u64 = 0;
 /// Node number for the copy of a deleted log.
 const NOBODY: u64 = 0;
 /// Time after which a failed call is repeated.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum number of times that an incomplete copy is read again.
 const MAX_ATTEMPTS: u32 = 20;
 
@@ -58,6 +58,8 @@ pub(super) enum JudgeTask {
     PrepareBurst(BurstPlan),
     /// Use all of them at once.
     Burst(BurstPlan),
+    /// Fill disks, or free them.
+    FullDisks(full_disks::Task),
 }
 
 /// Results of tasks.
@@ -167,6 +169,10 @@ async fn execute(context: &Context, question: JudgeTask) -> JudgeResult {
             JudgeResult::Done
         }
         JudgeTask::Burst(plan) => JudgeResult::LongestAppend(Box::pin(burst::run(context, plan)).await),
+        JudgeTask::FullDisks(task) => {
+            Box::pin(full_disks::execute(context, task)).await;
+            JudgeResult::Done
+        }
         JudgeTask::Copies => JudgeResult::Copies(all_copies(context).await),
         JudgeTask::Wal => loop {
             if let Some(stored) = Box::pin(wal::read(context)).await {

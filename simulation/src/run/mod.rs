@@ -17,6 +17,7 @@ mod checkpoints;
 mod ends;
 mod failover;
 mod followers;
+mod full_disks;
 mod judge;
 mod observations;
 mod sleep;
@@ -176,6 +177,7 @@ impl<'a> Run<'a> {
             revocation_limit: scenario.revocation_limit(),
             has_exact_clocks: scenario.has_exact_clocks(),
             loses_copies: scenario.loses_copies(),
+            fills_disks: scenario.faults.iter().any(|fault| fault.kind == crate::faults::Kind::DiskFull),
             contact_first: scenario.has_another_cluster(),
         };
         for (number, plan) in (1..).zip(&scenario.clients) {
@@ -370,6 +372,7 @@ impl<'a> Run<'a> {
             Some(plan) => self.check_burst(plan),
             None => self.check_failover(),
         }
+        self.check_full_disks();
     }
 
     /// Checks that a reader at a log's end soon gets the next record, if nothing is wrong.

@@ -53,6 +53,7 @@ impl Scenario {
             breaks: None,
             secured: false,
             burst: Some(burst),
+            full_disks: None,
         }
     }
 }

@@ -6,6 +6,7 @@
 
 mod burst;
 mod clients;
+mod full_disks;
 mod security;
 mod specials;
 mod wal;
@@ -22,6 +23,7 @@ use crate::faults::Kind;
 pub use burst::BurstPlan;
 use clients::client;
 pub use clients::{ClientPlan, Job, ReplicaPlan, WalPlan};
+pub use full_disks::{FullDisksPlan, Remedy};
 pub(crate) use security::OVERLAP_MS;
 
 /// Input of a run.
@@ -50,6 +52,9 @@ pub struct Scenario {
     /// Overload at the end of the run.
     #[serde(default)]
     pub burst: Option<BurstPlan>,
+    /// Disks that fill up at the end of the run.
+    #[serde(default)]
+    pub full_disks: Option<FullDisksPlan>,
 }
 
 /// Work and breaks of all clients, in turn.
@@ -161,30 +166,43 @@ impl Scenario {
         if chance.random_range(0..4) == 0 {
             settings.insert("journal.staged_bytes".to_owned(), (64 << 10) * chance.random_range(1..=8));
         }
-        Self { seed, nodes, logs, settings, timing, clients, faults, breaks: None, secured: false, burst: None }
-            .with_rot()
-            .with_copies_to_spare()
-            .with_trims()
-            .with_disks_that_fill()
-            .with_retention()
-            .with_recreated_logs()
-            .with_primaries()
-            .with_late_appends()
-            .with_cursors()
-            .with_reader_groups()
-            .with_branches()
-            .with_barriers()
-            .with_holds()
-            .with_addresses_that_pass()
-            .with_suspensions()
-            .with_failing_metadata()
-            .with_a_lone_fault()
-            .with_sleep()
-            .with_checkpoints()
-            .with_replicas()
-            .with_security()
-            .with_wal()
-            .or_burst()
+        Self {
+            seed,
+            nodes,
+            logs,
+            settings,
+            timing,
+            clients,
+            faults,
+            breaks: None,
+            secured: false,
+            burst: None,
+            full_disks: None,
+        }
+        .with_rot()
+        .with_copies_to_spare()
+        .with_trims()
+        .with_disks_that_fill()
+        .with_retention()
+        .with_recreated_logs()
+        .with_primaries()
+        .with_late_appends()
+        .with_cursors()
+        .with_reader_groups()
+        .with_branches()
+        .with_barriers()
+        .with_holds()
+        .with_addresses_that_pass()
+        .with_suspensions()
+        .with_failing_metadata()
+        .with_a_lone_fault()
+        .with_sleep()
+        .with_checkpoints()
+        .with_replicas()
+        .with_security()
+        .with_wal()
+        .with_full_disks()
+        .or_burst()
     }
 
     /// Numbers of the clients that compete for a leadership.

@@ -104,6 +104,8 @@ pub(crate) struct Shared {
     pub(crate) has_exact_clocks: bool,
     /// True if faults may destroy the copies of a node.
     pub(crate) loses_copies: bool,
+    /// True if faults may fill a disk.
+    pub(crate) fills_disks: bool,
     /// True if clients have to reach their cluster before anything strikes: where addresses pass to
     /// another one, the first contact decides.
     pub(crate) contact_first: bool,

@@ -73,6 +73,11 @@ impl RecreatedLogs {
     pub(crate) const fn gone(&self) -> &BTreeSet<LogId> {
         &self.gone
     }
+
+    /// Records the deletion of another log.
+    pub(crate) fn add_gone(&mut self, log: LogId) {
+        self.gone.insert(log);
+    }
 }
 
 /// Returns true if the history uses this name for a log that does not last.

@@ -307,6 +307,10 @@ impl Program<'_> {
         let shared = &self.context.shared;
         let has_cause = match error {
             ReplicaError::Closed => true,
+            // A leader ends the uploads that a full disk has no space for.
+            ReplicaError::Checkpoint(CheckpointError::NoSpace { .. } | CheckpointError::Gone { .. }) => {
+                shared.fills_disks
+            }
             ReplicaError::Checkpoint(CheckpointError::ChunkMissing { .. }) => shared.loses_copies,
             ReplicaError::Resync(ResyncError::Read(ReadError::Request(error)))
             | ReplicaError::Log(LogError::Request(error))
