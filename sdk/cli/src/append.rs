@@ -12,6 +12,7 @@
 //! input can be continued from that line.
 
 use std::collections::VecDeque;
+use std::ffi::OsString;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -28,6 +29,7 @@ use tokio::io::{AsyncBufRead, AsyncRead, BufReader};
 
 use super::decode::{KeySeparator, LineDecoder, LineFormat};
 use super::failure::Failure;
+use super::input;
 use super::lines::{LineError, Lines};
 use super::signals::Signals;
 use crate::log_argument::{self, LogArgument};
@@ -48,6 +50,9 @@ const MAX_WAITING: usize = 100_000;
 /// If a line is rejected, the command ends with exit code 1: all earlier lines are stored, and no
 /// later one. The error names the line to continue from.
 ///
+/// The same happens if the file changes while it is read, or if COMMAND fails. An unfinished last line
+/// is not stored then. A pipe does not show that its writer has failed.
+///
 /// If a record is not acknowledged within --timeout, the command ends with exit code 3: the record
 /// is stored once or not at all. The error names the lines with an unknown outcome.
 #[derive(Debug, Args)]
@@ -58,13 +63,17 @@ Examples:
   tail -F /var/log/syslog | quipu append syslog
   echo 'customer-7=paid' | quipu append payments --key-separator =
   quipu read orders --format json | quipu append copy --format json
-  echo 'state 7' | quipu append accounts --epoch 3 --expect-end 6")]
+  echo 'state 7' | quipu append accounts --epoch 3 --expect-end 6
+  quipu append accounts --expect-end 7 -- ./transfers.sh")]
 pub(crate) struct AppendArguments {
     #[arg(help = log_argument::HELP)]
     name: String,
     /// File to read; - is standard input.
     #[arg(long, value_name = "FILE", default_value = "-")]
     file: PathBuf,
+    /// A program and its arguments. Its standard output is the input.
+    #[arg(last = true, conflicts_with = "file")]
+    command: Vec<OsString>,
     /// Format of the lines.
     #[arg(long, value_enum, value_name = "FORMAT", default_value_t)]
     format: LineFormat,
@@ -78,7 +87,7 @@ pub(crate) struct AppendArguments {
     batch_records: u32,
     /// Append only if the log ends at this offset. All lines form one batch, which is stored as a
     /// whole or not at all. If the log ends elsewhere, the error names its end. Ctrl-C before the
-    /// end of the input appends nothing. Default: append at any end.
+    /// end of the input appends nothing. An empty input is an error. Default: append at any end.
     #[arg(long, value_name = "OFFSET")]
     expect_end: Option<u64>,
     /// Append under this writer epoch, which quipu writer acquire prints: a number from 1. Appends
@@ -110,14 +119,8 @@ pub(crate) async fn run(arguments: AppendArguments, timeout: Option<Duration>, c
     };
     let producer = client.producer(&log, config)?;
     let batching = Batching { expect_end: arguments.expect_end.map(Offset::new), max_records: arguments.batch_records };
-    let progress = if arguments.file.as_os_str() == "-" {
-        append(tokio::io::stdin(), decoder, &producer, batching).await?
-    } else {
-        let opened = tokio::fs::File::open(&arguments.file).await;
-        let file =
-            opened.map_err(|error| Failure::system(format_args!("read {}", arguments.file.display()), &error))?;
-        append(file, decoder, &producer, batching).await?
-    };
+    let input = input::Input::open(Some(&arguments.file), &arguments.command).await?;
+    let progress = append(input, decoder, &producer, batching).await?;
 
     let (first, end) = match progress.first {
         Some(first) => (first, progress.end),
@@ -304,7 +307,7 @@ async fn append_at(
         gathered = gather(input, max_records) => gathered?,
     };
     if records.is_empty() {
-        return Ok(Progress::default());
+        return Err(Failure::Refused("--expect-end needs at least one line, and the input is empty".to_owned()));
     }
     let range = tokio::select! {
         biased;

@@ -1,5 +1,6 @@
 //! `quipu checkpoint`: puts, gets, lists and deletes the checkpoints of a log, and aborts uploads.
 
+use std::ffi::OsString;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -7,10 +8,10 @@ use clap::{Args, Subcommand};
 use quipu_output::{self as output, Table};
 use quipu_sdk::{ByteCount, Checkpoint, CheckpointError, CheckpointId, CheckpointUpload, Client, Digest, Offset};
 use serde::Serialize;
-use tokio::fs::File;
-use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::io::AsyncReadExt as _;
 
 use crate::failure::Failure;
+use crate::input::Input;
 use crate::log_argument::{self, LogArgument};
 use crate::state_file::Partial;
 use crate::{hold, report, transfer_bar};
@@ -25,25 +26,34 @@ pub(crate) enum CheckpointCommand {
     Abort(AbortArguments),
 }
 
-/// Store a file as a checkpoint.
+/// Store a file, or the output of a command, as a checkpoint.
 ///
 /// Sends only the parts that the log's other checkpoints do not have. An interrupted put continues
 /// if it is repeated within 10 minutes. The checkpoint exists once a majority of the replicas has
 /// fsynced all of it. The log keeps the records from its offset on, and deletes the checkpoints
 /// beyond its --keep-checkpoints.
+///
+/// Nothing is stored if the state is empty, if the file changes while it is read, or if COMMAND
+/// fails. A pipe does not show that its writer has failed: use COMMAND instead.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   quipu checkpoint put orders --offset 1200 state.db
-  tar -c data | quipu checkpoint put orders --offset 1200")]
+  quipu checkpoint put orders --offset 1200 -- tar -c data")]
 pub(crate) struct PutArguments {
     #[arg(help = log_argument::HELP)]
     log: String,
-    /// The file. Default: standard input, up to its end, even if its writer has failed.
+    /// The file. Default: standard input.
     file: Option<PathBuf>,
+    /// A program and its arguments. Its standard output is the state, if it exits with 0.
+    #[arg(last = true, conflicts_with = "file")]
+    command: Vec<OsString>,
     /// Offset of the first record that the state does not include.
     #[arg(long)]
     offset: u64,
+    /// Accept a state of 0 bytes.
+    #[arg(long)]
+    allow_empty: bool,
     /// Print one line of JSON.
     #[arg(long)]
     json: bool,
@@ -135,22 +145,13 @@ impl CheckpointCommand {
 
 async fn put(arguments: PutArguments, client: &Client) -> Result<(), Failure> {
     let log: LogArgument = arguments.log.parse()?;
-    let name = arguments.file.as_deref().unwrap_or(Path::new("standard input"));
-    let unreadable = |error: &std::io::Error| Failure::system(format_args!("read {}", name.display()), error);
-    let (input, total): (Box<dyn AsyncRead + Unpin>, _) = match &arguments.file {
-        None => (Box::new(tokio::io::stdin()), None),
-        Some(path) => {
-            let file = File::open(path).await.map_err(|error| unreadable(&error))?;
-            let total = file.metadata().await.ok().filter(std::fs::Metadata::is_file).map(|it| it.len());
-            (Box::new(file), total)
-        }
-    };
+    // The upload holds the records from the offset on, also while a command computes the state.
     let mut upload = client.checkpoints(&log).upload(Offset::new(arguments.offset)).await?;
-    match copy(input, total, &mut upload).await {
-        Err(CheckpointError::Io(error)) => {
+    match copy(&arguments, &mut upload).await {
+        Err(failure @ Failure::Refused(_)) => {
             // Otherwise it expires.
             let _ = upload.abort().await;
-            return Err(unreadable(&error));
+            return Err(failure.context("no checkpoint was stored"));
         }
         copied => copied?,
     }
@@ -166,17 +167,26 @@ async fn put(arguments: PutArguments, client: &Client) -> Result<(), Failure> {
     )?)
 }
 
-async fn copy(
-    mut input: impl AsyncRead + Unpin,
-    total: Option<u64>,
-    upload: &mut CheckpointUpload,
-) -> Result<(), CheckpointError> {
-    let (bar, mut buffer) = (transfer_bar::measuring("checkpoint", total), vec![0; 1 << 20]);
-    while let length @ 1.. = input.read(&mut buffer).await? {
-        upload.write(&buffer[..length]).await?;
-        bar.inc(length as u64);
+/// Writes the input to `upload`. Fails unless the input is whole.
+async fn copy(arguments: &PutArguments, upload: &mut CheckpointUpload) -> Result<(), Failure> {
+    let mut input = Input::open(arguments.file.as_deref(), &arguments.command).await?;
+    let (bar, mut buffer) = (transfer_bar::measuring("checkpoint", input.size()), vec![0; 1 << 20]);
+    let mut is_empty = true;
+    loop {
+        match input.read(&mut buffer).await {
+            Ok(0) if is_empty && !arguments.allow_empty => {
+                let advice = "check its source, or pass --allow-empty if the state has no bytes";
+                return Err(Failure::Refused(format!("{} is empty: {advice}", input.name)));
+            }
+            Ok(0) => return Ok(()),
+            Ok(length) => {
+                is_empty = false;
+                upload.write(&buffer[..length]).await?;
+                bar.inc(length as u64);
+            }
+            Err(error) => return Err(Failure::system(format_args!("read {}", input.name), &error)),
+        }
     }
-    Ok(())
 }
 
 async fn get(arguments: GetArguments, client: &Client) -> Result<(), Failure> {

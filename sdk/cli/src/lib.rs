@@ -20,6 +20,7 @@ mod decode;
 pub mod failure;
 mod group;
 mod hold;
+mod input;
 pub mod lines;
 mod log;
 mod log_argument;

@@ -8,9 +8,12 @@
 //! An interrupted download leaves `FILE.partial`, and the next one continues there.
 
 use std::io::{self, ErrorKind, SeekFrom};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use quipu_sdk::{CheckpointDownload, CheckpointError};
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
 use tokio::fs::{self, File};
 use tokio::io::{AsyncSeekExt as _, AsyncWriteExt as _};
 
@@ -22,10 +25,17 @@ pub(crate) struct Partial {
 }
 
 impl Partial {
-    /// Opens the partial file of `target`, with what it has.
+    /// Opens and locks the partial file of `target`, with what it has.
     async fn open(target: &Path) -> io::Result<Self> {
         let path = partial_path(target);
         let file = File::options().read(true).write(true).create(true).truncate(false).open(&path).await?;
+        // Two downloads would mix their chunks. A file system without locks cannot prevent that.
+        let is_taken = flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK);
+        // The other one may also have renamed this file just before the lock.
+        let named = unless_missing(fs::metadata(&path).await)?.map(|it| it.ino());
+        if is_taken || named != Some(file.metadata().await?.ino()) {
+            return Err(io::Error::other(format!("another download writes {}: wait for its end", path.display())));
+        }
         Ok(Self { file, path, target: target.to_owned() })
     }
 

@@ -20,6 +20,7 @@ mod durability;
 mod failover;
 mod full_disks;
 mod groups;
+mod inputs;
 mod leadership;
 mod moved_address;
 mod network;

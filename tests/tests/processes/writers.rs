@@ -61,7 +61,7 @@ async fn lines_are_appended_at_the_expected_end_or_not_at_all() {
     append("0").input("a\nb\n").succeeds().await.prints("appended 2 records at 0..2\n");
     append("0").input("c\n").is_refused().await.complains_of("the log ends at 2, and not at 0");
     append("3").input("c\n").is_refused().await.complains_of("the log ends at 2, and not at 3");
-    append("2").input("").succeeds().await.prints("appended 0 records at 2..2\n");
+    append("2").input("").is_refused().await.complains_of("the input is empty");
     append("2").input("c\n").succeeds().await.prints("appended 1 record at 2..3\n");
     // All lines have to fit into one batch.
     let small = cluster.quipu(["append", "accounts", "--expect-end", "3", "--batch-records", "1"]);

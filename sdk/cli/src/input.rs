@@ -1,0 +1,103 @@
+//! The input of a command: a file, standard input, or the output of another program.
+//!
+//! An input ends without an error only if it is whole, as far as that can be known. A file must not
+//! change while it is read, and a program must exit with 0. A pipe does not show if its writer has failed.
+
+use std::ffi::OsString;
+use std::fs::Metadata;
+use std::io;
+use std::os::fd::AsFd;
+use std::path::Path;
+use std::pin::Pin;
+use std::process::{ExitStatus, Stdio};
+use std::task::{Context, Poll, ready};
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio::process::Command;
+
+use crate::failure::Failure;
+
+/// Bytes from one source.
+pub(crate) struct Input {
+    /// The source, for messages.
+    pub(crate) name: String,
+    bytes: Box<dyn AsyncRead + Unpin + Send>,
+    check: Check,
+}
+
+/// Evidence that an input is whole.
+enum Check {
+    None,
+    /// A regular file, and its metadata before the first read.
+    Unchanged(std::fs::File, Box<Metadata>),
+    /// The end of a program.
+    Succeeds(BoxFuture<'static, io::Result<ExitStatus>>),
+}
+
+impl Input {
+    /// Starts `command` if it is not empty. Otherwise opens `file`; none or `-` is standard input.
+    pub(crate) async fn open(file: Option<&Path>, command: &[OsString]) -> Result<Self, Failure> {
+        if let Some((program, arguments)) = command.split_first() {
+            let name = format!("the output of {}", program.display());
+            let child = Command::new(program).args(arguments).stdout(Stdio::piped()).kill_on_drop(true).spawn();
+            let mut child = child.map_err(|error| Failure::system(format_args!("run {}", program.display()), &error))?;
+            let bytes = Box::new(child.stdout.take().expect("its output is a pipe"));
+            return Ok(Self { name, bytes, check: Check::Succeeds(async move { child.wait().await }.boxed()) });
+        }
+        let file = file.filter(|path| path.as_os_str() != "-");
+        let name = file.map_or("standard input".to_owned(), |path| path.display().to_string());
+        let opened = async {
+            let Some(path) = file else {
+                return Ok((Check::of(&io::stdin())?, Box::new(tokio::io::stdin()) as _));
+            };
+            let file = tokio::fs::File::open(path).await?;
+            io::Result::Ok((Check::of(&file)?, Box::new(file) as Box<dyn AsyncRead + Unpin + Send>))
+        };
+        let (check, bytes) = opened.await.map_err(|error| Failure::system(format_args!("read {name}"), &error))?;
+        Ok(Self { name, bytes, check })
+    }
+
+    /// Size in bytes, if it is a regular file.
+    pub(crate) fn size(&self) -> Option<u64> {
+        if let Check::Unchanged(_, before) = &self.check { Some(before.len()) } else { None }
+    }
+}
+
+impl Check {
+    fn of(source: &impl AsFd) -> io::Result<Self> {
+        let file = std::fs::File::from(source.as_fd().try_clone_to_owned()?);
+        let before = file.metadata()?;
+        Ok(if before.is_file() { Self::Unchanged(file, Box::new(before)) } else { Self::None })
+    }
+
+    /// Checks the source after a read.
+    fn poll(&mut self, cx: &mut Context<'_>, is_at_end: bool) -> Poll<io::Result<()>> {
+        let problem = match self {
+            Self::Unchanged(file, before) => {
+                let now = file.metadata()?;
+                ((now.len(), now.modified()?) != (before.len(), before.modified()?)).then(|| {
+                    let (before, now) = (before.len(), now.len());
+                    format!("the file has changed while it was read ({before} bytes at first, {now} now): use a copy")
+                })
+            }
+            Self::Succeeds(exit) if is_at_end => {
+                let status = ready!(exit.poll_unpin(cx));
+                *self = Self::None;
+                Some(status?).filter(|status| !status.success()).map(|status| format!("the command has failed ({status})"))
+            }
+            Self::None | Self::Succeeds(_) => None,
+        };
+        Poll::Ready(problem.map_or(Ok(()), |problem| Err(io::Error::other(problem))))
+    }
+}
+
+impl AsyncRead for Input {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let (before, has_space) = (buffer.filled().len(), buffer.remaining() > 0);
+        ready!(Pin::new(&mut self.bytes).poll_read(cx, buffer))?;
+        let checked = ready!(self.check.poll(cx, has_space && buffer.filled().len() == before));
+        Poll::Ready(checked.inspect_err(|_| buffer.set_filled(before)))
+    }
+}
