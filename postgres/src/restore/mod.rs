@@ -18,7 +18,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{self, Path, PathBuf};
 
-use quipu_sdk::CheckpointId;
+use quipu_sdk::{CheckpointError, CheckpointId};
 use tokio::fs::{self, File};
 use tokio::io::AsyncWriteExt as _;
 
@@ -44,8 +44,10 @@ pub struct RestoreConfig {
 }
 
 /// Unpacks a backup and prepares its recovery. Returns that backup. Does not start the server.
+///
+/// If a backup is damaged on all replicas, it uses the next one that fits the target.
 pub async fn restore(log: &WalLog, config: &RestoreConfig) -> Result<BackupInfo, RestoreError> {
-    let backups = backup::list(log).await?;
+    let mut backups = backup::list(log).await?;
     let (end, description) = log.describe().await.map_err(BackupError::from)?;
     if let Target::Lsn(target) = config.recovery.target
         && target >= end.position.lsn
@@ -53,9 +55,31 @@ pub async fn restore(log: &WalLog, config: &RestoreConfig) -> Result<BackupInfo,
     {
         return Err(RestoreError::BeyondEnd { target, end: end.position });
     }
-    let backup = config.recovery.target.choose(backups, &description.history, config.backup)?;
-    let layout = Layout::new(config, &backup.tablespaces)?;
-    let reader = backup::open(log, &backup).await?;
+    let choose =
+        |backups: &[BackupInfo]| config.recovery.target.choose(backups.to_vec(), &description.history, config.backup);
+    let mut backup = choose(&backups)?;
+    loop {
+        let layout = Layout::new(config, &backup.tablespaces)?;
+        match restore_from(log, &backup, &layout, config).await {
+            Err(error @ RestoreError::Backup(BackupError::Checkpoint(CheckpointError::ChunkMissing { .. }))) => {
+                backups.retain(|other| other.id != backup.id);
+                let Ok(other) = choose(&backups) else { return Err(error) };
+                tracing::warn!("{error}: restoring backup {} instead", other.id);
+                layout.clear().await?;
+                backup = other;
+            }
+            restored => return restored.map(|()| backup),
+        }
+    }
+}
+
+async fn restore_from(
+    log: &WalLog,
+    backup: &BackupInfo,
+    layout: &Layout,
+    config: &RestoreConfig,
+) -> Result<(), RestoreError> {
+    let reader = backup::open(log, backup).await?;
 
     let mut unpacker = Unpacker::default();
     layout.create(&mut unpacker).await?;
@@ -70,8 +94,7 @@ pub async fn restore(log: &WalLog, config: &RestoreConfig) -> Result<BackupInfo,
 
     let control = layout.data.join(CONTROL_FILE);
     fs::rename(layout.data.join(PENDING_CONTROL_FILE), &control).await.map_err(at(&control))?;
-    sync(&layout.data.join("global")).await?;
-    Ok(backup)
+    sync(&layout.data.join("global")).await
 }
 
 /// The absolute directories of a restore.
@@ -114,6 +137,24 @@ impl Layout {
         for directory in directories() {
             unpacker.create_directory(directory).await?;
             fs::set_permissions(directory, Permissions::from_mode(0o700)).await.map_err(at(directory))?;
+        }
+        Ok(())
+    }
+
+    /// Removes the files of an unfinished restore. [`create`](Self::create) has found no others.
+    async fn clear(&self) -> Result<(), RestoreError> {
+        for directory in self.linked.values().chain([&self.data]) {
+            let cleared = async {
+                let mut entries = fs::read_dir(directory).await?;
+                while let Some(entry) = entries.next_entry().await? {
+                    match entry.file_type().await?.is_dir() {
+                        true => fs::remove_dir_all(entry.path()).await?,
+                        false => fs::remove_file(entry.path()).await?,
+                    }
+                }
+                Ok(())
+            };
+            cleared.await.map_err(at(directory))?;
         }
         Ok(())
     }

@@ -200,7 +200,7 @@ async fn get(arguments: GetArguments, client: &Client) -> Result<(), Failure> {
     let (mut download, bar) =
         (checkpoints.download(checkpoint), transfer_bar::measuring("checkpoint", Some(checkpoint.bytes)));
     let Some(path) = &arguments.file else {
-        while let Some(chunk) = download.next().await? {
+        while let Some(chunk) = download.next().await.map_err(of_download)? {
             std::io::stdout().write_all(&chunk)?;
             bar.inc(chunk.len() as u64);
         }
@@ -287,6 +287,16 @@ pub(crate) fn describe(checkpoint: &Checkpoint) -> String {
 pub(crate) fn of_file(path: &Path, error: CheckpointError) -> Failure {
     match error {
         CheckpointError::Io(error) => Failure::system(format_args!("write {}", path.display()), &*error),
+        error => of_download(error),
+    }
+}
+
+/// An older checkpoint has another offset, so that only the user can choose it.
+fn of_download(error: CheckpointError) -> Failure {
+    match error {
+        CheckpointError::ChunkMissing { .. } => {
+            Failure::Refused(format!("{error}: choose another one of quipu checkpoint list with --id"))
+        }
         error => error.into(),
     }
 }

@@ -42,7 +42,8 @@ impl Input {
         if let Some((program, arguments)) = command.split_first() {
             let name = format!("the output of {}", program.display());
             let child = Command::new(program).args(arguments).stdout(Stdio::piped()).kill_on_drop(true).spawn();
-            let mut child = child.map_err(|error| Failure::system(format_args!("run {}", program.display()), &error))?;
+            let mut child =
+                child.map_err(|error| Failure::system(format_args!("run {}", program.display()), &error))?;
             let bytes = Box::new(child.stdout.take().expect("its output is a pipe"));
             return Ok(Self { name, bytes, check: Check::Succeeds(async move { child.wait().await }.boxed()) });
         }
@@ -85,7 +86,9 @@ impl Check {
             Self::Succeeds(exit) if is_at_end => {
                 let status = ready!(exit.poll_unpin(cx));
                 *self = Self::None;
-                Some(status?).filter(|status| !status.success()).map(|status| format!("the command has failed ({status})"))
+                Some(status?)
+                    .filter(|status| !status.success())
+                    .map(|status| format!("the command has failed ({status})"))
             }
             Self::None | Self::Succeeds(_) => None,
         };

@@ -28,8 +28,9 @@ pub(crate) async fn run(client: &Client, log: &LogName, directory: &Path) -> Res
             Ok(Some(ResyncEvent::Checkpoint(mut download))) => {
                 match restore(&mut download, saved.clone(), &mut session, &bar).await {
                     Ok(state) => index = Index::decode(state)?,
-                    // The session goes on with the newest checkpoint.
-                    Err(error) if error.is_retryable() || matches!(error, CheckpointError::Gone { .. }) => {}
+                    // The session goes on with the newest checkpoint that is not damaged.
+                    Err(CheckpointError::Gone { .. } | CheckpointError::ChunkMissing { .. }) => {}
+                    Err(error) if error.is_retryable() => {}
                     Err(error) => return Err(error.into()),
                 }
             }

@@ -52,6 +52,8 @@ pub(crate) struct Transfer {
     pub(crate) began_micros: AtomicU64,
     /// True once the caller has seen the end of the state.
     pub(crate) is_complete: AtomicBool,
+    /// True once a chunk was requested that no replica has.
+    pub(crate) is_damaged: AtomicBool,
 }
 
 impl CheckpointDownload {
@@ -245,7 +247,11 @@ impl CheckpointDownload {
         let request = v1::ReadChunkRequest { log: log.to_string(), log_id, checkpoint, hash: hash_bytes, session };
         let call = |channel| async { CheckpointsClient::new(channel).read_chunk(request.clone()).await };
         let answer = cluster.call(Target::Follower(log.clone()), call).await;
-        let answer = answer.map_err(|error| CheckpointError::of_harmless(log, error))?;
+        let answer = answer.map_err(|error| CheckpointError::of_harmless(log, error));
+        if matches!(answer, Err(CheckpointError::ChunkMissing { .. })) {
+            self.transfer.is_damaged.store(true, Ordering::Relaxed);
+        }
+        let answer = answer?;
         self.transfer.received.fetch_add(answer.value.data.len() as u64, Ordering::Relaxed);
         Some(answer.value.data).filter(|data| Digest::of(data) == hash).and_then(accept).ok_or_else(|| {
             let violation = format!("the data of chunk {hash} do not match its hash or its list");

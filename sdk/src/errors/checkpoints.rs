@@ -49,7 +49,8 @@ operation_error! {
         /// The log has as many checkpoints with higher offsets as it keeps.
         #[error("the log keeps only checkpoints with higher offsets: see its keep_checkpoints")]
         Superseded,
-        /// No replica has an intact copy of one of its chunks. Upload it again.
+        /// No replica has an intact copy of one of its chunks. Upload it again. A resync session
+        /// continues without this checkpoint.
         #[error("no replica has an intact copy of a chunk of checkpoint {id}")]
         ChunkMissing {
             /// Its id.
@@ -131,6 +132,16 @@ pub enum ResyncError {
     /// checkpoint any more. Discard the state, and begin without a position.
     #[error("the checkpoint was deleted while it was read, and the log has no other one")]
     CheckpointGone,
+    /// The state needs a checkpoint, and each one that would serve has a chunk that no replica has. The
+    /// next call tries them again.
+    #[error(
+        "checkpoint {id} is damaged on all replicas, and no other one can replace it: store a new checkpoint, or delete \
+         this one if the log has all its records"
+    )]
+    CheckpointDamaged {
+        /// Id of the newest one.
+        id: CheckpointId,
+    },
     /// A read has failed.
     #[error(transparent)]
     Read(#[from] ReadError),

@@ -34,9 +34,9 @@ const OWN_PAUSE: Duration = Duration::from_millis(50);
 /// Time after which a reader is replaced that does not deliver records which are known to exist: its
 /// node may be silent. It doubles, since the records may be large.
 const FIRST_PATIENCE: Duration = Duration::from_millis(250);
-/// Number of downloads in a row that may miss a chunk. A checkpoint may lose them just before its
-/// deletion is known.
-const MAX_INCOMPLETE_DOWNLOADS: u32 = 5;
+/// Number of times that damaged checkpoints are tried again, if the log has no other one. An upload
+/// may restore their chunks.
+const MAX_RETRIES_OF_DAMAGED: u32 = 5;
 
 /// The task that keeps a state up to date.
 pub(super) struct Follower<M: StateMachine> {
@@ -96,7 +96,7 @@ impl<M: StateMachine> Follower<M> {
     }
 
     async fn catch_up(&mut self, mut session: ResyncSession) -> Result<(), ReplicaError> {
-        let mut incomplete_downloads = 0;
+        let mut retries = 0;
         loop {
             self.shared.report_resync(&mut session);
             let (mut records, mut event) = (Records::default(), Some(session.next().await));
@@ -111,15 +111,13 @@ impl<M: StateMachine> Follower<M> {
                 Some(Ok(Some(ResyncEvent::Checkpoint(mut download)))) => {
                     match self.applier.restore(&mut download, || self.shared.report_resync(&mut session)).await {
                         Ok(()) => continue,
-                        Err(ReplicaError::Checkpoint(CheckpointError::Gone { .. })) => incomplete_downloads = 0,
-                        Err(ReplicaError::Checkpoint(CheckpointError::ChunkMissing { .. }))
-                            if incomplete_downloads < MAX_INCOMPLETE_DOWNLOADS =>
-                        {
-                            incomplete_downloads += 1;
-                        }
+                        Err(ReplicaError::Checkpoint(CheckpointError::Gone { .. })) => retries = 0,
+                        // The session continues with another checkpoint.
+                        Err(ReplicaError::Checkpoint(CheckpointError::ChunkMissing { .. })) => {}
                         Err(error) => return Err(error),
                     }
                 }
+                Some(Err(ResyncError::CheckpointDamaged { .. })) if retries < MAX_RETRIES_OF_DAMAGED => retries += 1,
                 Some(Err(error)) if error.is_retryable() => {}
                 Some(Err(error)) => return Err(error.into()),
             }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quipu_protocol::{LogName, Offset, SessionName, point, v1};
+use quipu_protocol::{CheckpointId, LogName, Offset, SessionName, point, v1};
 
 use crate::checkpoints::Transfer;
 use crate::{
@@ -51,7 +51,8 @@ impl ResyncConfig {
 /// The next step of a state.
 pub enum ResyncEvent {
     /// Replace the state by this checkpoint. If the download is dropped before its end, the next event
-    /// is a checkpoint again.
+    /// is a checkpoint again: after [`ChunkMissing`](crate::CheckpointError::ChunkMissing) an older one,
+    /// which may also be older than the state.
     Checkpoint(Box<CheckpointDownload>),
     /// Apply this record. It follows the last one, or the checkpoint, without a gap.
     Record(ReadRecord),
@@ -97,6 +98,8 @@ pub struct ResyncSession {
     origin: Origin,
     /// The last record that was returned since.
     last: Option<ReadRecord>,
+    /// Checkpoints with a chunk that no replica has.
+    damaged: Vec<CheckpointId>,
     /// Bytes of the plan's checkpoint that were received.
     checkpoint_bytes: u64,
     /// Time of the first request for data of the plan.
@@ -119,7 +122,7 @@ impl Client {
     /// empty one.
     ///
     /// ```no_run
-    /// # use quipu_sdk::{Client, LogName, ResyncConfig, ResyncEvent, ResyncPosition};
+    /// # use quipu_sdk::{CheckpointError, Client, LogName, ResyncConfig, ResyncEvent, ResyncPosition};
     /// # async fn example(client: &Client, log: &LogName, saved: Option<ResyncPosition>) -> Result<(), Box<dyn std::error::Error>> {
     /// let mut state = Vec::new();
     /// let mut session = client.resync(log, saved, ResyncConfig::new("cache-1".parse()?)).await?;
@@ -127,7 +130,11 @@ impl Client {
     ///     match event {
     ///         ResyncEvent::Checkpoint(mut download) => {
     ///             state.clear();
-    ///             download.write_to(&mut state).await?;
+    ///             match download.write_to(&mut state).await {
+    ///                 // The next event is another checkpoint.
+    ///                 Err(CheckpointError::Gone { .. } | CheckpointError::ChunkMissing { .. }) => {}
+    ///                 written => written?,
+    ///             }
     ///         }
     ///         ResyncEvent::Record(record) => state.extend(record.value.unwrap_or_default()),
     ///         ResyncEvent::CaughtUp => println!("live at {:?}", session.position()),
@@ -147,7 +154,7 @@ impl Client {
     ) -> Result<ResyncSession, ResyncError> {
         let (log, origin) = (log.into(), position.map_or(Origin::Empty, Origin::At));
         Ok(ResyncSession {
-            plan: plan::make(self, log, origin).await?,
+            plan: plan::make(self, log, origin, &[]).await?,
             client: self.clone(),
             log: log.name().clone(),
             config,
@@ -155,6 +162,7 @@ impl Client {
             step: Step::Begin,
             origin,
             last: None,
+            damaged: Vec::new(),
             checkpoint_bytes: 0,
             began: None,
             speed: Speed::default(),
@@ -198,7 +206,7 @@ impl ResyncSession {
                     self.origin = Origin::At(self.first());
                     self.begin_records();
                 }
-                Step::Checkpoint(_) => self.step = Step::Plan,
+                Step::Checkpoint(_) => self.end_plan(),
                 Step::Records(reader) | Step::Live(reader) => match reader.next().await {
                     Ok(Some(record)) => {
                         self.last = Some(record.clone());
@@ -214,6 +222,14 @@ impl ResyncSession {
                 Step::Done => return Ok(None),
             }
         }
+    }
+
+    /// Makes a new plan for a state at `position`. Call it after a failed download that has left the state
+    /// as it was: the session can then use records instead of a checkpoint.
+    pub async fn restart_at(&mut self, position: Option<ResyncPosition>) -> Result<(), ResyncError> {
+        self.end_plan();
+        (self.origin, self.last) = (position.map_or(Origin::Empty, Origin::At), None);
+        self.plan_again().await
     }
 
     /// Returns the progress, and takes a sample for the speed. Call it between events, and between the
@@ -248,10 +264,25 @@ impl ResyncSession {
         }
     }
 
+    /// Leaves the plan. Later ones avoid its checkpoint if that is damaged.
+    fn end_plan(&mut self) {
+        if let (Step::Checkpoint(transfer), Some(checkpoint)) = (&self.step, self.plan.checkpoint)
+            && transfer.is_damaged.load(Ordering::Relaxed)
+        {
+            tracing::warn!(log = %self.log, checkpoint = checkpoint.id.get(), "a checkpoint is damaged on all replicas");
+            self.damaged.push(checkpoint.id);
+        }
+        self.step = Step::Plan;
+    }
+
     async fn plan_again(&mut self) -> Result<(), ResyncError> {
         point!("resync-planned-again");
         let origin = self.position().map_or(self.origin, Origin::At);
-        self.plan = plan::make(&self.client, self.log(), origin).await?;
+        let planned = plan::make(&self.client, self.log(), origin, &self.damaged).await;
+        if matches!(planned, Err(ResyncError::CheckpointDamaged { .. })) {
+            self.damaged.clear();
+        }
+        self.plan = planned?;
         (self.step, self.checkpoint_bytes, self.began, self.speed) = (Step::Begin, 0, None, Speed::default());
         Ok(())
     }

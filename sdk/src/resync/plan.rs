@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_protocol::v1::resync_client::ResyncClient;
-use quipu_protocol::{Checkpoint, LogId, LogName, Offset, OffsetRange, v1};
+use quipu_protocol::{Checkpoint, CheckpointId, LogId, LogName, Offset, OffsetRange, v1};
 
 use super::ResyncPosition;
 use crate::checkpoints::Listed;
@@ -51,15 +51,25 @@ pub(super) enum Origin {
     Unknown,
 }
 
-pub(super) async fn make(client: &Client, log: LogRef<'_>, origin: Origin) -> Result<ResyncPlan, ResyncError> {
+/// Makes a plan that uses none of the `damaged` checkpoints.
+pub(super) async fn make(
+    client: &Client,
+    log: LogRef<'_>,
+    origin: Origin,
+    damaged: &[CheckpointId],
+) -> Result<ResyncPlan, ResyncError> {
     let mut start = None;
     loop {
         let listed = client.checkpoints(log).listed().await;
-        let listed = listed.map_err(|error| read_error(log.name(), error.with_maybe_done(false), None))?;
+        let mut listed = listed.map_err(|error| read_error(log.name(), error.with_maybe_done(false), None))?;
+        let skipped = listed.checkpoints.extract_if(.., |it| damaged.contains(&it.id)).last();
         // A trim may overtake the plan. Each repetition needs another one.
         let has_moved = start.replace(listed.range.start()) < Some(listed.range.start());
         match (Planner { client, name: log.name(), listed }).plan(origin).await {
             Err(ResyncError::Read(ReadError::BelowStart { .. })) if has_moved => {}
+            Err(error @ (ResyncError::CannotCatchUp { .. } | ResyncError::CheckpointGone)) => {
+                return Err(skipped.map_or(error, |it| ResyncError::CheckpointDamaged { id: it.id }));
+            }
             planned => return planned,
         }
     }

@@ -47,8 +47,12 @@ pub(super) async fn run(context: Context, log: usize, pause_ms: u64) {
             Ok(Err(ResyncError::CannotCatchUp { .. })) if !had_checkpoint => {
                 context.shared.recorder.mark(now(), "resync-cannot-catch-up");
             }
+            Ok(Err(ResyncError::CheckpointDamaged { .. })) if context.shared.loses_copies => {}
             Ok(Err(
-                error @ (ResyncError::CannotCatchUp { .. } | ResyncError::Diverged(_) | ResyncError::CheckpointGone),
+                error @ (ResyncError::CannotCatchUp { .. }
+                | ResyncError::Diverged(_)
+                | ResyncError::CheckpointGone
+                | ResyncError::CheckpointDamaged { .. }),
             )) => {
                 replica.violated(&error.to_string());
             }
@@ -67,8 +71,9 @@ impl Replica<'_> {
             match event {
                 ResyncEvent::Checkpoint(mut download) => match self.restore(&mut download).await {
                     Ok(()) => shared.recorder.mark(now(), "resync-from-a-checkpoint"),
-                    // A deleted checkpoint may lack chunks before this replica knows of the deletion.
-                    Err(CheckpointError::Gone { .. } | CheckpointError::ChunkMissing { .. }) => continue,
+                    Err(CheckpointError::Gone { .. }) => continue,
+                    // The state is as it was, so that it needs no older checkpoint.
+                    Err(CheckpointError::ChunkMissing { .. }) => session.restart_at(self.position).await?,
                     Err(_) => return Ok(()),
                 },
                 ResyncEvent::Record(record) if record.offset == self.next => {

@@ -13,12 +13,12 @@ pub(crate) fn state(seed: u64, bytes: u64) -> Vec<u8> {
     (0..bytes / 32).map(hash).collect::<Vec<_>>().concat()
 }
 
-fn directory(node: &Node, log: LogId) -> PathBuf {
+pub(crate) fn directory(node: &Node, log: LogId) -> PathBuf {
     node.data_directory().join(format!("chunks/{log}"))
 }
 
 /// Names of the chunks of `log` on `node`.
-fn chunks(node: &Node, log: LogId) -> BTreeSet<String> {
+pub(crate) fn chunks(node: &Node, log: LogId) -> BTreeSet<String> {
     let names = fs::read_dir(directory(node, log)).into_iter().flatten().flatten();
     names
         .filter_map(|entry| entry.file_name().into_string().ok())
@@ -26,7 +26,7 @@ fn chunks(node: &Node, log: LogId) -> BTreeSet<String> {
         .collect()
 }
 
-async fn all_have(cluster: &Cluster, log: LogId, expected: &BTreeSet<String>) {
+pub(crate) async fn all_have(cluster: &Cluster, log: LogId, expected: &BTreeSet<String>) {
     eventually("each node has exactly the expected chunks", async || {
         let other = cluster.nodes().iter().find(|node| chunks(node, log) != *expected);
         other.map_or(Ok(()), |node| Err(format!("node {} has {:?}", node.id(), chunks(node, log))))

@@ -22,6 +22,7 @@ mod full_disks;
 mod groups;
 mod inputs;
 mod leadership;
+mod lost_chunks;
 mod moved_address;
 mod network;
 mod overload;

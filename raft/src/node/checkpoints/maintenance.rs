@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   the checkpoints of a log have changed ─┐          ┌▶ read the roots and lists
-//!   a chunk was found damaged ─────────────┼▶ pass ───┼▶ remove chunks that they do not name
+//!   a chunk is damaged, or has disappeared ┼▶ pass ───┼▶ remove chunks that they do not name
 //!   the log was deleted; the node starts ──┘ (one log)└▶ fetch missing and damaged ones
 //! ```
 //!
@@ -31,6 +31,8 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
 /// Time for which a pass fetches chunks. Then other logs have their turn, and the next pass has a newer state.
 const FETCH_TIME: Duration = Duration::from_secs(10);
+/// Pause between two counts of the files of all logs, after each log, and for each of its files.
+const COUNT_PAUSES: [Duration; 3] = [Duration::from_secs(5), Duration::from_millis(50), Duration::from_micros(100)];
 /// Number of chunks that one operation of the disk removes.
 const REMOVALS_AT_ONCE: usize = 256;
 
@@ -54,6 +56,8 @@ struct Tracked {
     checked: Vec<CheckpointId>,
     /// Number of chunks that the last pass has found missing, and has not fetched yet.
     missing: usize,
+    /// Number of chunks that the checkpoints named in the last complete pass.
+    named: usize,
     due_at: Option<Duration>,
     retry_delay: Duration,
 }
@@ -238,7 +242,7 @@ async fn pass(node: &Inner, log: LogId, state: &Checkpoints) -> Result<(), Check
         pass.restore(*hash).await?;
     }
     chunks.on_disk(move |store| store.sync(log)).await?;
-    chunks.update(log, |tracked| (tracked.checked, tracked.missing) = (ids, pass.lost.len()));
+    chunks.update(log, |it| (it.checked, it.missing, it.named) = (ids, pass.lost.len(), pass.named.len()));
     pass.lost.first().map_or(Ok(()), |hash| Err(CheckpointError::ChunkMissing(*hash)))
 }
 
@@ -312,6 +316,24 @@ impl Pass<'_> {
     }
 }
 
+/// Counts the files of each log again and again, to notice chunks that were removed from outside.
+pub(super) async fn count_files(node: Arc<Inner>) {
+    let (chunks, clock, [after_all, after_log, for_file]) = (&node.chunks, &node.environment.clock, COUNT_PAUSES);
+    // A log whose pass is due has its own delay between retries.
+    let expected = |log| chunks.schedule().logs.get(&log).filter(|it| it.due_at.is_none()).map_or(0, |it| it.named);
+    loop {
+        clock.sleep(after_all).await;
+        let logs: Vec<LogId> = chunks.schedule().logs.keys().copied().collect();
+        for log in logs.into_iter().filter(|log| expected(*log) > 0) {
+            let files = chunks.on_disk(move |store| store.list(log)).await.map_or(0, |files| files.len());
+            if files < expected(log) {
+                chunks.check_soon(log);
+            }
+            clock.sleep(after_log + for_file * u32::try_from(files).unwrap_or(u32::MAX)).await;
+        }
+    }
+}
+
 /// Reads all chunks again and again, at the rate and the interval of the journal's scrub.
 pub(super) async fn scrub(node: Arc<Inner>) {
     let (rate, clock) = (node.config.scrub_bytes_per_second, &node.environment.clock);
@@ -326,7 +348,7 @@ pub(super) async fn scrub(node: Arc<Inner>) {
                 let bytes = fetcher.read_here(hash).await.ok().flatten().map_or(0, |data| data.len() as u64);
                 clock.sleep(Duration::from_micros(bytes * 1_000_000 / rate)).await;
             }
-            // Finds chunks whose files have disappeared, and a directory that a late request has left.
+            // Finds a directory that a late request has left.
             node.chunks.track(log);
         }
         clock.sleep(due.saturating_sub(clock.monotonic())).await;

@@ -232,6 +232,7 @@ fn check_space(disk: &dyn Disk, bound: u64) -> io::Result<Result<(), CheckpointE
 pub(super) fn spawn_tasks(node: &Arc<Inner>) {
     node.spawn("checkpoint-watch", maintenance::watch(Arc::clone(node)));
     node.spawn("chunk-maintenance", maintenance::run(Arc::clone(node)));
+    node.spawn("chunk-count", maintenance::count_files(Arc::clone(node)));
     node.spawn("chunk-scrub", maintenance::scrub(Arc::clone(node)));
 }
 

@@ -86,8 +86,9 @@ pub(crate) async fn run(arguments: ResyncArguments, client: &Client, environment
     };
     let name = arguments.name.unwrap_or_else(|| path.display().to_string()).parse()?;
     let (config, mut directory) = (ResyncConfig { name, follow: arguments.follow }, Directory::open(path)?);
-    let source = Source { client, log, config };
-    let session = source.begin(&mut directory).await?;
+    let session = client.resync(&log, directory.saved(), config).await;
+    let session = session.map_err(|error| failure(error, &directory))?;
+    announce(session.plan(), &mut directory)?;
     let give_up = || {
         report("standard output is not being read: the next run prints the last records again");
         std::process::exit(code::UNAVAILABLE.into());
@@ -96,7 +97,7 @@ pub(crate) async fn run(arguments: ResyncArguments, client: &Client, environment
     let mut signals = signals.map_err(|error| Failure::system("handle signals", &error))?;
     let output = BufWriter::with_capacity(1 << 16, std::io::stdout().lock());
     let (bar, saves) = (transfer_bar::of_session(), !arguments.own_position);
-    let mut run = Run { source, session, directory, output, bar, saves, has_printed: false, has_caught_up: false };
+    let mut run = Run { session, directory, output, bar, saves, has_printed: false, has_caught_up: false };
     let ended = tokio::select! {
         biased;
         _ = signals.next() => Ok(()),
@@ -114,30 +115,17 @@ pub(crate) async fn run(arguments: ResyncArguments, client: &Client, environment
     ended
 }
 
-/// The origin of sessions.
-struct Source<'a> {
-    client: &'a Client,
-    log: LogArgument,
-    config: ResyncConfig,
-}
-
-impl Source<'_> {
-    /// Begins a session at the position of `directory`.
-    async fn begin(&self, directory: &mut Directory) -> Result<ResyncSession, Failure> {
-        let session = self.client.resync(&self.log, directory.saved(), self.config.clone()).await;
-        let session = session.map_err(|error| failure(error, directory))?;
-        let plan = session.plan();
-        report(&describe(plan));
-        if plan.checkpoint.is_none() && directory.saved().is_none() {
-            // A program that writes the position itself needs the log's id.
-            directory.save(Some(Position { log: plan.log, next: plan.records.start() }.into()))?;
-        }
-        Ok(session)
+/// Reports a plan for the state in `directory`.
+fn announce(plan: &ResyncPlan, directory: &mut Directory) -> Result<(), Failure> {
+    report(&describe(plan));
+    if plan.checkpoint.is_none() && directory.saved().is_none() {
+        // A program that writes the position itself needs the log's id.
+        directory.save(Some(Position { log: plan.log, next: plan.records.start() }.into()))?;
     }
+    Ok(())
 }
 
-struct Run<'a> {
-    source: Source<'a>,
+struct Run {
     session: ResyncSession,
     directory: Directory,
     output: BufWriter<StdoutLock<'static>>,
@@ -148,7 +136,7 @@ struct Run<'a> {
     has_caught_up: bool,
 }
 
-impl Run<'_> {
+impl Run {
     async fn print_all(&mut self, environment: &Environment) -> Result<(), Failure> {
         let clock = &environment.clock;
         let (mut drawn, mut saved) = (Duration::ZERO, clock.monotonic());
@@ -207,7 +195,11 @@ impl Run<'_> {
         match directory.restore(download, |_| transfer_bar::show(bar, &session.progress())).await {
             Ok(()) => directory.save(session.position()),
             // The former state is intact, which the session does not know.
-            Err(CheckpointError::Gone { .. }) => self.source.begin(directory).await.map(|new| *session = new),
+            Err(error @ (CheckpointError::Gone { .. } | CheckpointError::ChunkMissing { .. })) => {
+                report(&error.to_string());
+                session.restart_at(directory.saved()).await.map_err(|error| failure(error, directory))?;
+                announce(session.plan(), directory)
+            }
             Err(error) => Err(checkpoint::of_file(&directory.checkpoint, error)),
         }
     }
@@ -242,6 +234,6 @@ fn failure(error: ResyncError, directory: &Directory) -> Failure {
         ResyncError::CannotCatchUp { .. } => {
             Failure::Refused(format!("{error}. Store the state of another node with quipu checkpoint put"))
         }
-        ResyncError::Read(_) => error.into(),
+        ResyncError::CheckpointDamaged { .. } | ResyncError::Read(_) => error.into(),
     }
 }

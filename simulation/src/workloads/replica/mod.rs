@@ -311,7 +311,7 @@ impl Program<'_> {
             ReplicaError::Checkpoint(CheckpointError::NoSpace { .. } | CheckpointError::Gone { .. }) => {
                 shared.fills_disks
             }
-            ReplicaError::Checkpoint(CheckpointError::ChunkMissing { .. }) => shared.loses_copies,
+            ReplicaError::Resync(ResyncError::CheckpointDamaged { .. }) => shared.loses_copies,
             ReplicaError::Resync(ResyncError::Read(ReadError::Request(error)))
             | ReplicaError::Log(LogError::Request(error))
             | ReplicaError::Checkpoint(CheckpointError::Request(error))

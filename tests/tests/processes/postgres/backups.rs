@@ -41,6 +41,23 @@ async fn trim_stops_at_the_oldest_backup_which_still_restores() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn restore_uses_an_older_backup_if_the_newest_is_damaged() {
+    let Some(postgres) = Installation::find() else { return };
+    let cluster = Cluster::start(1).await;
+    let (site, ledger) = (Site::new(postgres, &cluster), Commits::default());
+    let (primary, _receiver) = site.primary_with_backup(&[]).await;
+    let log = cluster.describe(LOG).await.log.id;
+    let of_older = crate::checkpoints::chunks(cluster.node(1), log);
+    ledger.add(&primary, 20).await;
+    let newest = site.backup(&primary).await;
+    crate::lost_chunks::damage_a_new_chunk(&cluster, log, &of_older);
+
+    let chosen = site.command(&["restore", "--data-dir", &site.path("chosen"), "--backup", &newest]);
+    chosen.is_refused().await.mentions("no replica has an intact copy");
+    ledger.is_kept_by(&site.restored(&[]).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restore_stops_at_a_time_an_lsn_or_a_name() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;
