@@ -10,6 +10,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::{RaftMetrics, ReadPolicy, ServerState};
 use quipu_protocol::{NodeId, ReplicaId, Term};
+use quipu_storage::journal::CHECK_PROGRESS_EVERY;
 
 use super::confirmation::{Mark, Quorum};
 use super::{BarrierError, Group, status, stop_reason};
@@ -30,9 +31,41 @@ impl<M: Machine> Group<M> {
     /// most the longest election timeout.
     ///
     /// # Errors
-    /// [`BarrierError::NotLeader`] if this replica does not lead; [`BarrierError::Unavailable`]
-    /// if no majority answers in time.
+    /// [`BarrierError::NotLeader`] if this replica does not lead, or waits for a disk that hangs;
+    /// [`BarrierError::Unavailable`] if no majority answers in time.
     pub async fn barrier(&self) -> Result<(), BarrierError> {
+        // openraft answers nothing while it saves a vote, such as that for this replica's successor.
+        let disk_hangs = async {
+            loop {
+                self.inner.environment.clock.sleep(CHECK_PROGRESS_EVERY).await;
+                if self.inner.journal.stalled().is_some() {
+                    return Err(BarrierError::NotLeader { leader: self.other_leader() });
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            confirmed = self.confirm_and_apply() => confirmed,
+            refused = disk_hangs => refused,
+        }
+    }
+
+    /// Completes once this replica follows another one, if it leads now. Otherwise never completes.
+    pub(crate) fn is_succeeded(&self) -> impl Future<Output = ()> + Send + use<M> {
+        let mut metrics = self.inner.raft.server_metrics();
+        let leads = metrics.borrow_watched().state == ServerState::Leader;
+        async move {
+            while leads && metrics.changed().await.is_ok() {
+                let metrics = metrics.borrow_watched();
+                if metrics.current_leader.is_some_and(|leader| leader != metrics.id) {
+                    return;
+                }
+            }
+            std::future::pending().await
+        }
+    }
+
+    async fn confirm_and_apply(&self) -> Result<(), BarrierError> {
         let (raft, clock) = (&self.inner.raft, &self.inner.environment.clock);
         let (asked, mark) = (clock.monotonic(), self.inner.acks.mark());
         // Sends heartbeats and returns the entry that has to be applied.

@@ -5,7 +5,8 @@
 //! append: its queue fills up, and its logs refuse appends until the disk is back.
 //!
 //! ```text
-//!   stalled for 2 s ─▶ transfer all leadership, start no elections, refuse appends
+//!   stalled for 2 s ─▶ transfer all leadership, start no elections, refuse appends,
+//!                      end the reads that wait
 //!   a write completes ─▶ back to normal
 //! ```
 
@@ -14,7 +15,7 @@ use std::sync::{Arc, Weak};
 use quipu_protocol::point;
 use quipu_storage::journal::CHECK_PROGRESS_EVERY;
 
-use super::Inner;
+use super::{Inner, RaftNode};
 
 /// Watches the disk while the node runs.
 pub(super) async fn run(node: Weak<Inner>) {
@@ -26,6 +27,7 @@ pub(super) async fn run(node: Weak<Inner>) {
         if stalled.is_some() != was_stalled {
             was_stalled = stalled.is_some();
             node.stand_for_elections(!was_stalled);
+            node.is_stalled.send_replace(was_stalled);
             if was_stalled {
                 point!("disk-stalled");
                 tracing::error!(
@@ -40,6 +42,23 @@ pub(super) async fn run(node: Weak<Inner>) {
         }
         drop(node);
         clock.sleep(CHECK_PROGRESS_EVERY).await;
+    }
+}
+
+impl RaftNode {
+    /// Completes once the disk is stalled, and still is half a second later. Requests that have not
+    /// ended by then are better served by another node. Never completes in a cluster of one node.
+    pub async fn disk_hangs(&self) {
+        let node = self.inner();
+        let mut is_stalled = node.is_stalled.subscribe();
+        loop {
+            // The node owns the sender.
+            drop(is_stalled.wait_for(|is_stalled| *is_stalled).await);
+            node.environment.clock.sleep(CHECK_PROGRESS_EVERY).await;
+            if *is_stalled.borrow() && !node.peers.others().is_empty() {
+                return;
+            }
+        }
     }
 }
 

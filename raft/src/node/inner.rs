@@ -105,6 +105,7 @@ impl Inner {
             newest_checks: super::sleep::NewestChecks::default(),
             rounds: crate::RoundBudget::default(),
             is_leaving: AtomicBool::new(false),
+            is_stalled: watch::Sender::default(),
             wake_ups: AtomicU64::new(0),
             reachable: tokio::sync::Mutex::default(),
             progress: watch::channel(Progress::default()).0,

@@ -184,6 +184,20 @@ impl LogHandle {
         }
     }
 
+    /// Completes once another replica leads, if this one leads now. Otherwise never completes.
+    pub fn is_succeeded(&self) -> impl Future<Output = ()> + Send + use<> {
+        let succeeded = match &self.source {
+            Source::Running(replica) => Some(replica.group().is_succeeded()),
+            Source::Asleep(..) => None,
+        };
+        async move {
+            match succeeded {
+                Some(succeeded) => succeeded.await,
+                None => std::future::pending().await,
+            }
+        }
+    }
+
     /// Wakes the log, and keeps it awake while this handle exists, so that the replica knows its
     /// age. After a wake-up, waits for the first heartbeats.
     pub async fn keep_awake(&mut self) {

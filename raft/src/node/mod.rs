@@ -131,6 +131,8 @@ pub(crate) struct Inner {
     rounds: crate::RoundBudget,
     /// See [`RaftNode::leave`].
     is_leaving: AtomicBool,
+    /// True while the disk completes no writes.
+    is_stalled: watch::Sender<bool>,
     /// Number of times that a sleeping replica was started.
     wake_ups: AtomicU64,
     /// Nodes that answered when all were last asked, and the time of the last answer.

@@ -75,5 +75,7 @@ pub(crate) async fn describe(shared: &SharedNode, log: LogRef) -> Result<LogDesc
 
 /// Returns a producer id that was never used before.
 pub(crate) async fn allocate_producer(shared: &SharedNode) -> Result<AllocatedProducer, v1::Error> {
-    shared.node.allocate_producer().await.map_err(error_mapping::of_allocate_producer)
+    // An id that nobody gets is harmless.
+    let allocated = async { shared.node.allocate_producer().await.map_err(error_mapping::of_allocate_producer) };
+    super::unless_disk_hangs(shared, allocated).await
 }

@@ -79,6 +79,18 @@ pub(crate) fn shutting_down() -> v1::Error {
     v1::Error::unavailable("the node is shutting down")
 }
 
+/// Runs `work`, which changes nothing, unless it waits while the node's disk hangs.
+pub(crate) async fn unless_disk_hangs<T>(
+    shared: &Shared,
+    work: impl Future<Output = Result<T, v1::Error>>,
+) -> Result<T, v1::Error> {
+    tokio::select! {
+        biased;
+        done = work => done,
+        () = shared.node.disk_hangs() => Err(v1::Error::unavailable("the node's disk completes no writes")),
+    }
+}
+
 pub(crate) type SharedNode = Arc<Shared>;
 
 /// Checks and converts a request's field `wait_ms`.

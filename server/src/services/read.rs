@@ -26,7 +26,7 @@ use super::log::LogRef;
 use super::read_ahead::ReadAhead;
 use super::sessions::{Report, SessionRead};
 use super::staleness::{Consistency, ReadConditions, Staleness};
-use super::{SharedNode, background, error_mapping, shutting_down};
+use super::{SharedNode, background, error_mapping, shutting_down, unless_disk_hangs};
 use crate::security::{Caller, Need, Traffic};
 
 /// Interval at which a linearizable read that waits at the end checks that its replica has the
@@ -268,7 +268,13 @@ impl Reader {
         Ok(records)
     }
 
+    /// A replica whose disk hangs gets no new records, and may not notice that it has a successor.
     async fn read(&mut self) -> Result<Records, v1::Error> {
+        let shared = Arc::clone(&self.shared);
+        unless_disk_hangs(&shared, self.read_or_wait()).await
+    }
+
+    async fn read_or_wait(&mut self) -> Result<Records, v1::Error> {
         loop {
             if self.shared.shutdown.is_cancelled() {
                 return Err(shutting_down());
@@ -306,20 +312,26 @@ impl Reader {
         ReadChunk { batches, next, range }
     }
 
-    /// Waits until the log has grown beyond the reader's position.
+    /// Waits until the log has grown beyond the reader's position. A linearizable read leaves a replica
+    /// that has lost its leadership.
     async fn wait_for_more(&mut self) -> Result<(), v1::Error> {
         let Self { shared, name, replica, .. } = self;
-        let grown = shared.shutdown.run_until_cancelled(replica.wait_past(self.next));
-        match shared.environment.clock.timeout(LEADER_CHECK_INTERVAL, grown).await {
-            Ok(Some(grown)) => grown.map_err(|reason| error_mapping::of_stopped(&shared.node, name, &reason)),
-            Ok(None) => Err(shutting_down()),
-            Err(_) if self.consistency == Consistency::Local => Ok(()),
-            Err(_) => {
-                // Boxed, because it is large and rare.
-                let confirmed = Box::pin(replica.confirm_newest()).await;
-                confirmed.map_err(|error| error_mapping::of_range(&shared.node, name, error))
+        let (is_local, is_succeeded) = (self.consistency == Consistency::Local, replica.is_succeeded());
+        tokio::select! {
+            biased;
+            grown = shared.shutdown.run_until_cancelled(replica.wait_past(self.next)) => {
+                let grown = grown.ok_or_else(shutting_down)?;
+                return grown.map_err(|reason| error_mapping::of_stopped(&shared.node, name, &reason));
             }
+            () = is_succeeded, if !is_local => {}
+            () = shared.environment.clock.sleep(LEADER_CHECK_INTERVAL) => {}
         }
+        if is_local {
+            return Ok(());
+        }
+        // Boxed, because it is large and rare.
+        let confirmed = Box::pin(replica.confirm_newest()).await;
+        confirmed.map_err(|error| error_mapping::of_range(&shared.node, name, error))
     }
 }
 

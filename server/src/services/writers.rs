@@ -54,7 +54,8 @@ pub(crate) async fn describe(
     wait: Duration,
 ) -> Result<(LogId, WriterStatus, OffsetRange), v1::Error> {
     let log = Log::find(shared, log).await?;
-    let described = shared.shutdown.run_until_cancelled(log.replica()?.writer_unless(is_known, wait)).await;
+    let described = shared.shutdown.run_until_cancelled(log.replica()?.writer_unless(is_known, wait));
+    let described = super::unless_disk_hangs(shared, async { Ok(described.await) }).await?;
     let (writer, range) = described.ok_or_else(shutting_down)?.map_err(|error| log.unanswered(error))?;
     Ok((log.id(), writer, range))
 }
