@@ -97,6 +97,7 @@ impl Inner {
         // The other nodes in turn, and after them the leader that this node knows by then.
         let mut strangers = self.peers.others().into_iter().map(Some).chain([None]).cycle();
         let mut reason = "this node has no cluster yet".to_owned();
+        let mut known = self.catalog_leader();
         loop {
             let left = deadline.saturating_sub(clock.monotonic());
             if left.is_zero() {
@@ -104,7 +105,14 @@ impl Inner {
             }
             // Boxed, because otherwise everything down to the network would be part of each
             // caller's future.
-            let tried = self.try_leader(command.clone(), hint.take(), left.min(ATTEMPT_TIMEOUT));
+            let asked = hint.take();
+            let tried = async {
+                tokio::select! {
+                    biased;
+                    tried = self.try_leader(command.clone(), asked, left.min(ATTEMPT_TIMEOUT)) => tried,
+                    leader = self.next_leader(&mut known, asked) => Err(AttemptError::NotLeader(Some(leader))),
+                }
+            };
             let tried: BoxFuture<'_, _> = Box::pin(tried);
             match clock.timeout(left, tried).await {
                 Ok(Ok(reply)) => {
@@ -132,6 +140,24 @@ impl Inner {
                 // The leader that this node knows may never come back, and the present one may
                 // not know this node.
                 hint = strangers.next().flatten();
+            }
+        }
+    }
+
+    fn catalog_leader(&self) -> Option<NodeId> {
+        self.catalog()?.status().leader.map(|(_, node)| node)
+    }
+
+    /// Completes once the catalog has another leader than the `known` one, unless that is the `asked`
+    /// node. A silent node would otherwise hold the request until its timeout.
+    async fn next_leader(&self, known: &mut Option<NodeId>, asked: Option<NodeId>) -> NodeId {
+        let asked = asked.or_else(|| self.catalog_leader());
+        loop {
+            // A leader that has handed over may still answer.
+            let leader = self.catalog_leader().filter(|leader| ![*known, asked].contains(&Some(*leader)));
+            self.environment.clock.sleep(RETRY_DELAY * 2).await;
+            if let Some(leader) = leader {
+                return *known.insert(leader);
             }
         }
     }

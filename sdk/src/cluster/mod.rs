@@ -65,6 +65,7 @@ pub(crate) struct Cluster {
     discovering: Mutex<Option<Task>>,
     /// Limits the searches for new leaders.
     searches: Semaphore,
+    pings: new_leader::Pings,
     pub(crate) silence: Arc<SilenceTimer>,
     writer_session: Mutex<writer_session::SharedSession>,
 }
@@ -114,6 +115,7 @@ impl Cluster {
             discovery,
             discovering,
             searches,
+            pings: new_leader::Pings::default(),
             silence,
             writer_session: Mutex::default(),
         }))
@@ -148,7 +150,15 @@ impl Cluster {
         let mut retry = RetryLoop::new(Arc::clone(self), target, Some(self.config.retry_timeout));
         loop {
             let address = retry.next_address().await?;
-            match self.attempt(limit, &address, &request).await {
+            let attempt = tokio::select! {
+                biased;
+                attempt = self.attempt(limit, &address, &request) => attempt,
+                failure = retry.find_successor(&address, limit) => {
+                    self.channels.discard(&address);
+                    Err(failure)
+                }
+            };
+            match attempt {
                 Ok(value) => {
                     retry.succeeded(&address);
                     self.silence.on_response(None);

@@ -1,8 +1,12 @@
 //! Retries of one operation: selects the next node, waits between rounds, and stops at a time
 //! limit.
 
+use std::collections::BTreeMap;
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
+
+use quipu_protocol::environment::BoxFuture;
 
 use super::backoff::Backoff;
 use super::contact::Contact;
@@ -10,6 +14,9 @@ use super::error_class::{ErrorClass, Failure};
 use super::round::RetryRound;
 use super::{CallError, Cluster, Refusal, Target};
 use crate::{ClusterMismatch, FailedAttempt, RequestError};
+
+/// Maximum number of unreachable addresses that an operation remembers.
+const MAX_UNREACHABLE: usize = 64;
 
 /// State of an operation's retries. A caller may drop the future of
 /// [`next_address`](Self::next_address) and call it again without losing progress.
@@ -26,6 +33,11 @@ pub(crate) struct RetryLoop {
     attempts: u32,
     maybe_done: bool,
     last: Option<FailedAttempt>,
+    /// Address of the leader that was named last, and of the node that has named it.
+    named: Option<(String, String)>,
+    /// Addresses whose last attempt has got no connection, and the reasons.
+    unreachable: BTreeMap<String, Arc<dyn Error + Send + Sync>>,
+    is_first_round: bool,
     unknown_log: Option<Refusal>,
     other_cluster: Option<ClusterMismatch>,
 }
@@ -47,6 +59,9 @@ impl RetryLoop {
             attempts: 0,
             maybe_done: false,
             last: None,
+            named: None,
+            unreachable: BTreeMap::new(),
+            is_first_round: true,
             unknown_log: None,
             other_cluster: None,
         }
@@ -84,6 +99,7 @@ impl RetryLoop {
                 self.cluster.discover();
             }
             self.round.restart();
+            self.is_first_round = false;
             self.resume_at = Some(
                 now + std::mem::take(&mut self.retry_after) + self.backoff.next(&*self.cluster.environment.random),
             );
@@ -108,6 +124,16 @@ impl RetryLoop {
         }
     }
 
+    /// Completes if an attempt at `address` should be abandoned before its `limit`, because that node
+    /// is silent. Unless another leader is confirmed, this happens only in the first round: all nodes
+    /// may seem silent on a slow network.
+    pub(crate) fn find_successor(&self, address: &str, limit: Duration) -> BoxFuture<'static, Failure> {
+        if !self.is_first_round && !matches!(self.target, Target::Leader(_)) {
+            return Box::pin(std::future::pending());
+        }
+        Box::pin(Arc::clone(&self.cluster).find_successor(self.target.clone(), address.to_owned(), limit))
+    }
+
     /// Records that `address` has answered. The next failure starts a new round and a new time
     /// limit.
     pub(crate) fn succeeded(&mut self, address: &str) {
@@ -118,9 +144,10 @@ impl RetryLoop {
     /// Records a failed attempt at `address`. Returns an error if a retry cannot help.
     pub(crate) fn failed(&mut self, address: &str, failure: Failure) -> Result<(), CallError> {
         self.maybe_done |= failure.maybe_done;
-        self.cluster.silence.on_failure(&failure.attempt);
+        let attempt = self.explain(address, &failure);
+        self.cluster.silence.on_failure(&attempt);
         self.cluster.discard_if_foreign(address, &failure);
-        self.last = Some(failure.attempt);
+        self.last = Some(attempt);
         let mut directory = self.cluster.directory();
         if !matches!(failure.class, ErrorClass::Later(_)) {
             directory.remove_leader(&self.target, address);
@@ -156,6 +183,27 @@ impl RetryLoop {
             }
         }
         Ok(())
+    }
+
+    /// Returns the failure to report. An unreachable leader is the cause of all others.
+    fn explain(&mut self, address: &str, failure: &Failure) -> FailedAttempt {
+        self.unreachable.remove(address);
+        match (&failure.attempt, &failure.class) {
+            (FailedAttempt::Unreachable { source, .. }, _) if self.unreachable.len() < MAX_UNREACHABLE => {
+                self.unreachable.insert(address.to_owned(), Arc::clone(source));
+            }
+            (FailedAttempt::Declined { .. }, ErrorClass::NotLeader { leader: Some(leader), .. }) => {
+                self.named = Some((leader.clone(), address.to_owned()));
+            }
+            // It may be the leader, under another address.
+            (FailedAttempt::Declined { .. }, _) => self.named = None,
+            _ => {}
+        }
+        let unreachable = self.named.clone().and_then(|(address, named_by)| {
+            let source = Arc::clone(self.unreachable.get(&address)?);
+            Some(FailedAttempt::LeaderUnreachable { address, named_by, source })
+        });
+        unreachable.unwrap_or_else(|| failure.attempt.clone())
     }
 
     /// The node that the request needs.
@@ -210,6 +258,9 @@ impl RetryLoop {
         self.attempts = 0;
         self.maybe_done = false;
         self.last = None;
+        self.named = None;
+        self.unreachable.clear();
+        self.is_first_round = true;
         self.unknown_log = None;
         self.other_cluster = None;
     }

@@ -180,6 +180,20 @@ pub enum FailedAttempt {
         #[source]
         source: Arc<dyn Error + Send + Sync>,
     },
+    /// A node has named the leader, and no connection to that could be opened.
+    #[error(
+        "{named_by} names {address} as the leader, which could not be reached ({source}). If that node runs, make its \
+         address reachable from here, or change its --advertise: clients connect to each node, also behind a load balancer"
+    )]
+    LeaderUnreachable {
+        /// The address that the leader advertises.
+        address: String,
+        /// Address of the node that has named it.
+        named_by: String,
+        /// Error of the transport.
+        #[source]
+        source: Arc<dyn Error + Send + Sync>,
+    },
     /// The attempt has reached its timeout.
     #[error("{address} did not answer within {limit:?}")]
     TimedOut {

@@ -32,6 +32,8 @@ use crate::{AppendError, FailedAttempt, ProducerConfig, RequestError, SendError}
 /// Time without a response after which the other nodes are asked for a new leader. With the
 /// default timeouts, no election ends earlier.
 const SEARCH_AFTER: Duration = Duration::from_secs(1);
+/// The same for a stream that is being opened, if its batches have waited that long already.
+const MIN_SEARCH_AFTER: Duration = Duration::from_millis(100);
 
 pub(super) struct Driver {
     cluster: Arc<Cluster>,
@@ -174,16 +176,21 @@ impl Driver {
             request.metadata_mut().insert(TRACEPARENT, trace);
         }
         let mut stalled = pin!(self.unanswered(address));
-        let answers = match select(pin!(client.append(request)), stalled.as_mut()).await {
-            Either::Left((Ok(response), _)) => response.into_inner(),
-            Either::Left((Err(status), _)) => {
+        let opened = tokio::select! {
+            biased;
+            opened = client.append(request) => opened,
+            failure = stalled.as_mut() => return StreamEnd::Failed(failure),
+            failure = self.unopened(address) => return StreamEnd::Failed(failure),
+        };
+        let answers = match opened {
+            Ok(response) => response.into_inner(),
+            Err(status) => {
                 let failure = error_class::of_status(address, &status);
                 if !failure.maybe_done {
                     self.shared.change(SendQueue::stream_refused);
                 }
                 return StreamEnd::Failed(failure);
             }
-            Either::Right((failure, _)) => return StreamEnd::Failed(failure),
         };
         match select(pin!(self.answers(answers, address, retry)), stalled).await {
             Either::Left((end, _)) => end,
@@ -270,6 +277,20 @@ impl Driver {
         });
         self.cluster.silence.on_response(awaits_answer.then_some(now));
         landed.map_err(|answer| answer.to_string())
+    }
+
+    /// Completes if the log's leader answers at another address, while a stream to `address` is being
+    /// opened. The time since the oldest batch was accepted counts: the election may be over.
+    async fn unopened(&self, address: &str) -> Failure {
+        let waited = self.shared.change(|queue| queue.waited_for(self.cluster.now()));
+        let patience = SEARCH_AFTER.saturating_sub(waited).max(MIN_SEARCH_AFTER);
+        self.cluster.environment.clock.sleep(patience).await;
+        let leader = Some(self.cluster.find_leader_elsewhere(&self.log, address).await);
+        self.cluster.discard_channel(address);
+        Failure {
+            class: ErrorClass::NotLeader { leader, others: Vec::new() },
+            ..error_class::timed_out(address, patience)
+        }
     }
 
     /// Completes if `address` does not respond within `request_timeout`, or earlier if another node

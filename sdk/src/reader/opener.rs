@@ -164,14 +164,17 @@ impl StreamOpener {
         let mut client = RecordsClient::new(connection.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let waits = Duration::from_millis(request.wait_ms.into());
         let limit = self.cluster.config.request_timeout.saturating_add(waits);
-        match self.cluster.environment.clock.timeout(limit, client.read(request)).await {
-            Ok(Ok(response)) => Ok((connection, response.into_inner())),
-            Ok(Err(status)) => Err(error_class::of_status(address, &status)),
-            Err(_) => {
-                self.cluster.discard_reading_channel(address, &connection);
-                Err(error_class::timed_out(address, limit))
-            }
-        }
+        let failure = tokio::select! {
+            biased;
+            opened = self.cluster.environment.clock.timeout(limit, client.read(request)) => match opened {
+                Ok(Ok(response)) => return Ok((connection, response.into_inner())),
+                Ok(Err(status)) => return Err(error_class::of_status(address, &status)),
+                Err(_) => error_class::timed_out(address, limit),
+            },
+            failure = self.retry.find_successor(address, limit) => failure,
+        };
+        self.cluster.discard_reading_channel(address, &connection);
+        Err(failure)
     }
 
     /// Finds out the chosen node's address, unless it is cached.

@@ -353,6 +353,11 @@ impl SendQueue {
         if self.awaits_answer() { now.saturating_sub(self.progress_at) } else { Duration::ZERO }
     }
 
+    /// Time since the oldest batch without an outcome was accepted.
+    pub(super) fn waited_for(&self, now: Duration) -> Duration {
+        (now + self.config.delivery_timeout).saturating_sub(self.expires_at(now))
+    }
+
     /// True if a response is awaited.
     pub(super) const fn awaits_answer(&self) -> bool {
         self.in_flight > 0
