@@ -40,13 +40,14 @@ use quipu_storage::{Disk, Kv, KvError};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::InterceptorLayer;
+use tower::util::MapResponseLayer;
 
 use crate::config::{ServerConfig, Settings};
 use crate::exporter::Exporter;
 use crate::grpc::{
     AccessService, Checked, CheckpointsService, ClusterCheck, ClusterService, CursorsService, LoginLayer,
     MAX_ACCESS_MESSAGE_BYTES, MAX_MESSAGE_BYTES, OperatorService, ReaderGroupsService, RecordsService, ResyncService,
-    WriterSessionsService,
+    WriterSessionsService, read_body,
 };
 use crate::health::Health;
 use crate::http::{self, Http, HttpState, Paths};
@@ -55,6 +56,7 @@ use crate::reflection;
 use crate::security::{self, Accepted, Port, Security, SecurityError};
 use crate::services::background::BackgroundReads;
 use crate::services::read_ahead::ReadAheadSlots;
+use crate::services::read_buffers::ReadBuffers;
 use crate::services::sessions::Sessions;
 use crate::services::{Metrics, Shared};
 use crate::telemetry::LogFilter;
@@ -114,6 +116,7 @@ pub struct Server {
     metrics: Option<Http>,
     _securing: Option<[Task; 3]>,
     _announcing: Task,
+    _closing_stalled_readers: Task,
     _exporting: Option<Task>,
 }
 
@@ -195,6 +198,7 @@ impl Server {
             windows: Arc::default(),
             background: BackgroundReads::default(),
             read_ahead: ReadAheadSlots::default(),
+            read_buffers: ReadBuffers::new(Arc::clone(&environment.clock), settings.read_buffer_bytes),
             sessions: Sessions::default(),
             metrics,
             connections: ConnectionLimit::new("server.max_connections", max_connections),
@@ -218,6 +222,7 @@ impl Server {
             .http2_keepalive_timeout(Some(KEEP_ALIVE))
             .layer(InterceptorLayer::new(ClusterCheck::new(Arc::clone(&shared))))
             .layer(LoginLayer(security))
+            .layer(MapResponseLayer::new(read_body::replace))
             .add_service(health_service)
             .add_service(records.max_decoding_message_size(MAX_MESSAGE_BYTES))
             .add_service(cluster)
@@ -251,6 +256,9 @@ impl Server {
         let announcing = announce(&config, address, Arc::clone(&shared), health.clone());
         Ok(Self {
             _exporting: exporting,
+            _closing_stalled_readers: environment
+                .tasks
+                .spawn("read-buffers", Box::pin(Arc::clone(&shared.read_buffers).run())),
             _announcing: environment.tasks.spawn("announce", Box::pin(announcing)),
             health,
             address,

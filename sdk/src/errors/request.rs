@@ -183,7 +183,7 @@ pub enum FailedAttempt {
     /// A node has named the leader, and no connection to that could be opened.
     #[error(
         "{named_by} names {address} as the leader, which could not be reached ({source}). If that node runs, make its \
-         address reachable from here, or change its --advertise: clients connect to each node, also behind a load balancer"
+         address reachable from here, or give it another one in --peers: clients connect to each node, also behind a load balancer"
     )]
     LeaderUnreachable {
         /// The address that the leader advertises.

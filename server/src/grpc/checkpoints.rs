@@ -1,10 +1,11 @@
 //! The service `quipu.v1.Checkpoints`.
 
+use futures_util::stream;
 use quipu_protocol::v1::checkpoints_server::Checkpoints;
 use quipu_protocol::{CheckpointId, Digest, stored, v1};
 use tonic::{Request, Response, Status};
 
-use super::{log_ref, resync, split};
+use super::{log_ref, read_body, resync, split};
 use crate::security::Traffic;
 use crate::services::{SharedNode, checkpoints};
 
@@ -95,12 +96,14 @@ impl Checkpoints for CheckpointsService {
         &self,
         request: Request<v1::ReadChunkRequest>,
     ) -> Result<Response<v1::ReadChunkResponse>, Status> {
+        let queue = read_body::send_queue(&self.shared, &request)?;
         let (caller, v1::ReadChunkRequest { log, log_id, checkpoint, hash, session }) = split(request)?;
         caller.pace(Traffic::Read, 0).await?;
         let (log, chunk) = (log_ref(&log, log_id)?, (CheckpointId::new(checkpoint), digest("hash", &hash)?));
-        let data = checkpoints::read_chunk(&self.shared, log, chunk, resync::report(session)?).await?;
+        let (data, buffer) = checkpoints::read_chunk(&self.shared, log, chunk, resync::report(session)?).await?;
         caller.charge(Traffic::Read, data.len() as u64);
-        Ok(Response::new(v1::ReadChunkResponse { data }))
+        let answer = stream::iter([Ok((v1::ReadChunkResponse { data }, buffer))]);
+        Ok(read_body::response(v1::ReadChunkResponse::default(), queue, answer))
     }
 }
 

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use futures_util::future::AbortHandle;
 use http::header::AUTHORIZATION;
 use http::{Request, Response};
 use http_body_util::Limited;
@@ -36,13 +37,15 @@ pub(crate) struct ConnectionInfo {
     /// `None` on a node without TLS.
     session: Option<Arc<Session>>,
     pub(super) wake_lane: WakeLane,
+    /// Closes the connection.
+    pub(super) close: AbortHandle,
 }
 
 impl Connected for Accepted {
     type ConnectInfo = ConnectionInfo;
 
     fn connect_info(&self) -> Self::ConnectInfo {
-        ConnectionInfo { session: self.session(), wake_lane: WakeLane::default() }
+        ConnectionInfo { session: self.session(), wake_lane: WakeLane::default(), close: self.close_handle() }
     }
 }
 

@@ -15,6 +15,7 @@ mod login;
 mod operator;
 mod other_cluster;
 mod permissions;
+pub(crate) mod read_body;
 mod reader_groups;
 mod records;
 mod reports;

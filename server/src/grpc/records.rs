@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::{self, BoxStream};
+use futures_util::stream;
 use quipu_protocol::v1::records_server::Records;
 use quipu_protocol::v1::{self, read_request};
 use quipu_protocol::{LogId, Offset, Timestamp};
@@ -12,10 +11,11 @@ use quipu_raft::{HoldPolicy, Trimmed};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::append::{self, Pipeline};
-use super::{caller, log_ref, split, status, wake_lane, writers};
+use super::{caller, log_ref, read_body, split, status, wake_lane, writers};
 use crate::security::Traffic;
 use crate::services::log::Log;
 use crate::services::read::{self, Offsets, ReadRequest, Reader, Start};
+use crate::services::read_buffers::Buffer;
 use crate::services::staleness::{Consistency, ReadConditions, Staleness};
 use crate::services::{SharedNode, trims};
 
@@ -33,7 +33,7 @@ impl RecordsService {
 #[tonic::async_trait]
 impl Records for RecordsService {
     type AppendStream = Pipeline;
-    type ReadStream = BoxStream<'static, Result<v1::ReadResponse, Status>>;
+    type ReadStream = stream::Empty<Result<v1::ReadResponse, Status>>;
 
     async fn append(&self, request: Request<Streaming<v1::AppendRequest>>) -> Result<Response<Pipeline>, Status> {
         Ok(Response::new(Pipeline::new(Arc::clone(&self.shared), caller(&request)?, request)))
@@ -56,15 +56,16 @@ impl Records for RecordsService {
 
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
         let lane = wake_lane(&request);
+        let queue = read_body::send_queue(&self.shared, &request)?;
         let (caller, request) = split(request)?;
         let request = parse_read(request).map(|request| ReadRequest { log: request.log.in_lane(lane), ..request });
         let opened = async { Reader::open(&self.shared, caller, request?).await }.await;
         self.shared.metrics.read(&opened);
         let answers = stream::unfold(opened.map_err(status)?, |mut reader| async move {
             let answer = reader.answer().await?;
-            Some((answer.map(read_response).map_err(status), reader))
+            Some((answer.map(read_response), reader))
         });
-        Ok(Response::new(answers.boxed()))
+        Ok(read_body::response(stream::empty(), queue, answers))
     }
 
     async fn offsets(&self, request: Request<v1::OffsetsRequest>) -> Result<Response<v1::OffsetsResponse>, Status> {
@@ -164,16 +165,17 @@ fn parse_read(request: v1::ReadRequest) -> Result<ReadRequest, v1::Error> {
     })
 }
 
-fn read_response(records: read::Records) -> v1::ReadResponse {
-    let read::Records { log, chunk: ReadChunk { batches, next, range }, staleness } = records;
-    v1::ReadResponse {
+fn read_response(records: read::Records) -> (v1::ReadResponse, Buffer) {
+    let read::Records { log, chunk: ReadChunk { batches, next, range }, staleness, buffer } = records;
+    let response = v1::ReadResponse {
         batches,
         start: range.start().get(),
         end: range.end().get(),
         next: next.get(),
         log_id: log.get(),
         staleness: staleness.map(staleness_message),
-    }
+    };
+    (response, buffer)
 }
 
 fn staleness_message(staleness: Staleness) -> v1::Staleness {

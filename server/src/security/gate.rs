@@ -3,12 +3,14 @@
 //! The handshake runs in the connection's own task, at its first read or write. A slow one
 //! therefore delays no other connection.
 
+use std::future::{Pending, pending};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_util::future::{AbortHandle, Abortable, abortable};
 use quipu_protocol::environment::{BoxFuture, Connection, Handshake};
 use quipu_protocol::transport::Incoming;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -27,6 +29,8 @@ pub(crate) struct Accepted {
     state: State,
     /// `None` on a node without TLS.
     session: Option<Arc<Session>>,
+    /// Completes when the node closes the connection, and the handle that does so.
+    closed: (Abortable<Pending<()>>, AbortHandle),
 }
 
 enum State {
@@ -38,8 +42,9 @@ enum State {
 impl Accepted {
     /// Accepts a connection on `port`. Without `security`, it is used as it is.
     pub(crate) fn new(security: Option<&Arc<Security>>, connection: Incoming, port: Port) -> Self {
+        let closed = abortable(pending());
         let Some(security) = security.cloned() else {
-            return Self { state: State::Open(Box::new(connection)), session: None };
+            return Self { state: State::Open(Box::new(connection)), session: None, closed };
         };
         let registration = security.connections.register(connection.peer_address(), port);
         let session = Arc::clone(&registration.session);
@@ -51,7 +56,7 @@ impl Accepted {
             security.on_handshake(&shaking, peer);
             Ok(connection)
         };
-        Self { state: State::Handshake(Box::pin(handshake)), session: Some(session) }
+        Self { state: State::Handshake(Box::pin(handshake)), session: Some(session), closed }
     }
 
     /// The connection's session; `None` on a node without TLS.
@@ -59,7 +64,15 @@ impl Accepted {
         self.session.clone()
     }
 
+    /// Returns a handle that closes the connection.
+    pub(crate) fn close_handle(&self) -> AbortHandle {
+        self.closed.1.clone()
+    }
+
     fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Box<dyn Connection>>>> {
+        if Pin::new(&mut self.closed.0).poll(cx).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
         if let State::Handshake(handshake) = &mut self.state {
             let opened = ready!(handshake.as_mut().poll(cx));
             self.state = State::Failed;

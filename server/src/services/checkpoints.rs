@@ -1,13 +1,14 @@
 //! Checkpoints: uploads, the list, and reads of chunks.
 
 use bytes::Bytes;
-use quipu_protocol::chunk_list::MAX_CHUNKS_PER_CALL;
+use quipu_protocol::chunk_list::{MAX_CHUNK_BYTES, MAX_CHUNKS_PER_CALL};
 use quipu_protocol::v1::checkpoint_refused::Reason;
 use quipu_protocol::v1::session::Phase;
 use quipu_protocol::{Checkpoint, CheckpointId, Digest, LogId, Offset, OffsetRange, stored, v1};
 use quipu_raft::{CheckpointError, CheckpointRefusal};
 
 use super::log::{Log, LogRef};
+use super::read_buffers::Buffer;
 use super::sessions::{Report, SessionRead};
 use super::{SharedNode, background, error_mapping};
 
@@ -81,17 +82,22 @@ pub(crate) async fn read_chunk(
     log: LogRef,
     (checkpoint, hash): (CheckpointId, Digest),
     session: Option<Report>,
-) -> Result<Bytes, v1::Error> {
+) -> Result<(Bytes, Buffer), v1::Error> {
     let found = shared.node.local_log(&log.name, log.id).await;
     let replica = found.map_err(|error| error_mapping::of_lookup_for_replica(shared, &log.name, error))?;
     let session = session.and_then(|report| SessionRead::open(shared, report, log.name, Phase::Checkpoint));
-    let data = shared.node.read_chunk(replica.view(), checkpoint, hash).await;
-    let data = data.map_err(|error| refused(None, checkpoint, error))?;
+    let buffer = shared.read_buffers.reserve(MAX_CHUNK_BYTES as u64).await;
+    let data = shared.node.read_chunk(replica.view(), checkpoint, hash);
+    let data = super::unless_disk_hangs(shared, async { data.await.map_err(|error| refused(None, checkpoint, error)) })
+        .await?;
+    let buffer = shared.read_buffers.resize(buffer, data.len() as u64);
+    let buffer =
+        buffer.ok_or_else(|| v1::Error::too_large("max_chunk_bytes", MAX_CHUNK_BYTES as u64, data.len() as u64))?;
     background::admit(shared, data.len() as u64).await;
     if let Some(session) = session {
         session.on_answer(data.len() as u64, OffsetRange::default());
     }
-    Ok(data)
+    Ok((data, buffer))
 }
 
 /// Converts the error of a call to the upload or checkpoint `id`. `led` is set for calls to a leader.

@@ -24,6 +24,7 @@ pub(crate) mod logs;
 mod metrics;
 pub(crate) mod read;
 pub(crate) mod read_ahead;
+pub(crate) mod read_buffers;
 pub(crate) mod reader_groups;
 pub(crate) mod sessions;
 pub(crate) mod staleness;
@@ -66,6 +67,7 @@ pub(crate) struct Shared {
     pub(crate) windows: Arc<windows::Windows>,
     pub(crate) background: background::BackgroundReads,
     pub(crate) read_ahead: read_ahead::ReadAheadSlots,
+    pub(crate) read_buffers: Arc<read_buffers::ReadBuffers>,
     pub(crate) sessions: sessions::Sessions,
     /// Counters of the services.
     pub(crate) metrics: Arc<Metrics>,

@@ -8,9 +8,9 @@
 //!                           the reader's position              done, or follow
 //! ```
 //!
-//! Only background reads read ahead. Otherwise an answer is created when the connection can send it, so that a slow
-//! reader needs memory for only one. Answers share the memory of their batches with the journal's
-//! cache.
+//! Only background reads read ahead. Otherwise an answer is created when the connection has accepted the last
+//! one, so that a slow reader needs memory for only two. All readers share the node's
+//! [read buffers](super::read_buffers).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +24,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::log::LogRef;
 use super::read_ahead::ReadAhead;
+use super::read_buffers::{Buffer, SMALL_ANSWER_BYTES};
 use super::sessions::{Report, SessionRead};
 use super::staleness::{Consistency, ReadConditions, Staleness};
 use super::{SharedNode, background, error_mapping, shutting_down, unless_disk_hangs};
@@ -77,6 +78,8 @@ pub(crate) enum Start {
 pub(crate) struct Records {
     pub(crate) log: LogId,
     pub(crate) chunk: ReadChunk,
+    /// Memory for the batches, until they are sent.
+    pub(crate) buffer: Buffer,
     /// Set for local reads.
     pub(crate) staleness: Option<Staleness>,
 }
@@ -150,6 +153,8 @@ pub(crate) struct Reader {
     next: Offset,
     stop: Stop,
     max_bytes: u64,
+    /// Size of the last answer. One batch may exceed any limit.
+    last_bytes: u64,
     consistency: Consistency,
     conditions: ReadConditions,
     progress: Progress,
@@ -222,6 +227,7 @@ impl Reader {
             next,
             stop: Stop::of(max_records, next, follow, range.end()),
             max_bytes: max_bytes.map_or(bound, |asked| asked.min(bound)),
+            last_bytes: 0,
             consistency,
             conditions,
             progress: Progress::NotStarted,
@@ -279,20 +285,33 @@ impl Reader {
             if self.shared.shutdown.is_cancelled() {
                 return Err(shutting_down());
             }
+            let share = self.caller.rate(Traffic::Read).map_or(u64::MAX, |rate| rate.div_ceil(ANSWERS_PER_SECOND));
+            let small = if self.shared.read_buffers.is_short() { SMALL_ANSWER_BYTES as u64 } else { u64::MAX };
+            let max_bytes = self.max_bytes.min(share).min(small);
             // Determined before the read, whose data can only be newer then.
             let before = self.conditions.check_age(&self.shared, &mut self.replica).await?;
-            let share = self.caller.rate(Traffic::Read).map_or(u64::MAX, |rate| rate.div_ceil(ANSWERS_PER_SECOND));
-            let max_bytes = self.max_bytes.min(share);
+            let buffer = self.shared.read_buffers.reserve(max_bytes.max(self.last_bytes)).await;
             let read = match self.background_bytes {
                 Some(limit) => self.ahead.read(&mut self.replica, self.next, limit.min(max_bytes)).await,
                 None => self.replica.read(self.next, max_bytes).await,
             };
             let chunk = read.map_err(|error| refusal(&self.shared, &self.name, &self.replica, self.next, error))?;
+            self.last_bytes = chunk.batches.iter().map(|batch| batch.len() as u64).sum();
+            let Some(buffer) = self.shared.read_buffers.resize(buffer, self.last_bytes) else {
+                // A reader that waits for memory must have none. It reads these batches again.
+                self.ahead = ReadAhead::new(self.shared.read_ahead.clone());
+                continue;
+            };
             // The first answer contains the reader's position, even at the end.
             if !chunk.batches.is_empty() || self.progress == Progress::NotStarted || self.stop.reached(self.next) {
                 let local = self.consistency == Consistency::Local;
                 let staleness = local.then(|| Staleness::of(&self.shared, before));
-                return Ok(Records { log: self.replica.view().key().group, chunk: self.take(chunk), staleness });
+                return Ok(Records {
+                    log: self.replica.view().key().group,
+                    chunk: self.take(chunk),
+                    buffer,
+                    staleness,
+                });
             }
             self.wait_for_more().await?;
         }

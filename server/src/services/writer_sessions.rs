@@ -47,7 +47,7 @@ pub(crate) async fn watch(
     wait: Duration,
 ) -> Result<Option<WriterSession>, v1::Error> {
     let Some(replica) = find(shared, id).await? else { return Ok(None) };
-    at_leader(shared, &replica, replica.watch_session(id.number, wait)).await
+    super::unless_disk_hangs(shared, at_leader(shared, &replica, replica.watch_session(id.number, wait))).await
 }
 
 /// Records that a writer epoch of a session was fenced.

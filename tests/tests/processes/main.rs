@@ -38,5 +38,6 @@ mod shutdown;
 mod space;
 mod sqlite;
 mod trimming;
+mod unresponsive;
 mod up;
 mod writers;

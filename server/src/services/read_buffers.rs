@@ -1,0 +1,194 @@
+//! Memory for the answers to all readers of a node, from their read until they are sent.
+//!
+//! ```text
+//!   reserve ─▶ read ─▶ shrink to the answer ─▶ the connection sends it ─▶ free
+//!   (in the order of arrival)                       │ no progress for 1 s
+//!                                                   ▼
+//!                                                stalled
+//! ```
+//!
+//! While more than half of the memory is used, answers are small, and stalled readers may keep a quarter.
+//! Beyond that, the connections of those that have stalled longest are closed: HTTP/2 frees an answer in no
+//! other way. The SDK continues on a new connection.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::AbortHandle;
+use quipu_protocol::environment::Clock;
+use quipu_raft::node::Gauge;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+
+/// Size of an answer while memory is short, unless one batch is larger. Progress is measured in such steps.
+pub(crate) const SMALL_ANSWER_BYTES: usize = 64 << 10;
+/// Time without progress after which a reader with unsent answers is stalled.
+const STALLED_AFTER: Duration = Duration::from_secs(1);
+/// Interval between two searches for stalled readers, while memory is short.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The memory of all readers.
+pub(crate) struct ReadBuffers {
+    clock: Arc<dyn Clock>,
+    limit: usize,
+    /// One permit for each free byte.
+    free: Arc<Semaphore>,
+    last_reader: AtomicU64,
+    readers: Mutex<BTreeMap<u64, Weak<SendQueue>>>,
+    on_shortage: Notify,
+}
+
+/// Memory for one answer.
+pub(crate) struct Buffer(OwnedSemaphorePermit);
+
+/// The unsent answers of one reader.
+pub(crate) struct SendQueue {
+    buffers: Arc<ReadBuffers>,
+    number: u64,
+    connection: AbortHandle,
+    bytes: AtomicU64,
+    /// Monotonic time at which the connection last accepted data, in ms.
+    progress_ms: AtomicU64,
+}
+
+/// An encoded answer, which has its memory until the connection drops it.
+struct Unsent {
+    data: Vec<u8>,
+    queue: Arc<SendQueue>,
+    _buffer: Buffer,
+}
+
+impl ReadBuffers {
+    pub(crate) fn new(clock: Arc<dyn Clock>, limit_bytes: u64) -> Arc<Self> {
+        let limit = usize::try_from(limit_bytes).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
+        let (free, last_reader) = (Arc::new(Semaphore::new(limit)), AtomicU64::new(0));
+        Arc::new(Self { clock, limit, free, last_reader, readers: Mutex::default(), on_shortage: Notify::new() })
+    }
+
+    /// True while more than half of the memory is used, or a reader waits for it.
+    pub(crate) fn is_short(&self) -> bool {
+        self.free.available_permits() < self.limit / 2
+    }
+
+    /// Waits for memory for an answer of `bytes`.
+    pub(crate) async fn reserve(&self, bytes: u64) -> Buffer {
+        let permits = self.permits_for(bytes);
+        if self.free.available_permits() < self.limit / 2 + permits as usize {
+            self.on_shortage.notify_one();
+        }
+        Buffer(Arc::clone(&self.free).acquire_many_owned(permits).await.expect("the semaphore is never closed"))
+    }
+
+    /// Changes the size of `buffer` to `bytes`; `None` if it would have to wait for that.
+    pub(crate) fn resize(&self, Buffer(mut held): Buffer, bytes: u64) -> Option<Buffer> {
+        let permits = self.permits_for(bytes);
+        if let Some(kept) = held.split(permits as usize) {
+            return Some(Buffer(kept));
+        }
+        self.on_shortage.notify_one();
+        let more = permits - u32::try_from(held.num_permits()).ok()?;
+        held.merge(Arc::clone(&self.free).try_acquire_many_owned(more).ok()?);
+        Some(Buffer(held))
+    }
+
+    /// A batch of any size has to fit beside the stalled readers.
+    fn permits_for(&self, bytes: u64) -> u32 {
+        u32::try_from(bytes.min(self.limit as u64 / 2)).unwrap_or(u32::MAX)
+    }
+
+    /// Adds a reader on `connection`.
+    pub(crate) fn send_queue(self: &Arc<Self>, connection: AbortHandle) -> Arc<SendQueue> {
+        let (number, buffers) = (self.last_reader.fetch_add(1, Ordering::Relaxed), Arc::clone(self));
+        let queue = Arc::new(SendQueue { buffers, number, connection, bytes: 0.into(), progress_ms: 0.into() });
+        self.readers().insert(number, Arc::downgrade(&queue));
+        queue
+    }
+
+    pub(crate) fn footprint(&self) -> Gauge {
+        let value = (self.limit - self.free.available_permits()) as u64;
+        Gauge { name: "read-buffer-bytes", value, bound: self.limit as u64 }
+    }
+
+    /// Closes the connections of stalled readers while memory is short. Never ends.
+    pub(crate) async fn run(self: Arc<Self>) {
+        loop {
+            self.clock.sleep(CHECK_INTERVAL).await;
+            if self.is_short() {
+                self.close_stalled();
+            } else {
+                self.on_shortage.notified().await;
+            }
+        }
+    }
+
+    fn close_stalled(&self) {
+        let Some(stalled_since) = self.clock.monotonic().checked_sub(STALLED_AFTER) else { return };
+        let readers: Vec<Arc<SendQueue>> = self.readers().values().filter_map(Weak::upgrade).collect();
+        let state = |it: &SendQueue| (it.progress_ms.load(Ordering::Relaxed), it.bytes.load(Ordering::Relaxed));
+        let mut stalled: Vec<_> = readers.iter().map(|it| (state(it), &it.connection)).collect();
+        stalled.retain(|((at, bytes), connection)| {
+            *bytes > 0 && Duration::from_millis(*at) <= stalled_since && !connection.is_aborted()
+        });
+        stalled.sort_by_key(|(state, _)| *state);
+        let (mut bytes, mut closed) = (stalled.iter().map(|((_, bytes), _)| bytes).sum::<u64>(), 0);
+        for ((_, of_reader), connection) in stalled {
+            if bytes > self.limit as u64 / 4 {
+                (bytes, closed) = (bytes - of_reader, closed + 1);
+                connection.abort();
+            }
+        }
+        if closed > 0 {
+            let (bound, limit) = ("server.read_buffer_bytes", self.limit);
+            tracing::warn!(readers = closed, bound, limit, "closing the connections of readers that receive nothing");
+        }
+    }
+
+    fn readers(&self) -> MutexGuard<'_, BTreeMap<u64, Weak<SendQueue>>> {
+        self.readers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl SendQueue {
+    /// Adds an encoded answer. `buffer` is free once all parts of the result are dropped.
+    pub(crate) fn add(self: &Arc<Self>, data: Vec<u8>, buffer: Buffer) -> Bytes {
+        self.on_progress();
+        self.bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
+        Bytes::from_owner(Unsent { data, queue: Arc::clone(self), _buffer: buffer })
+    }
+
+    /// Takes the part of `answer` that the connection gets next. It asks for more only after it has made
+    /// space, so that small parts distinguish a slow reader from a stalled one.
+    pub(crate) fn next_part(&self, answer: &mut Bytes) -> Bytes {
+        self.on_progress();
+        if self.buffers.is_short() && answer.len() > SMALL_ANSWER_BYTES {
+            answer.split_to(SMALL_ANSWER_BYTES)
+        } else {
+            std::mem::take(answer)
+        }
+    }
+
+    fn on_progress(&self) {
+        let now = u64::try_from(self.buffers.clock.monotonic().as_millis()).unwrap_or(u64::MAX);
+        self.progress_ms.store(now, Ordering::Relaxed);
+    }
+}
+
+impl Drop for SendQueue {
+    fn drop(&mut self) {
+        self.buffers.readers().remove(&self.number);
+    }
+}
+
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+impl Drop for Unsent {
+    fn drop(&mut self) {
+        self.queue.bytes.fetch_sub(self.data.len() as u64, Ordering::Relaxed);
+    }
+}
