@@ -49,6 +49,10 @@ pub const ALL: &[(&str, &str)] = &[
         "waiting-readers-are-notified",
         "Without any fault, a reader that waits at a log's end soon receives the next record.",
     ),
+    (
+        "readers-leave-a-hung-disk",
+        "While only the disk of a leader hangs, records are appended, and reach a waiting reader.",
+    ),
     ("killed-leader-is-replaced-early", "Without other faults, a killed leader is replaced before its lease ends."),
     ("sleeping-replicas-catch-up", "After the faults, every replica gets all committed entries without any request."),
     (

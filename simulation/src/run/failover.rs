@@ -1,18 +1,51 @@
-//! Kills a leader at the end of a run, and checks that its groups do not wait for timeouts.
+//! Kills a leader at the end of a run, and checks that its groups do not wait for timeouts. Some runs
+//! let the disk of a leader hang before.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use quipu_protocol::LogId;
 use quipu_raft::Role;
 
-use super::Run;
+use super::judge::JudgeTask;
+use super::{REPLICATED, Run};
 use crate::event::Stop;
+use crate::scenario::LogPlan;
 
 /// Number of messages or disk operations, one after the other, that have to fit into a heartbeat
 /// interval. A follower waits that long for the last voters, and a lease lasts five or more.
 const STEPS: u64 = 8;
+/// One of so many seeds lets a disk hang, which takes several seconds.
+const SEEDS_PER_HUNG_DISK: u64 = 4;
+/// Time for two appends and their delivery while a disk hangs, with several timeouts of calls.
+const HUNG_DISK_LIMIT: Duration = Duration::from_secs(60);
 
 impl Run<'_> {
+    pub(super) fn check_hung_disk(&mut self) {
+        let suits =
+            |plan: &&LogPlan| plan.replicas >= 3 && !plan.has_retention() && !plan.exclusive && plan.name != REPLICATED;
+        let Some(log) = self.scenario.logs.iter().find(suits).map(|plan| plan.name.clone()) else { return };
+        if !self.scenario.seed.is_multiple_of(SEEDS_PER_HUNG_DISK) || !self.is_whole() {
+            return;
+        }
+        let leader = Arc::new(AtomicU64::new(0));
+        self.verdicts.ask(JudgeTask::LeaveHungDisk(log.clone(), Arc::clone(&leader)));
+        self.until(HUNG_DISK_LIMIT, |run| leader.load(Ordering::Relaxed) != 0 || run.verdicts.is_answered());
+        let node = leader.load(Ordering::Relaxed);
+        let Some(disk) = self.cluster.nodes.get(&node).map(|node| Arc::clone(&node.behaviour)) else { return };
+        disk.stall(true);
+        if !self.until(HUNG_DISK_LIMIT, |run| run.verdicts.is_answered()) {
+            let details = format!("log {log}: a record was not appended and read while the disk of node {node} hung");
+            self.violated("readers-leave-a-hung-disk", details);
+        }
+        disk.stall(false);
+        // The node stands for elections again after its next check of the disk.
+        self.until(Duration::from_secs(1), |_| false);
+        self.until(HUNG_DISK_LIMIT, Run::is_whole);
+    }
+
     pub(super) fn check_failover(&mut self) {
         let (lease, timing) = (self.scenario.election_timeout(), &self.scenario.timing);
         let step_ms = timing.latency_ms.max(timing.disk_us.1 / 1_000) + timing.tick_ms;

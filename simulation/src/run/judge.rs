@@ -2,6 +2,7 @@
 //! every replica.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -44,6 +45,8 @@ pub(super) enum JudgeTask {
     Append(Vec<String>),
     /// Let a reader wait at the end of each of these logs for the next record.
     Follow(Vec<String>),
+    /// Read this log while the disk of its leader hangs. The judge sets the number of that node.
+    LeaveHungDisk(String, Arc<AtomicU64>),
     /// Have every reader group read all of its logs.
     ReadTheRest,
     /// Read the contents of every replica of every log.
@@ -147,6 +150,10 @@ async fn execute(context: &Context, question: JudgeTask) -> JudgeResult {
         }
         JudgeTask::Follow(logs) => {
             join_all(logs.iter().map(|log| followers::are_notified(context, log))).await;
+            JudgeResult::Done
+        }
+        JudgeTask::LeaveHungDisk(log, leader) => {
+            Box::pin(followers::leave_a_hung_disk(context, &log, &leader)).await;
             JudgeResult::Done
         }
         JudgeTask::ReadTheRest => {

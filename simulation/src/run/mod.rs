@@ -370,7 +370,10 @@ impl<'a> Run<'a> {
         self.check_leftover_tasks();
         match self.scenario.burst {
             Some(plan) => self.check_burst(plan),
-            None => self.check_failover(),
+            None => {
+                self.check_hung_disk();
+                self.check_failover();
+            }
         }
         self.check_full_disks();
     }
