@@ -143,7 +143,6 @@ impl Catalog {
             retired: BTreeSet::new(),
         };
         self.nodes.insert(id, node);
-        self.complete_coordinators(id);
         // More nodes may mean more voters; the lowest numbers come first.
         let voters = self.nodes.values().filter(|it| it.catalog_voter).count();
         let mut missing = catalog_voters(self.nodes.len()).saturating_sub(voters);
@@ -153,6 +152,7 @@ impl Catalog {
                 missing -= 1;
             }
         }
+        self.complete_internal_groups();
     }
 
     /// Every replica on the old disk gets a new id, so that the node never sends messages, and
@@ -197,22 +197,16 @@ impl Catalog {
         {
             return Outcome::Error(ApiError::quota_exceeded("logs", limit));
         }
-        match self.config(asked) {
+        match self.config(&name, asked) {
             Ok(config) => self.add_log(name, config, owner, &creation.reachable),
             Err(error) => Outcome::Error(error),
         }
     }
 
     /// Completes a requested configuration with defaults, and validates it.
-    fn config(&self, asked: LogConfig) -> Result<LogConfig, ApiError> {
-        let nodes = u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
-        let replicas = asked.replicas.unwrap_or(DEFAULT_REPLICAS.min(nodes));
-        // A founder on a disk that does not exist would never vote.
-        let lacking = self.nodes.values().filter(|node| node.lacks_disk()).count();
-        let nodes = nodes.saturating_sub(u32::try_from(lacking).unwrap_or(u32::MAX));
-        if replicas > nodes || nodes == 0 {
-            return Err(ApiError::too_few_nodes(replicas, nodes));
-        }
+    fn config(&self, name: &LogName, asked: LogConfig) -> Result<LogConfig, ApiError> {
+        let replicas =
+            if name.is_audit() { self.audit_replicas(asked.replicas)? } else { self.replicas(asked.replicas)? };
         if asked.max_batch_bytes.is_none() {
             return Err(ApiError::invalid_argument("max_batch_bytes", "the proposing node has to choose it"));
         }
@@ -221,6 +215,32 @@ impl Catalog {
             return Err(ApiError::too_large("max_logs", MAX_LOGS, MAX_LOGS + 1));
         }
         Ok(LogConfig { replicas: Some(replicas), ..asked })
+    }
+
+    /// Number of replicas of a new log.
+    fn replicas(&self, asked: Option<u32>) -> Result<u32, ApiError> {
+        let nodes = u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
+        let replicas = asked.unwrap_or(DEFAULT_REPLICAS.min(nodes));
+        // A founder on a disk that does not exist would never vote.
+        let lacking = self.nodes.values().filter(|node| node.lacks_disk()).count();
+        let nodes = nodes.saturating_sub(u32::try_from(lacking).unwrap_or(u32::MAX));
+        if replicas > nodes || nodes == 0 {
+            return Err(ApiError::too_few_nodes(replicas, nodes));
+        }
+        Ok(replicas)
+    }
+
+    /// Number of replicas of a new audit log.
+    fn audit_replicas(&self, asked: Option<u32>) -> Result<u32, ApiError> {
+        let voters = u32::try_from(self.voters().count()).unwrap_or(u32::MAX);
+        if self.voters().all(|node| self.nodes[&node].lacks_disk()) {
+            return Err(ApiError::too_few_nodes(voters.max(1), 0));
+        }
+        if asked.is_some_and(|asked| asked != voters) {
+            let why = format!("the audit log has as many as the catalog has voters, which is {voters}");
+            return Err(ApiError::invalid_argument("replicas", why));
+        }
+        Ok(voters)
     }
 
     fn alter_log(&mut self, alteration: &stored::AlterLog) -> Outcome {
@@ -269,14 +289,19 @@ impl Catalog {
 
     fn add_group(&mut self, kind: GroupKind, name: LogName, config: LogConfig, reachable: &[u64]) -> LogId {
         let reachable = reachable.iter().copied().map(NodeId::new).collect();
-        let nodes = self.place(config.replicas.unwrap_or_default() as usize, &reachable);
-        let founders: Vec<Place> = nodes.into_iter().map(|node| Place { replica: self.next_replica(), node }).collect();
+        let nodes = match kind == GroupKind::ReaderGroups || name.is_audit() {
+            true => self.place_with_voters(&reachable),
+            false => self.place(config.replicas.unwrap_or_default() as usize, &reachable),
+        };
+        let wanted: Vec<Place> = nodes.into_iter().map(|node| Place { replica: self.next_replica(), node }).collect();
+        // A founder on a disk that does not exist would never vote.
+        let founders = wanted.iter().copied().filter(|place| !self.nodes[&place.node].lacks_disk()).collect();
         let id = LogId::new(self.next_log);
         self.next_log += 1;
         if kind == GroupKind::ReaderGroups {
             self.coordinators.insert(id);
         }
-        let log = CatalogLog { kind, name, config, wanted: founders.clone(), founders };
+        let log = CatalogLog { kind, name, config, founders, wanted };
         self.loads.add(&log);
         self.logs.insert(id, Box::new(log));
         id
@@ -285,12 +310,11 @@ impl Catalog {
     /// Creates the coordinators, unless they exist. Their number never changes, because it
     /// determines which of them keeps a reader group.
     fn create_coordinators(&mut self, creation: &stored::CreateCoordinators) -> Outcome {
-        let nodes = u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
-        if nodes == 0 {
-            return Outcome::Error(ApiError::too_few_nodes(1, nodes));
+        if self.nodes.is_empty() {
+            return Outcome::Error(ApiError::too_few_nodes(1, 0));
         }
         if self.coordinators.is_empty() {
-            let replicas = DEFAULT_REPLICAS.min(nodes);
+            let replicas = u32::try_from(self.voters().count()).unwrap_or(u32::MAX);
             // Coordinators have no batches.
             let max_batch_bytes = Some(1 << 10);
             let config = LogConfig { replicas: Some(replicas), max_batch_bytes, ..LogConfig::default() };
@@ -304,21 +328,21 @@ impl Catalog {
         Outcome::Done(true)
     }
 
-    /// Adds replicas of the coordinators on the node `joined`, up to the number that a new cluster
-    /// has. No other command adds them. (The number of a log's replicas is set when it is
-    /// created.)
-    fn complete_coordinators(&mut self, joined: NodeId) {
-        let replicas = DEFAULT_REPLICAS.min(u32::try_from(self.nodes.len()).unwrap_or(u32::MAX));
-        let mut next = self.next_replica;
-        for id in &self.coordinators {
-            if let Some(log) = self.logs.get_mut(id).filter(|log| log.config.replicas < Some(replicas)) {
-                log.wanted.push(Place { replica: ReplicaId::new(next), node: joined });
-                log.config.replicas = Some(log.config.replicas.unwrap_or_default() + 1);
-                self.loads.add_replica(joined);
-                next += 1;
+    /// Gives the internal groups a replica on each new voter of the catalog. No other command adds
+    /// replicas to a group.
+    fn complete_internal_groups(&mut self) {
+        let voters: Vec<NodeId> = self.voters().collect();
+        for id in self.internal_groups() {
+            let Some(log) = self.logs.get_mut(&id) else { continue };
+            for node in voters.iter().copied() {
+                if log.wanted.len() < voters.len() && log.replica_on(node).is_none() {
+                    log.wanted.push(Place { replica: ReplicaId::new(self.next_replica), node });
+                    log.config.replicas = Some(log.config.replicas.unwrap_or_default() + 1);
+                    self.loads.add_replica(node);
+                    self.next_replica += 1;
+                }
             }
         }
-        self.next_replica = next;
     }
 
     fn allocate_producers(&mut self, request: stored::AllocateProducers) -> Outcome {

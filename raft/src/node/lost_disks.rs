@@ -72,7 +72,7 @@ impl Inner {
 }
 
 fn loss(catalog: &Catalog, here: NodeId, lost: &BTreeSet<NodeId>) -> Option<String> {
-    let voters: Vec<NodeId> = catalog.nodes().iter().filter(|(_, it)| it.catalog_voter).map(|(id, _)| *id).collect();
+    let voters: Vec<NodeId> = catalog.voters().collect();
     let left = voters.iter().filter(|node| !lost.contains(node)).count();
     if lost.is_empty() || left > voters.len() / 2 {
         return None;

@@ -27,6 +27,7 @@ use placement::Loads;
 /// - Replica ids, log ids and producer ids are allotted once.
 /// - A disk that was replaced never becomes its node's disk again.
 /// - A log should have at most one replica per node.
+/// - Each [internal group](Self::internal_groups) should have as many replicas as the catalog has voters.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Catalog {
     pub(super) cluster: ClusterId,
@@ -268,6 +269,27 @@ impl Catalog {
         self.coordinators.iter().copied().collect()
     }
 
+    /// Groups that the cluster creates for itself: the coordinators and the audit log.
+    pub fn internal_groups(&self) -> Vec<LogId> {
+        self.coordinators.iter().chain(self.names.get(&LogName::audit())).copied().collect()
+    }
+
+    /// Nodes whose replicas of the catalog should vote.
+    pub fn voters(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().filter(|(_, node)| node.catalog_voter).map(|(id, _)| *id)
+    }
+
+    /// Name of a group for operators. That of the catalog or of a coordinator is in parentheses,
+    /// which no log's name has.
+    pub(crate) fn group_name(&self, id: LogId) -> String {
+        match (self.coordinators.iter().position(|it| *it == id), self.logs.get(&id)) {
+            _ if id == LogId::CATALOG => "(catalog)".to_owned(),
+            (Some(position), _) => format!("(coordinator {})", position + 1),
+            (None, Some(log)) => log.name.to_string(),
+            (None, None) => format!("(log {id})"),
+        }
+    }
+
     /// Number of logs, without coordinators.
     pub fn count(&self) -> usize {
         self.names.len()
@@ -362,7 +384,7 @@ impl Catalog {
 impl CatalogNode {
     /// True if the node has no disk: a [recovery](crate::node::recover) has replaced its former one,
     /// and it has not joined with another one yet.
-    pub(super) fn lacks_disk(&self) -> bool {
+    pub(crate) fn lacks_disk(&self) -> bool {
         self.boot_count == BootCount::default() && !self.retired.is_empty()
     }
 

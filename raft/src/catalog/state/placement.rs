@@ -39,6 +39,16 @@ impl Catalog {
         nodes.sort_by_key(|node| (silent(node), load(node).leads, *node));
         nodes
     }
+
+    /// Selects the nodes for a new internal group: those of the catalog's voters, so that the group
+    /// has a majority whenever the catalog has one. They are ordered as by [`place`](Self::place).
+    pub(in crate::catalog) fn place_with_voters(&self, reachable: &BTreeSet<NodeId>) -> Vec<NodeId> {
+        let mut nodes: Vec<NodeId> = self.voters().collect();
+        nodes.sort_by_key(|node| {
+            (self.nodes[node].lacks_disk(), !reachable.contains(node), self.loads.of(*node).leads, *node)
+        });
+        nodes
+    }
 }
 
 impl Loads {

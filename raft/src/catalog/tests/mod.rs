@@ -135,18 +135,19 @@ fn catalog_gets_more_voters_as_nodes_join() {
 }
 
 #[test]
-fn coordinators_get_up_to_three_replicas_as_nodes_join() {
+fn internal_groups_get_a_replica_on_each_voter_of_the_catalog_as_nodes_join() {
     let mut story = Story::founded(1);
     story.apply(create_coordinators([]));
+    story.created("_audit", 0);
     let log = story.created("a", 0);
     let founders: Vec<Vec<Place>> = coordinators(&story).map(|log| log.founders.clone()).collect();
-    for (node, expected) in [(2, vec![1, 2]), (3, vec![1, 2, 3]), (4, vec![1, 2, 3]), (5, vec![1, 2, 3])] {
+    for (node, voters) in [(2, 2), (3, 3), (4, 3), (5, 5), (6, 5)] {
         let version = story.catalog.version();
         joined(story.register(node, 10 * node, 1, 1, "a:1"));
         assert!(story.catalog.version() > version, "other nodes have to know");
-        for log in coordinators(&story) {
-            assert_eq!(nodes_of(&log.wanted), expected, "of {node} nodes");
-            assert_eq!(log.config.replicas.map(|replicas| replicas as usize), Some(expected.len()));
+        for log in coordinators(&story).chain([&story.log("_audit")]) {
+            assert_eq!(nodes_of(&log.wanted), Vec::from_iter(1..=voters), "of {node} nodes");
+            assert_eq!(log.config.replicas.map(u64::from), Some(voters));
         }
     }
     assert_eq!(coordinators(&story).map(|log| log.founders.clone()).collect::<Vec<_>>(), founders);
@@ -163,13 +164,25 @@ fn coordinators(story: &Story) -> impl Iterator<Item = &CatalogLog> {
 }
 
 #[test]
+fn internal_groups_are_created_on_the_voters_of_the_catalog() {
+    let mut story = Story::founded(7);
+    story.apply(create_coordinators([2, 3, 4, 6, 7].map(NodeId::new)));
+    assert!(matches!(error(story.create("_audit", 3, &[])), v1::error::Kind::InvalidArgument(_)));
+    story.create("_audit", 0, &[2, 3, 4, 6, 7]);
+    for log in coordinators(&story).chain([&story.log("_audit")]) {
+        assert_eq!(BTreeSet::from_iter(nodes_of(&log.founders)), (1..=5).collect());
+        assert!((2..=4).contains(&log.founders[0].node.get()), "a reachable node leads: {log:?}");
+    }
+}
+
+#[test]
 fn coordinators_restart_from_one_node_after_a_recovery() {
     let mut story = Story::founded(5);
     story.apply(create_coordinators([2, 3, 4].map(NodeId::new)));
     let before: Vec<Place> = coordinators(&story).flat_map(|log| log.wanted.clone()).collect();
     story.catalog.refound_coordinators(NodeId::new(1));
     for log in coordinators(&story) {
-        assert_eq!((log.wanted.len(), nodes_of(&log.founders)), (3, vec![1]));
+        assert_eq!((log.wanted.len(), nodes_of(&log.founders)), (5, vec![1]));
         assert!(log.wanted.contains(&log.founders[0]) && !before.contains(&log.founders[0]), "{log:?}");
     }
     // This also checks the snapshot.
