@@ -14,6 +14,13 @@ groups:
         expr: quipu_ready == 0
         for: 5m
         labels: { severity: critical }
+      - alert: QuipuInternalGroupWithoutLeader
+        expr: quipu_internal_groups_leaderless > 0
+        for: 1m
+        labels: { severity: critical }
+      - alert: QuipuLogLost
+        expr: quipu_logs_lost > 0
+        labels: { severity: critical }
       - alert: QuipuLogWithoutLeader
         # Followers may still name a lost leader. The ranges hide the elections of logs that wake up.
         expr: >-

@@ -97,7 +97,8 @@ pub use logs::{
     AlteredLog, CreatedLog, LogDescription, LogSummary, OffsetAt, ReplicaDescription, ReplicaRole, ReplicaState,
 };
 pub use nodes::{
-    ClusterStatus, JournalCounters, LogFilterChange, LowSpace, NodeSecurity, NodeState, NodeStatus, ServiceCounters,
+    ClusterStatus, GroupProblem, GroupProblems, JournalCounters, LogFilterChange, LowSpace, NodeSecurity, NodeState,
+    NodeStatus, ServiceCounters,
 };
 pub use producer::{Append, Delivery, Producer};
 pub use reader::{ReadRecord, Reader};

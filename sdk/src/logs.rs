@@ -131,6 +131,8 @@ pub enum ReplicaState {
     Starting,
     /// Has damaged entries. It fetches them from other replicas, or is about to be replaced.
     Damaged,
+    /// Does not vote, and never will: a majority of the log's replicas is lost.
+    Lost,
     /// A state that this version of the client does not know.
     Unknown,
 }

@@ -17,6 +17,29 @@ pub struct ClusterStatus {
     pub logs: u64,
     /// Node of the catalog's leader; `None` if there is none now.
     pub catalog_leader: Option<NodeId>,
+    /// Groups that have no majority until nodes return.
+    pub without_majority: GroupProblems,
+    /// Groups that can never have a leader again. If not all are named, there may be more than
+    /// their count.
+    pub lost: GroupProblems,
+}
+
+/// Logs and internal groups that have a problem.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GroupProblems {
+    /// Their number.
+    pub count: u64,
+    /// At most 100 of them, internal groups first. Only logs that the caller may monitor.
+    pub first: Vec<GroupProblem>,
+}
+
+/// A log or an internal group that has a problem.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupProblem {
+    /// Name of a log, or of an internal group in parentheses: `(catalog)`, `(coordinator 1)`.
+    pub name: String,
+    /// Text for operators.
+    pub reason: String,
 }
 
 /// Status of a node.
@@ -28,6 +51,9 @@ pub struct NodeStatus {
     pub address: String,
     /// Its state.
     pub state: NodeState,
+    /// Its replicas that cannot stand in for those of another node: they do not vote yet, have
+    /// failed, or have not caught up since they started. Lost logs do not count.
+    pub absent_replicas: GroupProblems,
     /// Version of its software. Empty if it is down.
     pub version: String,
     /// Counters of its journal; `None` if it is down.
@@ -88,12 +114,14 @@ pub struct LowSpace {
 /// State of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeState {
-    /// Answers its peers.
+    /// Answers its peers, and has no absent replica.
     Up,
     /// Does not answer.
     Down,
-    /// Has lost its data, and is being restored.
+    /// Copies logs onto a new disk, or fetches what it missed while it was down.
     Resyncing,
+    /// A replica on it has failed, or its disk hangs.
+    Degraded,
     /// A state that this version of the client does not know.
     Unknown,
 }

@@ -9,9 +9,9 @@ use quipu_protocol::{
 };
 
 use crate::{
-    AlteredLog, ClusterStatus, CreatedLog, CursorHold, Hold, HoldState, HoldUsage, JournalCounters, LogDescription,
-    LogSummary, LowSpace, NodeSecurity, NodeState, NodeStatus, ReplicaDescription, ReplicaRole, ReplicaState,
-    ServiceCounters,
+    AlteredLog, ClusterStatus, CreatedLog, CursorHold, GroupProblem, GroupProblems, Hold, HoldState, HoldUsage,
+    JournalCounters, LogDescription, LogSummary, LowSpace, NodeSecurity, NodeState, NodeStatus, ReplicaDescription,
+    ReplicaRole, ReplicaState, ServiceCounters,
 };
 
 /// Conversion from a message that may be malformed. A private trait, since `TryFrom` would make the
@@ -97,6 +97,7 @@ impl FromMessage<v1::ReplicaDescription> for ReplicaDescription {
             WireReplicaState::Failed => ReplicaState::Failed,
             WireReplicaState::Starting => ReplicaState::Starting,
             WireReplicaState::Damaged => ReplicaState::Damaged,
+            WireReplicaState::Lost => ReplicaState::Lost,
             WireReplicaState::Unspecified => ReplicaState::Unknown,
         };
         Self {
@@ -133,7 +134,16 @@ impl FromMessage<v1::StatusResponse> for ClusterStatus {
             nodes,
             logs: answer.logs,
             catalog_leader: node(answer.catalog_leader),
+            without_majority: FromMessage::of(answer.without_majority.unwrap_or_default()),
+            lost: FromMessage::of(answer.lost.unwrap_or_default()),
         }
+    }
+}
+
+impl FromMessage<v1::GroupProblems> for GroupProblems {
+    fn of(problems: v1::GroupProblems) -> Self {
+        let first = problems.first.into_iter().map(|v1::GroupProblem { name, reason }| GroupProblem { name, reason });
+        Self { count: problems.count, first: first.collect() }
     }
 }
 
@@ -143,12 +153,14 @@ impl FromMessage<v1::NodeStatus> for NodeStatus {
             WireNodeState::Up => NodeState::Up,
             WireNodeState::Down => NodeState::Down,
             WireNodeState::Resyncing => NodeState::Resyncing,
+            WireNodeState::Degraded => NodeState::Degraded,
             WireNodeState::Unspecified => NodeState::Unknown,
         };
         Self {
             id: NodeId::new(node.id),
             address: node.address,
             state,
+            absent_replicas: FromMessage::of(node.absent_replicas.unwrap_or_default()),
             version: node.version,
             journal: node.journal.map(FromMessage::of),
             cpu: Duration::from_micros(node.cpu_micros),

@@ -1,11 +1,19 @@
-//! Health of the node for `grpc.health.v1`: as a whole (the empty name) and for each service.
+//! Health of the node, for `/readyz`, `grpc.health.v1`, the metrics and systemd.
+//!
+//! A node *serves* while it takes part in its cluster. It is *ready* if, in addition, it can stand
+//! in for another node. In `grpc.health.v1`, each service reports the first, and the node as a
+//! whole (the empty name) the second.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
 
 use quipu_protocol::peer::peers_server::PeersServer;
 use quipu_protocol::v1::cluster_server::ClusterServer;
 use quipu_protocol::v1::cursors_server::CursorsServer;
 use quipu_protocol::v1::operator_server::OperatorServer;
 use quipu_protocol::v1::records_server::RecordsServer;
-use tokio::sync::watch;
+use quipu_raft::RaftNode;
+use tokio::sync::{Mutex, watch};
 use tonic::server::NamedService;
 use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::HealthServer;
@@ -20,19 +28,28 @@ const SERVICES: [&str; 5] = [
     PEERS,
 ];
 const PEERS: &str = <PeersServer<()> as NamedService>::NAME;
+const WHOLE_NODE: &str = "";
+
+/// Number of absent replicas that the reason of a node names.
+const MAX_NAMED: usize = 10;
 
 /// Sets the health that the service reports.
 #[derive(Clone)]
 pub(crate) struct Health {
+    node: RaftNode,
     reporter: HealthReporter,
     serving: watch::Sender<bool>,
+    /// The readiness that the service reports. Locked during each change of it.
+    reported_ready: Arc<Mutex<bool>>,
 }
 
 impl Health {
     /// Creates the service. The node does not serve yet.
-    pub(crate) async fn new() -> (Self, HealthServer<impl tonic_health::pb::health_server::Health>) {
+    pub(crate) async fn new(node: RaftNode) -> (Self, HealthServer<impl tonic_health::pb::health_server::Health>) {
         let (reporter, service) = tonic_health::server::health_reporter();
-        let health = Self { reporter, serving: watch::Sender::new(false) };
+        // A new reporter has the whole node as serving.
+        let reported_ready = Arc::new(Mutex::new(true));
+        let health = Self { node, reporter, serving: watch::Sender::new(false), reported_ready };
         health.set_not_serving().await;
         (health, service)
     }
@@ -40,26 +57,28 @@ impl Health {
     /// Reports that the node takes part in its cluster.
     pub(crate) async fn set_serving(&self) {
         self.set(ServingStatus::Serving).await;
+        self.report_ready(|| self.can_stand_in()).await;
         self.serving.send_replace(true);
     }
 
     /// Reports that the node does not take part, yet or any more.
     pub(crate) async fn set_not_serving(&self) {
         self.serving.send_replace(false);
+        self.report_ready(|| false).await;
         self.set(ServingStatus::NotServing).await;
+    }
+
+    /// Brings the readiness in `grpc.health.v1` up to date.
+    pub(crate) async fn update(&self) {
+        self.report_ready(|| self.is_ready()).await;
     }
 
     /// Ends the streams that watch the health, which would keep connections open.
     pub(crate) async fn close(&self) {
         let mut reporter = self.reporter.clone();
-        for service in SERVICES.iter().copied().chain([""]) {
+        for service in SERVICES.iter().copied().chain([WHOLE_NODE]) {
             reporter.clear_service_status(service).await;
         }
-    }
-
-    /// Returns true while the node takes part in its cluster.
-    pub(crate) fn is_serving(&self) -> bool {
-        *self.serving.borrow()
     }
 
     /// Waits until the node serves.
@@ -68,8 +87,56 @@ impl Health {
         let _ = self.serving.subscribe().wait_for(|serving| *serving).await;
     }
 
+    /// Returns true while the node serves, and can stand in for another node.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.is_serving() && self.can_stand_in()
+    }
+
+    /// Reason for which the node is not ready, in one or more lines; `None` if it is ready.
+    pub(crate) fn why_not_ready(&self) -> Option<String> {
+        if let Some(stalled) = self.node.disk_stalled() {
+            return Some(format!("the disk has completed no write for {} s", stalled.as_secs()));
+        }
+        if let Some(loss) = self.node.lost_majority() {
+            return Some(loss);
+        }
+        if !self.is_serving() {
+            let foreign_peers = self.node.foreign_peers().borrow().clone();
+            return Some(foreign_peers.unwrap_or_else(|| "the node does not take part in its cluster".to_owned()));
+        }
+        let absent = self.node.absences().absent;
+        let mut why = match absent.count {
+            0 => return None,
+            1 => "1 replica is absent".to_owned(),
+            count => format!("{count} replicas are absent"),
+        };
+        for replica in absent.first.iter().take(MAX_NAMED) {
+            // Writes to a string do not fail.
+            let _ = write!(why, "\n{}: {}", replica.name, replica.reason);
+        }
+        Some(why)
+    }
+
+    fn is_serving(&self) -> bool {
+        *self.serving.borrow()
+    }
+
+    fn can_stand_in(&self) -> bool {
+        self.node.disk_stalled().is_none() && self.node.lost_majority().is_none() && !self.node.has_absent_replicas()
+    }
+
+    /// Reports changes only, because each report is a message to all that watch.
+    async fn report_ready(&self, is_ready: impl FnOnce() -> bool) {
+        let mut reported = self.reported_ready.lock().await;
+        let is_ready = is_ready();
+        if std::mem::replace(&mut *reported, is_ready) != is_ready {
+            let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
+            self.reporter.set_service_status(WHOLE_NODE, status).await;
+        }
+    }
+
     async fn set(&self, status: ServingStatus) {
-        for service in SERVICES.iter().copied().chain([""]) {
+        for service in SERVICES {
             self.reporter.set_service_status(service, status).await;
         }
     }

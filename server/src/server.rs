@@ -77,6 +77,9 @@ const RESERVED_DESCRIPTORS: u64 = 1_024;
 /// Time for connections to send the last answers during a shutdown.
 const LAST_ANSWERS: Duration = Duration::from_millis(200);
 
+/// Interval at which the readiness in `grpc.health.v1` is brought up to date.
+const READINESS_INTERVAL: Duration = Duration::from_millis(200);
+
 /// Time for the last audit records during a shutdown.
 const LAST_AUDIT_RECORDS: Duration = Duration::from_secs(1);
 
@@ -205,7 +208,7 @@ impl Server {
             http_connections: ConnectionLimit::new("http_connections", settings.http_connections),
             settings,
         });
-        let (health, health_service) = Health::new().await;
+        let (health, health_service) = Health::new(shared.node.clone()).await;
         let connections = listener::connections(listener, &environment, shared.connections.clone(), severed.clone());
         let accepting = security.clone();
         let connections =
@@ -297,7 +300,14 @@ impl Server {
         self.shared.footprint()
     }
 
-    /// Waits until the node takes part in its cluster (health is SERVING).
+    /// Reason for which no other node should be stopped now, in one or more lines. `None` if the
+    /// node is ready in the sense of `/readyz`.
+    pub fn why_not_ready(&self) -> Option<String> {
+        self.health.why_not_ready()
+    }
+
+    /// Waits until the node takes part in its cluster, and answers requests. Some of its replicas
+    /// may still be absent: see [`why_not_ready`](Self::why_not_ready).
     pub async fn ready(&self) -> Result<(), Failure> {
         self.shared.node.ready().await.map_err(Failure::of)?;
         self.health.serving().await;
@@ -435,9 +445,16 @@ fn announce(
                 health.set_serving().await;
                 tracing::info!("the node serves");
             }
+            let updating = async {
+                loop {
+                    health.update().await;
+                    shared.environment.clock.sleep(READINESS_INTERVAL).await;
+                }
+            };
             tokio::select! {
                 biased;
                 () = shared.shutdown.cancelled() => {}
+                () = updating => {}
                 changed = foreign_peers.changed() => if changed.is_err() { return },
             }
         }

@@ -37,12 +37,15 @@ pub const ALL: &[(&str, &str)] = &[
         "A running node is not replaced by another process that was started under its number.",
     ),
     ("replaced-nodes-keep-their-data", "A node that was replaced by another process removes nothing from its disk."),
+    ("ready-nodes-vote", "A ready node has no failed replica, and none that has yet to replace a lost voter."),
     // Of the run as a whole.
     ("cluster-bootstraps", "Without any fault, all nodes bootstrap a cluster or join it."),
     ("logs-are-created", "Without any fault, logs can be created."),
     ("live-after-healing", "Once all faults are over, every log accepts an append within ten election timeouts."),
     ("calls-end", "Every client call ends, if only with an unknown outcome."),
     ("all-replicas-come-back", "Once all faults are over, every replica runs, votes and has everything again."),
+    ("nodes-become-ready", "Once all faults are over, every node is ready, and none reports a log as lost."),
+    ("internal-groups-match-the-catalog", "The coordinators and the audit log vote on the same nodes as the catalog."),
     ("every-copy-can-be-read", "Once all faults are over, every replica's copy can be read."),
     ("a-leader-stays", "Without any fault, no leader is replaced, and none starts a new term."),
     (

@@ -36,6 +36,7 @@ pub struct ClusterShape {
     stallable: bool,
     on_hosts: bool,
     with_http: bool,
+    is_growing: bool,
     disk_bytes: Option<u64>,
     own_disk_bytes: Vec<u64>,
 }
@@ -66,6 +67,14 @@ impl ClusterShape {
     #[must_use]
     pub fn on_hosts(mut self) -> Self {
         self.on_hosts = true;
+        self
+    }
+
+    /// Lets each node list only itself and the nodes before it. Started in their order, node 1
+    /// creates the cluster and the others join it.
+    #[must_use]
+    pub fn growing(mut self) -> Self {
+        self.is_growing = true;
         self
     }
 
@@ -120,6 +129,7 @@ impl ClusterShape {
             let id = NodeId::new(u64::from(i) + 1);
             let below = if own_disks.is_empty() { below.clone() } else { mount_point(i.into()) };
             let data: PathBuf = below.join(format!("node-{id}"));
+            let peers = if self.is_growing { &peers[..=usize::from(i)] } else { &peers[..] };
             let mut arguments: Vec<OsString> = ["serve", "--node-id", &id.to_string(), "--listen", &address(i)]
                 .iter()
                 .map(OsString::from)
@@ -166,6 +176,7 @@ impl Cluster {
             stallable: false,
             on_hosts: false,
             with_http: false,
+            is_growing: false,
             disk_bytes: None,
             own_disk_bytes: Vec::new(),
         }

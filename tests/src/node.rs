@@ -91,7 +91,7 @@ impl Node {
         pid.filter(|_| self.runs())
     }
 
-    /// Starts the process. [`Self::serves`] waits until it is ready.
+    /// Starts the process. [`Self::serves`] waits until it takes part in its cluster.
     pub fn start(&self) -> &Self {
         let mut process = self.process.lock().expect("no test panicked with the lock");
         assert!(process.is_none(), "node {} runs already", self.id);
@@ -136,11 +136,20 @@ impl Node {
         self
     }
 
-    /// Requests its health once.
+    /// Requests the health of its services once.
     pub async fn health(&self) -> Result<(), String> {
+        self.health_of("quipu.v1.Records").await
+    }
+
+    /// Requests the health of the node as a whole once, which is its readiness.
+    pub async fn readiness(&self) -> Result<(), String> {
+        self.health_of("").await
+    }
+
+    async fn health_of(&self, service: &str) -> Result<(), String> {
         let channel = channel(&quipu_sdk::system::environment(), &self.address, ChannelOptions::default())
             .expect("the test's own address");
-        match HealthClient::new(channel).check(HealthCheckRequest::default()).await {
+        match HealthClient::new(channel).check(HealthCheckRequest { service: service.to_owned() }).await {
             Ok(answer) if answer.get_ref().status() == ServingStatus::Serving => Ok(()),
             Ok(answer) => Err(format!("its health is {}", answer.get_ref().status().as_str_name())),
             Err(status) => Err(status.to_string()),

@@ -1,12 +1,13 @@
 //! Read access to the applied state of a log's replica, whether that runs or not.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
 use quipu_protocol::{
-    CheckpointId, DiskHold, LogConfig, Offset, OffsetRange, RetentionDelay, Timestamp, Writers, stored,
+    CheckpointId, DiskHold, LogConfig, Offset, OffsetRange, ReplicaId, RetentionDelay, Timestamp, Writers, stored,
 };
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 use quipu_storage::{Kv, KvError};
@@ -57,6 +58,11 @@ impl LogView {
     /// Membership as of the last applied entry.
     pub(crate) fn membership(&self) -> Membership {
         Membership::of(&self.state.membership())
+    }
+
+    /// Voters in the last membership, committed or not, of a replica that does not run.
+    pub(crate) async fn newest_voters(&self) -> io::Result<Vec<BTreeSet<ReplicaId>>> {
+        Ok(Membership::of(&self.state.newest_membership(&self.journal).await?).voters)
     }
 
     /// True if the key-value store may have lost rows that this view needs.

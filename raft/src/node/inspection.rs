@@ -90,7 +90,7 @@ impl RaftNode {
         let inner = self.inner();
         let keys: Vec<_> = {
             let logs = inner.logs().lock();
-            logs.sleeping().map(|key| (key, !logs.joining.contains(&key.group))).collect()
+            logs.sleeping().map(|key| (key, !logs.is_joining(key.group))).collect()
         };
         keys.into_iter().map(|(key, votes)| SleepingReplica { key, last: inner.last_entry(key), votes }).collect()
     }
@@ -207,6 +207,11 @@ impl RaftNode {
             logs.map(|(id, log)| (id.get(), log.name.to_string())).collect()
         };
         self.inner().view(names).unwrap_or_default()
+    }
+
+    /// The coordinators and the audit log, as far as they exist.
+    pub fn internal_groups(&self) -> Vec<LogId> {
+        self.inner().view(Catalog::internal_groups).unwrap_or_default()
     }
 
     /// Journal with the entries of its replicas.

@@ -13,8 +13,8 @@ use tokio::sync::{Notify, oneshot};
 
 use super::inner::POISONED;
 use super::{
-    Fatal, Inner, beat, bootstrap, checkpoints, disk_watch, errors, failover, reconcile, repair, replica_start, scrub,
-    sleep, space_watch,
+    Fatal, Inner, absences, beat, bootstrap, checkpoints, disk_watch, errors, failover, reconcile, repair,
+    replica_start, scrub, sleep, space_watch,
 };
 use crate::catalog::{self, Catalog, Place};
 use crate::group::{Group, Role, StartError, StopReason};
@@ -72,6 +72,7 @@ impl Inner {
         self.spawn("repair", repair::run(Arc::downgrade(self)));
         checkpoints::spawn_tasks(self);
         sleep::spawn_tasks(self);
+        absences::spawn_task(self);
         reconcile::run(self).await;
         Ok(())
     }

@@ -12,6 +12,7 @@
 //!
 //! The server uses this module and nothing below it.
 
+mod absences;
 mod access;
 mod beat;
 mod bootstrap;
@@ -74,6 +75,7 @@ use lost_disks::LostDisks;
 use repair::RepairStatus;
 use replacement::SilentNodes;
 
+pub use absences::Absences;
 pub use access::LocalAccessRules;
 pub use checkpoints::{CheckpointError, ChunkCounters};
 pub use config::{ConfigError, NodeConfig};
@@ -168,6 +170,8 @@ pub(crate) struct Inner {
 #[derive(Clone, Debug, Default)]
 struct Progress {
     ready: bool,
+    /// True once the node has all replicas that the catalog assigned to it before its start.
+    has_caught_up: bool,
     fatal: Option<Fatal>,
 }
 
@@ -284,10 +288,13 @@ impl RaftNode {
     /// Like [`log_as`](Self::log_as), but for local reads. Does not wake the log.
     ///
     /// # Errors
-    /// See [`log_as`](Self::log_as).
+    /// See [`log_as`](Self::log_as). Also if the replica has not received its log.
     pub async fn local_log(&self, name: &LogName, id: Option<LogId>) -> Result<LogHandle, LogLookupError> {
         let (id, replicas) = self.inner().look_up_local(name, id).await?;
-        LogHandle::open(self.inner(), id).await.map_err(|state| catalog_client::unusable(state, replicas))
+        match LogHandle::open(self.inner(), id).await {
+            Ok(handle) => self.inner().check_received(handle.view(), replicas).map(|()| handle),
+            Err(state) => Err(catalog_client::unusable(state, replicas)),
+        }
     }
 
     /// Returns a handle for reads from `replica` that stays valid when its log falls asleep.

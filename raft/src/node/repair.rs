@@ -49,6 +49,8 @@ pub(crate) struct RepairStatus {
     pub(crate) refetched: u64,
     /// Number of times that it stopped, was found intact and started again.
     pub(crate) recoveries: u64,
+    /// True if no peer had a copy of its damaged entries when all last answered.
+    pub(crate) is_beyond_repair: bool,
 }
 
 /// Reason for which a replica is still damaged.
@@ -154,7 +156,9 @@ impl Inner {
     }
 
     fn note_repaired(&self, key: ReplicaKey) {
-        self.repairs.lock().expect(POISONED).entry(key).or_default().since = None;
+        let mut repairs = self.repairs.lock().expect(POISONED);
+        let status = repairs.entry(key).or_default();
+        (status.since, status.is_beyond_repair) = (None, false);
     }
 
     /// Updates the reason for which a damaged replica of a log does not run.
@@ -314,6 +318,7 @@ impl Inner {
 
     /// Asks the catalog for a new replica in place of one that cannot be repaired.
     async fn request_replacement(&self, key: ReplicaKey, lost: Damage) -> Result<(), String> {
+        self.repairs.lock().expect(POISONED).entry(key).or_default().is_beyond_repair = true;
         self.wake_peers(key).await;
         let replaced = self.change(catalog::replace_replica(key.group, key.replica)).await;
         if let Outcome::Refusal(refusal) =

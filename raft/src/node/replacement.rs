@@ -167,7 +167,7 @@ impl Inner {
         self.silent_nodes.lock().expect(POISONED).note(node, former.incarnation, term, began, was_active_since)
     }
 
-    /// True if every replica on `node` takes part in its group.
+    /// True if every replica on `node` is a voter, apart from those of lost logs.
     async fn votes_again(&self, node: NodeId) -> bool {
         let report = self.report_of(node, &[], ANSWER_TIMEOUT).await;
         report.is_some_and(|report| !report.resyncing)

@@ -28,12 +28,18 @@ impl Inner {
         let (held, damage) = (self.journal.replica(key), self.journal.damage(key));
         let founder = log.founders.iter().position(|place| place.replica == key.replica);
         let is_new = founder == Some(0) && held.is_none() && self.progress.borrow().ready;
+        let may_have_missed = !self.progress.borrow().has_caught_up;
         let mut logs = self.logs.lock();
         if logs.get(key.group).is_some() {
             // Its predecessor has not been removed yet.
             return;
         }
-        logs.joining.extend(founder.is_none().then_some(key.group));
+        if founder.is_none() {
+            logs.mark_joining(key.group);
+        }
+        if may_have_missed {
+            logs.mark_returning(key.group);
+        }
         if let Some(damage) = damage {
             return logs.set(key, LogState::Failed { reason: StartError::Damaged(damage).to_string(), damaged: true });
         }

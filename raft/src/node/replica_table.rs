@@ -169,8 +169,12 @@ pub(crate) struct Replicas {
     /// Sleeping replicas whose cursors this node reports in its metrics.
     pub(crate) with_cursors: BTreeSet<LogId>,
     views: BTreeMap<LogId, LogView>,
-    /// Replicas that replace lost ones, and are not known to vote yet.
+    /// Replicas that are no founders, and are not known to vote yet. See [`absences`](super::absences).
     pub(crate) joining: BTreeSet<LogId>,
+    /// Replicas that are not known to have caught up since they failed, or since the node started.
+    pub(crate) returning: BTreeSet<LogId>,
+    /// Replicas of lost groups, which are in neither set. True for those that were joining.
+    pub(crate) lost: BTreeMap<LogId, bool>,
     sleeps: u64,
     is_closed: bool,
     signals: Arc<Signals>,
@@ -255,6 +259,9 @@ impl Replicas {
         assert!(!matches!(state, LogState::Asleep(_)), "each sleep gets a new id");
         self.take(key.group);
         if !self.is_closed {
+            if matches!(state, LogState::Failed { .. }) {
+                self.mark_returning(key.group);
+            }
             self.active.insert(key.group, LocalLog { replica: key.replica, state });
         }
     }
@@ -282,10 +289,46 @@ impl Replicas {
         true
     }
 
-    /// Removes the replica of `log`.
+    /// Removes the replica of `log`. If it was absent, so is the one that is added next.
     pub(crate) fn remove(&mut self, log: LogId) {
-        self.joining.remove(&log);
         self.take(log);
+    }
+
+    pub(crate) fn mark_joining(&mut self, log: LogId) {
+        match self.lost.get_mut(&log) {
+            Some(was_joining) => *was_joining = true,
+            None => self.joining.extend([log]),
+        }
+    }
+
+    pub(crate) fn mark_returning(&mut self, log: LogId) {
+        self.returning.extend((!self.lost.contains_key(&log)).then_some(log));
+    }
+
+    /// Returns false if the replica of `log` was not joining or returning.
+    pub(crate) fn mark_lost(&mut self, log: LogId) -> bool {
+        let (was_joining, was_returning) = (self.joining.remove(&log), self.returning.remove(&log));
+        self.lost.extend((was_joining || was_returning).then_some((log, was_joining)));
+        was_joining || was_returning
+    }
+
+    pub(crate) fn unmark_lost(&mut self, log: LogId) {
+        let Some(was_joining) = self.lost.remove(&log) else { return };
+        self.returning.insert(log);
+        self.joining.extend(was_joining.then_some(log));
+        self.schedule_check(log, Duration::ZERO);
+    }
+
+    /// Ends the absence of the replica of a deleted log.
+    pub(crate) fn forget_absence(&mut self, log: LogId) {
+        self.joining.remove(&log);
+        self.returning.remove(&log);
+        self.lost.remove(&log);
+    }
+
+    /// True unless the replica of `log` is known to be a voter.
+    pub(crate) fn is_joining(&self, log: LogId) -> bool {
+        self.joining.contains(&log) || self.lost.get(&log) == Some(&true)
     }
 
     fn take(&mut self, log: LogId) {

@@ -2,18 +2,19 @@
 //! of all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::peer::replica_report::{Role, State};
-use quipu_protocol::peer::{GroupVoters, JournalCounters, LowSpace, NodeReport, ReplicaReport, Voter};
+use quipu_protocol::peer::{
+    Electorate, GroupVoters, JournalCounters, LowSpace, NodeReport, ReplicaReport, Voter, VoterSet,
+};
 use quipu_protocol::{LogConfig, LogId, NodeAddress, NodeId, ReplicaId, RetentionDelay, Timestamp};
 use quipu_storage::journal::{EntryId, ReplicaKey};
 
-use super::{ClusterStatus, Inner, LogDescription, LogState, NodeStatus, ReplicaDescription, ReplicaState};
-use crate::catalog::{Catalog, CatalogLog, Place};
+use super::{Absences, ClusterStatus, Inner, LogDescription, LogState, NodeStatus, ReplicaDescription, ReplicaState};
+use crate::catalog::{Catalog, CatalogLog, GroupKind, Place};
 use crate::clocks::Skew;
 use crate::group::{self, GroupStatus};
 use crate::log::{HoldUsage, LogView};
@@ -39,12 +40,17 @@ impl Inner {
         // for the other replicas.
         let is_whole = groups.is_empty();
         let disk = if is_whole { self.disk_account().await } else { None };
+        let Absences { absent, is_joining, has_failed, lost } =
+            if is_whole { self.absences() } else { Absences::default() };
         NodeReport {
             disk,
             version: self.config.version.clone(),
             journal: Some(self.journal_counters()),
             cpu_micros: (self.config.cpu_micros)(),
-            resyncing: is_whole && self.is_resyncing(),
+            resyncing: is_joining,
+            absent: is_whole.then_some(absent),
+            has_failed_replicas: has_failed,
+            lost: is_whole.then_some(lost),
             replicas,
             services: Some((self.config.services)()),
             security: is_whole.then(|| (self.config.security)()).flatten(),
@@ -105,34 +111,6 @@ impl Inner {
         }
     }
 
-    /// True if a replica here should vote, and is not known to do so.
-    fn is_resyncing(&self) -> bool {
-        // Replicas that are not started yet are not in the lists below.
-        if !self.progress.borrow().ready {
-            return true;
-        }
-        let Some(catalog) = self.catalog() else { return true };
-        let me = catalog.view(|catalog| catalog.nodes().get(&self.config.node).map(|node| node.catalog_voter));
-        let votes = |status: &GroupStatus, replica: ReplicaId| status.membership.is_settled_voter(replica);
-        if me.is_none_or(|should_vote| should_vote && !votes(&catalog.status(), catalog.key().replica)) {
-            return true;
-        }
-        let mut after = LogId::CATALOG;
-        loop {
-            let mut logs = self.logs.lock();
-            let Some(log) = logs.joining.range((Excluded(after), Unbounded)).next().copied() else { return false };
-            after = log;
-            // Failed replicas are reported as such.
-            if logs.get(log).is_some_and(|here| matches!(here.state, LogState::Failed { .. })) {
-                continue;
-            }
-            if !self.peers.registry().get(log).is_some_and(|local| votes(&local.endpoint.status(), local.replica)) {
-                return true;
-            }
-            logs.joining.remove(&log);
-        }
-    }
-
     async fn replica_report(&self, group: LogId) -> Option<ReplicaReport> {
         // A replica that wakes up or falls asleep is healthy, and has a state again in a moment.
         let settled = self.logs.wait_for(group, |here| here.is_none_or(|here| !here.state.is_changing()).then_some(()));
@@ -152,8 +130,13 @@ impl Inner {
                 (here.replica, ReplicaReport { state: state.into(), ..ReplicaReport::default() })
             }
         };
-        let repair_status = self.repair_status(ReplicaKey { group, replica });
+        let key = ReplicaKey { group, replica };
+        let repair_status = self.repair_status(key);
+        let is_lost = self.logs.lock().lost.contains_key(&group) && report.state() != State::Damaged;
         Some(ReplicaReport {
+            state: if is_lost { State::Lost.into() } else { report.state },
+            electorate: Box::pin(self.electorate(key)).await,
+            beyond_repair: repair_status.is_beyond_repair,
             group: group.get(),
             replica: replica.get(),
             damaged_since: repair_status.since.map_or(0, Timestamp::get),
@@ -162,11 +145,36 @@ impl Inner {
         })
     }
 
+    /// Voters in the newest membership of a replica, if that is known.
+    async fn electorate(&self, key: ReplicaKey) -> Option<Electorate> {
+        let last = self.last_entry(key);
+        let sets = match (self.peers.registry().get(key.group), self.logs.state(key)?) {
+            (Some(local), _) => {
+                let GroupStatus { role, membership, membership_committed, .. } = local.endpoint.status();
+                // Such a leader ends a change without the former voters.
+                let leads_on = role == group::Role::Leader && membership_committed && membership.is_joint();
+                membership.voters.into_iter().skip(usize::from(leads_on)).collect()
+            }
+            _ if last.is_none() => Vec::new(),
+            _ if self.journal.stalled().is_some() => return None,
+            (None, LogState::Asleep(sleep)) => self.sleeping_view(key, sleep).await?.newest_voters().await.ok()?,
+            (None, LogState::Failed { damaged: false, .. }) => {
+                let log = self.catalog_log(key.group).filter(|log| log.kind == GroupKind::Records)?;
+                self.load_view(key, &log).await?.newest_voters().await.ok()?
+            }
+            _ => return None,
+        };
+        // A replica that has just started may not have published its membership yet.
+        let is_known = !sets.is_empty() || last.is_none();
+        let set = |set: BTreeSet<ReplicaId>| VoterSet { replicas: set.into_iter().map(ReplicaId::get).collect() };
+        is_known.then(|| Electorate { sets: sets.into_iter().map(set).collect() })
+    }
+
     /// Completes the report of a sleeping replica.
     fn asleep(&self, view: &LogView, content: ReplicaReport) -> ReplicaReport {
         let key = view.key();
         let held = self.journal.replica(key).unwrap_or_default();
-        let votes = view.membership().is_settled_voter(key.replica) || !self.logs.lock().joining.contains(&key.group);
+        let votes = view.membership().is_settled_voter(key.replica) || !self.logs.lock().is_joining(key.group);
         ReplicaReport {
             state: State::Asleep.into(),
             role: if votes { Role::Follower } else { Role::Learner }.into(),
@@ -206,15 +214,23 @@ impl Inner {
 
     /// Status of the cluster, as this node sees it.
     pub(super) async fn cluster_status(&self) -> ClusterStatus {
-        let (nodes, logs) = self.view(|catalog| (catalog.peers(), catalog.count())).unwrap_or_default();
+        let (mut nodes, logs) = self.view(|catalog| (catalog.peers(), catalog.count())).unwrap_or_default();
+        if self.peers.cluster().is_some() && !nodes.iter().any(|it| self.is_me(it.node)) {
+            // Its copy of the catalog is incomplete, and its own report says so.
+            nodes.push(NodeAddress { node: self.config.node, address: self.config.address.clone() });
+        }
         let asked = nodes.into_iter().map(|NodeAddress { node, address }| async move {
             let report = self.report_of(node, &[], REPORT_TIMEOUT).await;
             NodeStatus { node, address, report }
         });
         let leader = self.catalog().and_then(|catalog| catalog.status().leader);
+        let nodes = join_all(asked).await;
+        let lost = self.lost_groups(&nodes);
         ClusterStatus {
             cluster: self.peers.cluster(),
-            nodes: join_all(asked).await,
+            without_majority: self.groups_without_majority(&nodes, &lost),
+            lost,
+            nodes,
             logs,
             catalog_leader: leader.map(|(_, node)| node),
         }

@@ -3,7 +3,7 @@
 //! Reports are the messages in which nodes send them to each other
 //! ([`quipu_protocol::peer`]). A client's protocol converts them at its edge.
 
-use quipu_protocol::peer::{NodeReport, ReplicaReport};
+use quipu_protocol::peer::{GroupProblems, NodeReport, ReplicaReport};
 use quipu_protocol::{ClusterId, NodeId, ReplicaId};
 
 use crate::catalog::LogSummary;
@@ -19,6 +19,10 @@ pub struct ClusterStatus {
     pub logs: usize,
     /// Node that leads the catalog, if there is a leader.
     pub catalog_leader: Option<NodeId>,
+    /// Groups that have no majority until nodes return.
+    pub without_majority: GroupProblems,
+    /// Groups that can never have a leader again.
+    pub lost: GroupProblems,
 }
 
 /// A node of a cluster.

@@ -417,9 +417,9 @@ pub(crate) fn settled_voters(status: &GroupStatus) -> Option<BTreeSet<ReplicaId>
     settled.then(|| status.membership.voters.last().cloned()).flatten()
 }
 
-/// True if the node answers, and all its replicas vote that should.
+/// True if the node answers, and has no absent replica.
 pub(crate) fn is_up(node: &NodeStatus) -> bool {
-    node.report.as_ref().is_some_and(|report| !report.resyncing)
+    node.report.as_ref().and_then(|report| report.absent.as_ref()).is_some_and(|absent| absent.count == 0)
 }
 
 pub(crate) fn log_name(name: &str) -> LogName {

@@ -424,7 +424,6 @@ async fn join_readers(cluster: &Cluster, request: u8) -> (MemberId, Generation) 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recovered_cluster_works_without_the_groups_that_its_disk_lacked() {
     let mut cluster = Cluster::founded(5).await;
-    // Each node has replicas of two or three of the four coordinators.
     let before = join_readers(&cluster, 1).await;
     let (mut kept, mut lost) = (Vec::new(), Vec::new());
     while kept.is_empty() || lost.is_empty() {

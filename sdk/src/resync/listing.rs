@@ -34,9 +34,9 @@ pub struct SessionDescription {
 
 impl Client {
     /// Returns the resync sessions that read now, or have within the last 3 s, by log and name. Asks
-    /// all nodes that are up.
+    /// all nodes that answer.
     pub async fn resync_sessions(&self) -> Result<Vec<SessionDescription>, RequestError> {
-        let nodes = self.status().await?.nodes.into_iter().filter(|node| node.state == NodeState::Up);
+        let nodes = self.status().await?.nodes.into_iter().filter(|node| node.state != NodeState::Down);
         let ask = |node: NodeId| async move {
             let call = |channel| async { ResyncClient::new(channel).list_sessions(v1::ListSessionsRequest {}).await };
             let answer = self.cluster().call(Target::Node(node), call).await.map_err(CallError::into_request_error)?;

@@ -21,7 +21,7 @@ pub(crate) struct ConfigArguments {
     #[arg(long, value_name = "ADDRESS")]
     listen: Option<String>,
     /// Address for HTTP, host:port. Serves /metrics for Prometheus, /healthz (the process works)
-    /// and /readyz (the node takes part in its cluster). Default: no HTTP.
+    /// and /readyz (another node may be stopped). Default: no HTTP.
     #[arg(long, value_name = "ADDRESS")]
     http: Option<String>,
     /// Address that serves /metrics in plaintext and without a login, host:port. With --certs,

@@ -96,6 +96,11 @@ impl Cluster for ClusterService {
             false => reports::cluster(node.status().await),
         };
         answer.nodes.iter_mut().for_each(|node| node.largest_logs.retain(|usage| caller.sees(&usage.log)));
+        let absent = answer.nodes.iter_mut().flat_map(|node| &mut node.absent_replicas);
+        for problems in absent.chain(&mut answer.without_majority).chain(&mut answer.lost) {
+            // The names of internal groups are in parentheses.
+            problems.first.retain(|problem| problem.name.starts_with('(') || caller.sees(&problem.name));
+        }
         Ok(Response::new(answer))
     }
 

@@ -71,6 +71,7 @@ fn replica_state(state: replica_report::State) -> replica_description::State {
         replica_report::State::Starting => State::Starting,
         replica_report::State::Damaged => State::Damaged,
         replica_report::State::Asleep => State::Asleep,
+        replica_report::State::Lost => State::Lost,
     }
 }
 
@@ -90,6 +91,8 @@ pub(super) fn cluster(status: ClusterStatus) -> v1::StatusResponse {
         nodes: status.nodes.into_iter().map(node).collect(),
         logs: status.logs as u64,
         catalog_leader: status.catalog_leader.map_or(0, NodeId::get),
+        without_majority: Some(problems(status.without_majority)),
+        lost: Some(problems(status.lost)),
     }
 }
 
@@ -100,10 +103,16 @@ fn node(status: NodeStatus) -> v1::NodeStatus {
     let Some(report) = report else {
         return v1::NodeStatus { id, address, state: State::Down.into(), ..v1::NodeStatus::default() };
     };
+    let state = match &report.absent {
+        _ if report.has_failed_replicas || report.disk_stalled_ms > 0 => State::Degraded,
+        Some(absent) if absent.count > 0 => State::Resyncing,
+        _ => State::Up,
+    };
     v1::NodeStatus {
         id,
         address,
-        state: if report.resyncing { State::Resyncing } else { State::Up }.into(),
+        state: state.into(),
+        absent_replicas: report.absent.map(problems),
         version: report.version,
         journal: report.journal.map(journal),
         cpu_micros: report.cpu_micros,
@@ -118,6 +127,11 @@ fn node(status: NodeStatus) -> v1::NodeStatus {
         disk: report.disk.map(Into::into),
         security: report.security.map(security),
     }
+}
+
+fn problems(problems: peer::GroupProblems) -> v1::GroupProblems {
+    let problem = |it: peer::GroupProblem| v1::GroupProblem { name: it.name, reason: it.reason };
+    v1::GroupProblems { count: problems.count, first: problems.first.into_iter().map(problem).collect() }
 }
 
 fn security(report: peer::SecurityReport) -> v1::NodeSecurity {

@@ -3,7 +3,7 @@
 //! ```text
 //!   GET /metrics   what Prometheus scrapes (OpenMetrics text)
 //!   GET /healthz   200 while the process is well, 503 once it cannot go on
-//!   GET /readyz    200 while the node takes part in its cluster, else 503
+//!   GET /readyz    200 while the node can stand in for another one, else 503
 //! ```
 //!
 //! With TLS, `/metrics` needs a login, unless it has an address of its own. The other two stay open,
@@ -242,19 +242,10 @@ fn failed_replicas(state: &HttpState) -> String {
 }
 
 fn readyz(state: &HttpState) -> Response<Full<Bytes>> {
-    if let Some(stalled) = state.shared.node.disk_stalled() {
-        let why = format!("the disk has completed no write for {} s\n", stalled.as_secs());
-        return text(StatusCode::SERVICE_UNAVAILABLE, why);
+    match state.health.why_not_ready() {
+        None => text(StatusCode::OK, "ok\n"),
+        Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
     }
-    if let Some(loss) = state.shared.node.lost_majority() {
-        return text(StatusCode::SERVICE_UNAVAILABLE, format!("{loss}\n"));
-    }
-    if state.health.is_serving() {
-        return text(StatusCode::OK, "ok\n");
-    }
-    let foreign_peers = state.shared.node.foreign_peers().borrow().clone();
-    let why = foreign_peers.unwrap_or_else(|| "the node does not take part in its cluster".to_owned());
-    text(StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"))
 }
 
 fn text(status: StatusCode, body: impl Into<Bytes>) -> Response<Full<Bytes>> {

@@ -20,6 +20,7 @@ mod followers;
 mod full_disks;
 mod judge;
 mod observations;
+mod readiness;
 mod sleep;
 mod wal;
 
@@ -349,7 +350,9 @@ impl<'a> Run<'a> {
         // The simulated network does not retransmit: a partition may have blocked a connection that has been
         // idle since. Its next use would wait for a timeout, and the following checks assume no fault.
         self.cluster.nodes.values().for_each(|node| node.host.resets.reset_all());
+        self.check_readiness();
         self.check_access();
+        self.check_internal_groups();
         self.check_followers();
         self.check_wal();
         let mut jobs = self.scenario.clients.iter().flat_map(|client| &client.jobs);

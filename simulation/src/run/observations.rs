@@ -5,7 +5,7 @@ use std::sync::PoisonError;
 
 use quipu_raft::Role;
 
-use super::Run;
+use super::{Run, readiness};
 use crate::checkers::always::{Dropped, Observation, Replica, Tasks, tasks_end};
 use crate::cluster::Node;
 use crate::event::{self, EventKind};
@@ -79,6 +79,14 @@ impl Run<'_> {
                         term: change.term.get(),
                     },
                 );
+            }
+        }
+        for node in self.cluster.nodes.values() {
+            let Some(server) = node.server().filter(|server| server.why_not_ready().is_none()) else { continue };
+            let is_in_doubt = self.copy_status.node() == Some(node.number);
+            if let Some(obstacle) = readiness::obstacle(server.node(), &self.always, is_in_doubt) {
+                let violation = Violation::new("ready-nodes-vote", format!("node {}: {obstacle}", node.number));
+                self.recorder.violated(now, violation, Some(node.number));
             }
         }
         if let CopyStatus::Resyncing { node, boot, targets } = &self.copy_status

@@ -81,9 +81,8 @@ async fn loses_its_disk(cluster: &Cluster, node: &Node) {
     node.kill().erase_data().start().serves().await;
     // The log's description does not include the catalog's replica: the status does.
     eventually("every node takes part in all of its groups", async || {
-        let status = cluster.quipu(["status"]).succeeds().await;
-        let waits = ["resyncing", "down"].iter().any(|state| status.text().contains(state));
-        if waits { Err(status.text().to_owned()) } else { Ok(()) }
+        let status = cluster.quipu(["status", "--check"]).run().await;
+        if status.code() == Some(0) { Ok(()) } else { Err(status.to_string()) }
     })
     .await;
     let whole = cluster.is_whole("orders", 3, &BTreeSet::from([old])).await;

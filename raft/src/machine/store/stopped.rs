@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use openraft::StoredMembership as RaftStoredMembership;
+use openraft::{EntryPayload, StoredMembership as RaftStoredMembership};
 use quipu_protocol::NodeId;
 use quipu_storage::Kv;
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
@@ -57,6 +57,27 @@ impl<M: Machine> Shared<M> {
     /// Membership as of the last applied entry.
     pub(crate) fn membership(&self) -> StoredMembership {
         self.state.read().expect(POISONED).membership.clone()
+    }
+
+    /// The last membership in the journal, committed or not. Reads the entries that are not applied.
+    pub(crate) async fn newest_membership(&self, journal: &Journal) -> io::Result<StoredMembership> {
+        let (key, mut newest) = (self.key(), self.membership());
+        let end = journal.replica(key).and_then(|held| held.last).map_or(0, |last| last.index.next().get());
+        let mut next = self.applied.borrow().map_or(0, |applied| applied.index.next().get());
+        while next < end {
+            let entries = log_store::read(journal, key, next..end, MAX_LOAD_BYTES).await.map_err(io::Error::other)?;
+            if entries.first().is_none_or(|first| first.id.index.get() != next) {
+                return Err(io::Error::new(io::ErrorKind::NotFound, format!("entry {next} is gone")));
+            }
+            for stored in entries {
+                let entry = entry::from_stored(stored)?;
+                if let EntryPayload::Membership(membership) = entry.payload {
+                    newest = RaftStoredMembership::new(Some(entry.log_id), membership);
+                }
+                next += 1;
+            }
+        }
+        Ok(newest)
     }
 
     /// State after the last entry in the journal, committed or not. `machine` has applied nothing.

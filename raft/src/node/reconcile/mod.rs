@@ -103,6 +103,8 @@ impl Reconciler {
             return self.node.fail(Fatal::OldDisk { by: here, reason });
         }
         self.update_nodes();
+        // Determined before the catalog is read, which can only be newer then.
+        let has_caught_up = self.catalog.staleness().as_of.is_some();
         let (version, scope) = self.scope();
         replicas::start_and_stop(&self.node, &self.catalog, &self.removals, &scope).await;
         self.removals.sweep(&self.node, &self.catalog, &scope);
@@ -112,6 +114,9 @@ impl Reconciler {
         }
         self.version = Some(version);
         self.node.peers().registry().settle(version);
+        if has_caught_up {
+            self.node.note_catalog_caught_up();
+        }
         self.node.become_ready();
         self.memberships.advance(&self.node, &self.catalog, &scope);
     }

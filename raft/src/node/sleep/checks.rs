@@ -105,7 +105,7 @@ impl Inner {
                 return logs.schedule_check(key.group, now.saturating_add(pause));
             }
         };
-        if lacks_majority {
+        if lacks_majority || logs.lost.contains_key(&key.group) {
             // It would hold its permit for several election timeouts, and delay the other logs.
             return logs.schedule_check(key.group, now + retry_delay);
         }

@@ -189,6 +189,7 @@ const fn state_name(state: ReplicaState) -> &'static str {
         ReplicaState::Unreachable => "unreachable",
         ReplicaState::Failed => "failed",
         ReplicaState::Starting => "starting",
+        ReplicaState::Lost => "lost",
         ReplicaState::Damaged => "damaged",
         ReplicaState::Unknown => "unknown",
     }

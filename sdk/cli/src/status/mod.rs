@@ -1,6 +1,7 @@
 //! `quipu status`: state of the nodes.
 
 mod disks;
+mod groups;
 mod security;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ use quipu_sdk::{Client, ClusterStatus, DiskUsage, Environment, LowSpace, NodeId,
 use serde::Serialize;
 
 use self::disks::JsonDisk;
+use self::groups::JsonProblems;
 use self::security::JsonSecurity;
 use super::failure::Failure;
 
@@ -24,13 +26,19 @@ const LARGE_HOLD_BYTES: u64 = 100_000_000;
 
 /// Show the nodes and the number of logs.
 ///
-/// A node is up, down (its peers get no response) or resyncing (it lost its data and copies it from
-/// other nodes). `damaged` is the number of replicas on the node with damaged entries. `refetched`
+/// A node is up, down (its peers get no response), resyncing (it copies logs onto a new disk, or
+/// fetches what it missed while it was down) or degraded (a replica has failed, or its disk hangs).
+/// Stop or replace a node only while all others are up.
+///
+/// `damaged` is the number of replicas on the node with damaged entries. `refetched`
 /// is the number of damaged entries that the node replaced with copies from other nodes since it
 /// started. `clock` is the time by which its clock is ahead of the median of its peers' clocks, or
 /// behind if it is negative.
 ///
-/// Lines below the table report nodes that cannot lead logs, trim logs or accept appends, and the
+/// Lines below the table name the logs for which a node is not up, the logs and internal groups
+/// without a majority, and the logs that are lost.
+///
+/// Further lines report nodes that cannot lead logs, trim logs or accept appends, and the
 /// logs, holds and other files that fill a disk. They also report large logs that keep old records for longer
 /// because a clock jumped, and until when.
 ///
@@ -44,6 +52,9 @@ pub(crate) struct StatusArguments {
     /// Show what takes the space on the disk of each node.
     #[arg(long, conflicts_with = "json")]
     disks: bool,
+    /// Exit with 1 unless all nodes are up, so that a script can wait before it stops the next one.
+    #[arg(long)]
+    check: bool,
 }
 
 pub(crate) async fn run(
@@ -54,15 +65,23 @@ pub(crate) async fn run(
     let status = client.status().await?;
     if arguments.json {
         output::print_json(&JsonStatus::from(&status))?;
-        return Ok(());
+    } else {
+        print(arguments, &status, environment)?;
     }
+    match groups::obstacle(&status).filter(|_| arguments.check) {
+        Some(obstacle) => Err(Failure::Refused(format!("{obstacle}: stop no other node"))),
+        None => Ok(()),
+    }
+}
+
+fn print(arguments: &StatusArguments, status: &ClusterStatus, environment: &Environment) -> Result<(), Failure> {
     let mut output = output::for_people();
     write_nodes(&status.nodes, &mut output)?;
     let now = environment.clock.wall();
     for warning in status.nodes.iter().flat_map(|node| security::warnings(node, now)) {
         writeln!(output, "{warning}")?;
     }
-    for problem in problems(&status) {
+    for problem in groups::problems(status).into_iter().chain(problems(status)) {
         writeln!(output, "{problem}")?;
     }
     for line in status.nodes.iter().filter(|_| arguments.disks).flat_map(disks::account) {
@@ -158,6 +177,8 @@ struct JsonStatus<'a> {
     catalog_leader: Option<u64>,
     /// Text, because a number in JSON may not hold 64 bits.
     cluster: String,
+    without_majority: JsonProblems<'a>,
+    lost: JsonProblems<'a>,
 }
 
 #[derive(Serialize)]
@@ -165,6 +186,7 @@ struct JsonNode<'a> {
     id: u64,
     address: &'a str,
     state: &'static str,
+    absent_replicas: JsonProblems<'a>,
     version: &'a str,
     damaged: u64,
     refetched: u64,
@@ -221,6 +243,7 @@ impl<'a> From<&'a ClusterStatus> for JsonStatus<'a> {
             id: node.id.get(),
             address: &node.address,
             state: state_name(node.state),
+            absent_replicas: (&node.absent_replicas).into(),
             version: &node.version,
             damaged: node.damaged_replicas,
             refetched: node.refetched_entries,
@@ -239,6 +262,8 @@ impl<'a> From<&'a ClusterStatus> for JsonStatus<'a> {
             logs: status.logs,
             catalog_leader: status.catalog_leader.map(NodeId::get),
             cluster: status.cluster.to_string(),
+            without_majority: (&status.without_majority).into(),
+            lost: (&status.lost).into(),
         }
     }
 }
@@ -248,6 +273,7 @@ const fn state_name(state: NodeState) -> &'static str {
         NodeState::Up => "up",
         NodeState::Down => "down",
         NodeState::Resyncing => "resyncing",
+        NodeState::Degraded => "degraded",
         NodeState::Unknown => "unknown",
     }
 }

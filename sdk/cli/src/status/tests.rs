@@ -1,6 +1,6 @@
 //! Tests of the table, the JSON and the warnings of `quipu status`.
 
-use quipu_sdk::{DiskHold, KeyId, NodeSecurity, RetentionDelay, Timestamp};
+use quipu_sdk::{DiskHold, GroupProblem, GroupProblems, KeyId, NodeSecurity, RetentionDelay, Timestamp};
 
 use super::*;
 
@@ -10,6 +10,7 @@ fn node(id: u64) -> NodeStatus {
         id: NodeId::new(id),
         address: format!("127.0.0.1:{}", 7000 + id),
         state: NodeState::Up,
+        absent_replicas: GroupProblems::default(),
         version: "0.1.0".to_owned(),
         journal: None,
         cpu: Duration::ZERO,
@@ -35,9 +36,42 @@ fn node(id: u64) -> NodeStatus {
     }
 }
 
+fn status_of(nodes: impl IntoIterator<Item = NodeStatus>) -> ClusterStatus {
+    ClusterStatus {
+        cluster: Default::default(),
+        nodes: nodes.into_iter().collect(),
+        logs: 2,
+        catalog_leader: Some(NodeId::new(1)),
+        without_majority: GroupProblems::default(),
+        lost: GroupProblems::default(),
+    }
+}
+
 fn problems_of(nodes: impl IntoIterator<Item = NodeStatus>) -> Vec<String> {
-    let nodes = nodes.into_iter().collect();
-    problems(&ClusterStatus { cluster: Default::default(), nodes, logs: 2, catalog_leader: None })
+    problems(&status_of(nodes))
+}
+
+#[test]
+fn absent_replicas_are_named_by_reason_and_only_they_fail_the_check() {
+    let problem = |(name, reason): &(&str, &str)| GroupProblem { name: (*name).into(), reason: (*reason).into() };
+    let of = |count, first: &[(&str, &str)]| GroupProblems { count, first: first.iter().map(problem).collect() };
+    let absent_replicas = of(5, &[("(catalog)", "new"), ("large", "failed"), ("orders", "new")]);
+    let degraded = NodeStatus { state: NodeState::Degraded, absent_replicas, ..node(2) };
+    let status = ClusterStatus { lost: of(1, &[("single", "gone")]), ..status_of([node(1), degraded]) };
+    assert_eq!(
+        groups::problems(&status),
+        [
+            "node 2 has 5 absent replicas; stop no other node:",
+            "  (catalog), orders: new",
+            "  large: failed",
+            "  and 2 more",
+            "lost, and never available again:",
+            "  single: gone",
+            "  save what is left with `quipu read LOG --local`, then `quipu log delete LOG`",
+        ]
+    );
+    assert_eq!(groups::obstacle(&status).as_deref(), Some("node 2 is degraded"));
+    assert_eq!(groups::obstacle(&ClusterStatus { nodes: vec![node(1), node(2)], ..status }), None);
 }
 
 const DAY_MS: i64 = 86_400_000;
@@ -65,8 +99,7 @@ fn ends_of_certificates_are_shown_only_with_tls() {
     assert!(!plain.contains("expires") && plain.ends_with("-3 ms\n"), "{plain}");
     assert!(mixed.contains("-3 ms  1970-04-11    1971-01-01\n") && mixed.ends_with(" -\n"), "{mixed}");
 
-    let nodes = vec![secured(Some(2)), node(2)];
-    let status = ClusterStatus { cluster: Default::default(), nodes, logs: 2, catalog_leader: None };
+    let status = status_of([secured(Some(2)), node(2)]);
     let json = serde_json::to_value(JsonStatus::from(&status)).expect("JSON");
     let expected = serde_json::json!({
         "certificate_expires_at_ms": 100 * DAY_MS,

@@ -77,7 +77,7 @@ impl LogFigures {
 impl Figures {
     /// Computes the figures of `now`, with rates since `before`.
     pub(super) fn of(before: Option<&Sample>, now: &Sample) -> Self {
-        let ClusterStatus { cluster, nodes, logs, catalog_leader } = &now.status;
+        let ClusterStatus { cluster, nodes, logs, catalog_leader, .. } = &now.status;
         let node = |node: &NodeStatus| {
             let earlier = before.and_then(|before| {
                 let earlier = before.status.nodes.iter().find(|earlier| earlier.id == node.id)?;
@@ -187,6 +187,7 @@ pub(super) mod tests {
             id: NodeId::new(id),
             address: format!("127.0.0.1:{}", 7000 + id),
             state: NodeState::Up,
+            absent_replicas: Default::default(),
             version: "0.1.0".to_owned(),
             journal: Some(journal),
             cpu: Duration::from_millis(appends),
@@ -249,6 +250,8 @@ pub(super) mod tests {
             nodes,
             logs: logs.len() as u64,
             catalog_leader: Some(NodeId::new(2)),
+            without_majority: Default::default(),
+            lost: Default::default(),
         };
         Sample { at, logs_at: at, status, matching: logs.len(), logs }
     }

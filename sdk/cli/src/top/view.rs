@@ -196,6 +196,7 @@ impl View<'_> {
             (NodeState::Down, None) => Cell::new("down", self.palette.error()),
             (NodeState::Up, _) => Cell::new("up", self.palette.ok()),
             (NodeState::Resyncing, _) => Cell::new("resyncing", self.palette.warning()),
+            (NodeState::Degraded, _) => Cell::new("degraded", self.palette.error()),
             (NodeState::Unknown, _) => Cell::new("unknown", self.palette.warning()),
         };
         let rate = |rate: fn(&NodeRates) -> String| figures.rates.as_ref().map_or_else(|| "-".to_owned(), rate);
@@ -293,6 +294,7 @@ impl View<'_> {
             ReplicaState::Asleep => ("asleep", self.palette.ok()),
             ReplicaState::Unreachable => ("unreachable", self.palette.error()),
             ReplicaState::Failed => ("failed", self.palette.error()),
+            ReplicaState::Lost => ("lost", self.palette.error()),
             ReplicaState::Damaged => ("damaged", self.palette.error()),
             ReplicaState::Starting => ("starting", self.palette.warning()),
             ReplicaState::Unknown => ("unknown", self.palette.warning()),

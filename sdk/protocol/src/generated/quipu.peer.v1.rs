@@ -331,9 +331,18 @@ pub struct NodeReport {
     pub journal: ::core::option::Option<JournalCounters>,
     #[prost(uint64, tag = "3")]
     pub cpu_micros: u64,
-    /// True while a replica that should vote does not vote yet.
+    /// True while a replica that should vote is no voter yet. Lost logs do not count.
     #[prost(bool, tag = "4")]
     pub resyncing: bool,
+    /// Replicas that cannot stand in for those of another node, apart from those of lost logs.
+    #[prost(message, optional, tag = "130")]
+    pub absent: ::core::option::Option<GroupProblems>,
+    /// True if one of them has failed.
+    #[prost(bool, tag = "131")]
+    pub has_failed_replicas: bool,
+    /// Groups with a replica on the node that can never have a leader again.
+    #[prost(message, optional, tag = "132")]
+    pub lost: ::core::option::Option<GroupProblems>,
     #[prost(message, repeated, tag = "5")]
     pub replicas: ::prost::alloc::vec::Vec<ReplicaReport>,
     #[prost(message, optional, tag = "20")]
@@ -362,6 +371,26 @@ pub struct NodeReport {
     pub voters: ::prost::alloc::vec::Vec<GroupVoters>,
     #[prost(message, optional, tag = "120")]
     pub security: ::core::option::Option<SecurityReport>,
+}
+/// See quipu.v1.GroupProblems.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GroupProblems {
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub first: ::prost::alloc::vec::Vec<GroupProblem>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupProblem {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+    /// Of an absent replica: true if it only has to catch up, and counts for a majority.
+    #[prost(bool, tag = "4")]
+    pub votes: bool,
 }
 /// See quipu.v1.NodeSecurity.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -651,6 +680,12 @@ pub struct ReplicaReport {
     pub uncounted_ms: u64,
     #[prost(sint64, tag = "101")]
     pub trimmed_at: i64,
+    /// Voters in the newest membership that it has, committed or not. Unset if unknown.
+    #[prost(message, optional, tag = "130")]
+    pub electorate: ::core::option::Option<Electorate>,
+    /// True if it has damaged entries of which no peer has a copy.
+    #[prost(bool, tag = "131")]
+    pub beyond_repair: bool,
 }
 /// Nested message and enum types in `ReplicaReport`.
 pub mod replica_report {
@@ -721,6 +756,8 @@ pub mod replica_report {
         Damaged = 5,
         /// Stopped because its log is idle.
         Asleep = 6,
+        /// Its group can never have a leader again.
+        Lost = 7,
     }
     impl State {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -735,6 +772,7 @@ pub mod replica_report {
                 Self::Starting => "STATE_STARTING",
                 Self::Damaged => "STATE_DAMAGED",
                 Self::Asleep => "STATE_ASLEEP",
+                Self::Lost => "STATE_LOST",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -746,10 +784,23 @@ pub mod replica_report {
                 "STATE_STARTING" => Some(Self::Starting),
                 "STATE_DAMAGED" => Some(Self::Damaged),
                 "STATE_ASLEEP" => Some(Self::Asleep),
+                "STATE_LOST" => Some(Self::Lost),
                 _ => None,
             }
         }
     }
+}
+/// Replicas whose votes a candidate needs: a majority of each set. A replica without a
+/// membership has no set, and one in a change of the membership has two.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Electorate {
+    #[prost(message, repeated, tag = "1")]
+    pub sets: ::prost::alloc::vec::Vec<VoterSet>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VoterSet {
+    #[prost(uint64, repeated, tag = "1")]
+    pub replicas: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FetchChunkRequest {

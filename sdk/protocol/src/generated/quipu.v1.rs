@@ -6774,6 +6774,8 @@ pub mod replica_description {
         /// Healthy, but stopped because its log is idle. A sleeping log has no leader. The next
         /// append or linearizable read wakes it.
         Asleep = 6,
+        /// Does not vote, and never will: a majority of the log's replicas is lost.
+        Lost = 7,
     }
     impl State {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -6789,6 +6791,7 @@ pub mod replica_description {
                 Self::Starting => "STATE_STARTING",
                 Self::Damaged => "STATE_DAMAGED",
                 Self::Asleep => "STATE_ASLEEP",
+                Self::Lost => "STATE_LOST",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -6801,6 +6804,7 @@ pub mod replica_description {
                 "STATE_STARTING" => Some(Self::Starting),
                 "STATE_DAMAGED" => Some(Self::Damaged),
                 "STATE_ASLEEP" => Some(Self::Asleep),
+                "STATE_LOST" => Some(Self::Lost),
                 _ => None,
             }
         }
@@ -6825,6 +6829,31 @@ pub struct StatusResponse {
     /// Node that leads the catalog; 0 if there is none.
     #[prost(uint64, tag = "4")]
     pub catalog_leader: u64,
+    /// Groups that have no majority until nodes return.
+    #[prost(message, optional, tag = "130")]
+    pub without_majority: ::core::option::Option<GroupProblems>,
+    /// Groups that can never have a leader again, as far as the nodes that answer know. If
+    /// not all are named, there may be more than `count`.
+    #[prost(message, optional, tag = "131")]
+    pub lost: ::core::option::Option<GroupProblems>,
+}
+/// Logs and internal groups that have a problem.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GroupProblems {
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+    /// At most 100 of them, internal groups first. Only logs that the caller may monitor.
+    #[prost(message, repeated, tag = "2")]
+    pub first: ::prost::alloc::vec::Vec<GroupProblem>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupProblem {
+    /// Name of a log, or of an internal group in parentheses: `(catalog)`, `(coordinator 1)`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Text for operators.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeStatus {
@@ -6876,6 +6905,10 @@ pub struct NodeStatus {
     /// Unset if the node does not use TLS, or is down.
     #[prost(message, optional, tag = "120")]
     pub security: ::core::option::Option<NodeSecurity>,
+    /// Replicas that cannot stand in for those of another node: they do not vote yet, have
+    /// failed, or have not caught up since they started. Lost logs do not count.
+    #[prost(message, optional, tag = "130")]
+    pub absent_replicas: ::core::option::Option<GroupProblems>,
 }
 /// Nested message and enum types in `NodeStatus`.
 pub mod node_status {
@@ -6893,11 +6926,13 @@ pub mod node_status {
     #[repr(i32)]
     pub enum State {
         Unspecified = 0,
-        /// Answers its peers.
+        /// Answers its peers, and has no absent replica.
         Up = 1,
         Down = 2,
-        /// Has lost its data and is being brought up to date.
+        /// Copies logs onto a new disk, or fetches what it missed while it was down.
         Resyncing = 3,
+        /// A replica on it has failed, or its disk hangs.
+        Degraded = 4,
     }
     impl State {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -6910,6 +6945,7 @@ pub mod node_status {
                 Self::Up => "STATE_UP",
                 Self::Down => "STATE_DOWN",
                 Self::Resyncing => "STATE_RESYNCING",
+                Self::Degraded => "STATE_DEGRADED",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -6919,6 +6955,7 @@ pub mod node_status {
                 "STATE_UP" => Some(Self::Up),
                 "STATE_DOWN" => Some(Self::Down),
                 "STATE_RESYNCING" => Some(Self::Resyncing),
+                "STATE_DEGRADED" => Some(Self::Degraded),
                 _ => None,
             }
         }

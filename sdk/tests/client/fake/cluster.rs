@@ -106,7 +106,7 @@ impl Cluster for Node {
         let node = |peer: v1::Peer| v1::NodeStatus { id: peer.node, address: peer.address, ..Default::default() };
         let nodes = self.world.peers().into_iter().map(node).collect();
         let logs = self.world.state().logs.len() as u64;
-        Ok(Response::new(v1::StatusResponse { cluster_id: 1, nodes, logs, catalog_leader: 1 }))
+        Ok(Response::new(v1::StatusResponse { cluster_id: 1, nodes, logs, catalog_leader: 1, ..Default::default() }))
     }
 
     async fn allocate_producer(

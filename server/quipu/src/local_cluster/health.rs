@@ -31,8 +31,8 @@ pub(super) async fn serving(environment: &Environment, address: &str) -> Result<
 }
 
 async fn serves(clock: &dyn Clock, client: &mut HealthClient<Channel>) -> bool {
-    // The empty name is the node as a whole.
-    let check = client.check(HealthCheckRequest { service: String::new() });
+    // The node as a whole would also wait for its replicas, which may need nodes that do not run.
+    let check = client.check(HealthCheckRequest { service: "quipu.v1.Records".to_owned() });
     match clock.timeout(CHECK_TIMEOUT, check).await {
         Ok(Ok(response)) => response.into_inner().status() == ServingStatus::Serving,
         Ok(Err(_)) | Err(_) => false,

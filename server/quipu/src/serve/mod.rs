@@ -3,11 +3,13 @@
 mod own_certificates;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Args;
 use quipu_cli::failure::code::{REFUSED, USAGE};
 use quipu_cli::report;
 use quipu_cli::signals::Signals;
+use quipu_protocol::environment::Environment;
 use quipu_server::config::{ConfigError, Draft};
 use quipu_server::telemetry::LogFilter;
 use quipu_server::{NodeEnvironment, Server, system, telemetry};
@@ -15,6 +17,9 @@ use sd_notify::NotifyState;
 
 use super::config::ConfigArguments;
 use super::core_dumps;
+
+/// Interval at which the node's status in systemd is brought up to date.
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Run one node of a cluster.
 ///
@@ -113,11 +118,8 @@ async fn serve(draft: Draft, source: Certificates, log_filter: LogFilter) -> Res
     let server = Server::start(config, outside).await?;
     // A started node listens. It may wait for a majority, which systemd must not take for a failed
     // start.
-    notify_systemd(&[NotifyState::Ready, NotifyState::Status("waiting for its cluster")]);
+    notify_systemd(&[NotifyState::Ready]);
     let serving = async {
-        if server.ready().await.is_ok() {
-            notify_systemd(&[NotifyState::Status("serving")]);
-        }
         match &own {
             Some(own) => own.keep_renewing(&environment.clock, |error| tracing::warn!("{error}")).await,
             None => std::future::pending().await,
@@ -131,6 +133,7 @@ async fn serve(draft: Draft, source: Certificates, log_filter: LogFilter) -> Res
             None
         }
         () = serving => None,
+        () = report_readiness(&server, &environment) => None,
     };
     notify_systemd(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
     tokio::select! {
@@ -159,6 +162,22 @@ fn report_ignored(draft: &Draft) {
     if !of_kubernetes.is_empty() {
         let names: Vec<&str> = of_kubernetes.iter().map(|variable| variable.name.as_str()).collect();
         tracing::info!(variables = names.join(" "), "variables that Kubernetes sets for services are ignored");
+    }
+}
+
+/// Keeps the line that `systemctl status` shows up to date. Never returns.
+async fn report_readiness(server: &Server, environment: &Environment) {
+    let mut reported = String::new();
+    loop {
+        let status = match server.why_not_ready() {
+            None => "ready".to_owned(),
+            Some(why) => format!("not ready: {}", why.lines().next().unwrap_or_default()),
+        };
+        if status != reported {
+            notify_systemd(&[NotifyState::Status(&status)]);
+            reported = status;
+        }
+        environment.clock.sleep(STATUS_INTERVAL).await;
     }
 }
 

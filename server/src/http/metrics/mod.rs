@@ -21,7 +21,7 @@ use prometheus_client::registry::Registry;
 use quipu_protocol::LogId;
 use quipu_protocol::v1::session::Phase;
 use quipu_raft::group::{GroupStatus, Role};
-use quipu_raft::node::{ChunkCounters, CursorLag, FailedReplica, Gauge, ObservedLog};
+use quipu_raft::node::{Absences, ChunkCounters, CursorLag, FailedReplica, Gauge, ObservedLog};
 use quipu_raft::{HoldUsage, Skew};
 use quipu_storage::journal::{Counters, EntryId};
 
@@ -65,6 +65,8 @@ struct Snapshot {
     asleep: usize,
     wake_queue_delay_seconds: f64,
     failed_replicas: Vec<FailedReplica>,
+    absences: Absences,
+    leaderless_internal_groups: usize,
     shown: usize,
     cursors: Vec<CursorLag>,
     cursors_left_out: usize,
@@ -87,7 +89,7 @@ impl Snapshot {
         let (cursors, cursors_left_out) = node.cursor_lags(most).await;
         let holds = node.held_records(&logs[..logs.len().min(shown)]);
         Self {
-            ready: state.health.is_serving(),
+            ready: state.health.is_ready(),
             failed: node.failed().now_or_never().is_some(),
             cpu_seconds: (state.cpu_micros)() as f64 / 1e6,
             clock_ahead_seconds: match skew {
@@ -130,6 +132,8 @@ impl Snapshot {
             chunks: node.chunk_counters(),
             sessions: shared.sessions.list(shared.environment.clock.monotonic()).into_iter().map(|it| it.0).collect(),
             failed_replicas: node.failed_replicas(),
+            absences: node.absences(),
+            leaderless_internal_groups: node.leaderless_internal_groups(),
             security: shared.security.as_deref().map(security::SecurityMetrics::of).unwrap_or_default(),
             shown,
         }
@@ -154,7 +158,11 @@ impl Snapshot {
     fn node(&self, page: &mut Page<'_>) -> fmt::Result {
         let version = [("version", env!("CARGO_PKG_VERSION"))];
         page.gauges("quipu_build_info", "Software version; always 1", [(version, 1)])?;
-        page.gauge("quipu_ready", "1 while the node takes part in its cluster", u64::from(self.ready))?;
+        page.gauge(
+            "quipu_ready",
+            "1 while the node takes part in its cluster, and no replica is absent",
+            u64::from(self.ready),
+        )?;
         page.gauge("quipu_failed", "1 once the node cannot continue", u64::from(self.failed))?;
         page.counter("process_cpu_seconds", "CPU time of the node's process", self.cpu_seconds)?;
         let ahead = "Difference between the node's clock and the median of its peers' clocks; absent while unknown";
@@ -254,6 +262,11 @@ impl Snapshot {
             self.failed_replicas.len(),
         )?;
         page.gauge("quipu_replicas_damaged", "Replicas that do not run because of damaged entries", damaged)?;
+        let absent = "Replicas that do not vote yet, have failed, or have not caught up since they started";
+        page.gauge("quipu_replicas_absent", absent, self.absences.absent.count)?;
+        page.gauge("quipu_logs_lost", "Logs that can never have a leader again", self.absences.lost.count)?;
+        let internal = "Replicas of the catalog and of coordinators that know no leader with a majority";
+        page.gauge("quipu_internal_groups_leaderless", internal, self.leaderless_internal_groups)?;
         page.gauge("quipu_catalog_led", "1 while this node leads the catalog", u64::from(self.leads_catalog))?;
         let left_out = (running(|_| true) + self.asleep).saturating_sub(self.shown);
         page.gauge("quipu_logs_not_shown", "Logs without series of their own, beyond server.metrics_logs", left_out)

@@ -103,12 +103,16 @@ fn apply_settings(node: &Inner, catalog: &Group<Catalog>, key: ReplicaKey) {
 /// Removes a replica from the node's table at once. Its shutdown continues in the background,
 /// so that nothing else has to wait.
 fn stop(node: &Arc<Inner>, catalog: &Group<Catalog>, removals: &Removals, id: LogId) {
+    let is_deleted = catalog.view(|catalog| catalog.is_deleted(id));
     let mut logs = node.logs().lock();
     let Some(here) = logs.get(id) else { return };
     if here.state.is_changing() {
         return node.check_later(id);
     }
     logs.remove(id);
+    if is_deleted {
+        logs.forget_absence(id);
+    }
     drop(logs);
     node.cancel_comparisons(id);
     node.peers().registry().remove(id, here.replica);

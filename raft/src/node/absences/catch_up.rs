@@ -1,0 +1,111 @@
+//! Finds out when a returning replica has caught up.
+//!
+//! It has if its leader has confirmed its age since it started, or if the other replicas have no
+//! newer entries. The second way wakes no log. Fetching the entries is the work of
+//! [`sleep`](crate::node::sleep).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quipu_protocol::peer::LastEntry;
+use quipu_protocol::{LogId, NodeId};
+use quipu_storage::journal::ReplicaKey;
+
+use crate::node::{Inner, LogState};
+use crate::peers::convert;
+
+/// Number of logs in one request.
+const PAGE: usize = 4_096;
+
+/// Longest wait for an answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Checks the returning replicas until the node ends: on average one page for each heartbeat.
+pub(super) async fn run(node: &Inner) {
+    loop {
+        let returning: Vec<LogId> = {
+            let logs = node.logs.lock();
+            logs.returning.difference(&logs.joining).copied().collect()
+        };
+        for page in returning.chunks(PAGE) {
+            node.check_returning(page).await;
+        }
+        let pages = u32::try_from(returning.len() / PAGE + 1).unwrap_or(u32::MAX);
+        node.environment.clock.sleep(node.config.group.heartbeat * pages).await;
+    }
+}
+
+impl Inner {
+    async fn check_returning(&self, groups: &[LogId]) {
+        let mut questions: BTreeMap<NodeId, Vec<LastEntry>> = BTreeMap::new();
+        let mut asked: Vec<(ReplicaKey, Vec<NodeId>)> = Vec::new();
+        for group in groups.iter().copied() {
+            tokio::task::coop::consume_budget().await;
+            let Some(log) = self.catalog_log(group) else {
+                self.logs.lock().forget_absence(group);
+                continue;
+            };
+            let Some(replica) = log.replica_on(self.config.node) else { continue };
+            let key = ReplicaKey { group, replica };
+            if !works(self.logs.state(key).as_ref()) {
+                continue;
+            }
+            if self.staleness_of(group).is_some_and(|staleness| staleness.as_of.is_some()) {
+                self.note_caught_up(key);
+                continue;
+            }
+            let last = LastEntry { group: group.get(), last: self.last_entry(key).map(convert::send_entry_id) };
+            let others: Vec<NodeId> = log.wanted.iter().map(|it| it.node).filter(|node| !self.is_me(*node)).collect();
+            others.iter().for_each(|node| questions.entry(*node).or_default().push(last));
+            asked.push((key, others));
+        }
+        let answers = questions.into_iter().map(|(node, entries)| async move {
+            let reply = self.peers.compare(node, entries, ANSWER_TIMEOUT).await.ok()?;
+            Some((node, BTreeSet::from_iter(reply.newer)))
+        });
+        let newer: BTreeMap<NodeId, BTreeSet<u64>> = join_all(answers).await.into_iter().flatten().collect();
+        for (key, others) in asked {
+            let answer = |node: &NodeId| newer.get(node).map(|groups| groups.contains(&key.group.get()));
+            if has_caught_up(&others.iter().map(answer).collect::<Vec<_>>()) {
+                self.note_caught_up(key);
+            }
+        }
+    }
+
+    fn note_caught_up(&self, key: ReplicaKey) {
+        let mut logs = self.logs.lock();
+        // It may have failed again meanwhile.
+        if works(logs.state(key).as_ref()) {
+            logs.returning.remove(&key.group);
+        }
+    }
+}
+
+fn works(state: Option<&LogState>) -> bool {
+    matches!(state, Some(LogState::Running(_) | LogState::Coordinator(_) | LogState::Asleep(_)))
+}
+
+/// True if a replica has all committed entries. `is_newer` has an element for each other replica:
+/// true if that has newer entries, `None` if it does not answer.
+fn has_caught_up(is_newer: &[Option<bool>]) -> bool {
+    // Committed entries are on a majority, so the silent replicas must not be one.
+    let silent = is_newer.iter().filter(|answer| answer.is_none()).count();
+    !is_newer.contains(&Some(true)) && 2 * silent <= is_newer.len() + 1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replica_has_caught_up_unless_others_have_newer_entries_or_a_majority_is_silent() {
+        let (equal, newer, silent) = (Some(false), Some(true), None);
+        for others in [&[][..], &[silent], &[equal, silent], &[equal, equal, silent, silent]] {
+            assert!(has_caught_up(others), "{others:?}");
+        }
+        for others in [&[newer][..], &[equal, newer], &[silent, silent], &[equal, silent, silent, silent]] {
+            assert!(!has_caught_up(others), "{others:?}");
+        }
+    }
+}

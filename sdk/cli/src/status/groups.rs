@@ -1,0 +1,77 @@
+//! The part of `quipu status` about absent replicas, and about groups without a majority.
+
+use quipu_output::counted;
+use quipu_sdk::{ClusterStatus, GroupProblem, GroupProblems, NodeState};
+use serde::Serialize;
+
+/// Largest number of names below one heading.
+const MAX_NAMED: usize = 20;
+
+/// Returns a heading for each problem, and below it the groups that have it.
+pub(super) fn problems(status: &ClusterStatus) -> Vec<String> {
+    let mut lines = Vec::new();
+    for node in &status.nodes {
+        let replicas = counted(node.absent_replicas.count, "absent replica", "absent replicas");
+        lines.extend(listed(format!("node {} has {replicas}; stop no other node:", node.id), &node.absent_replicas));
+    }
+    lines.extend(listed("without a majority, and unavailable:".to_owned(), &status.without_majority));
+    lines.extend(listed("lost, and never available again:".to_owned(), &status.lost));
+    if status.lost.first.iter().any(is_internal) {
+        lines.push("  see `quipu recover --help` for the groups of the cluster itself".to_owned());
+    }
+    if !status.lost.first.iter().all(is_internal) {
+        lines.push("  save what is left with `quipu read LOG --local`, then `quipu log delete LOG`".to_owned());
+    }
+    lines
+}
+
+/// Reason for which no node should be stopped now. Lost logs are none: waiting would not help.
+pub(super) fn obstacle(status: &ClusterStatus) -> Option<String> {
+    if let Some(node) = status.nodes.iter().find(|node| node.state != NodeState::Up) {
+        return Some(format!("node {} is {}", node.id, super::state_name(node.state)));
+    }
+    status.catalog_leader.is_none().then(|| "the catalog has no leader".to_owned())
+}
+
+/// True for the groups that no user can delete.
+fn is_internal(problem: &GroupProblem) -> bool {
+    problem.name.parse::<quipu_sdk::LogName>().map_or(true, |log| log.is_audit())
+}
+
+/// Returns nothing without problems. Groups with the same reason share a line.
+fn listed(heading: String, problems: &GroupProblems) -> Vec<String> {
+    if problems.count == 0 {
+        return Vec::new();
+    }
+    let named = &problems.first[..problems.first.len().min(MAX_NAMED)];
+    let mut reasons: Vec<(&str, Vec<&str>)> = Vec::new();
+    for GroupProblem { name, reason } in named {
+        match reasons.iter_mut().find(|(other, _)| *other == reason.as_str()) {
+            Some((_, names)) => names.push(name),
+            None => reasons.push((reason, vec![name])),
+        }
+    }
+    let lines = reasons.into_iter().map(|(reason, names)| format!("  {}: {reason}", names.join(", ")));
+    let more = problems.count.saturating_sub(named.len() as u64);
+    [heading].into_iter().chain(lines).chain((more > 0).then(|| format!("  and {more} more"))).collect()
+}
+
+#[derive(Serialize)]
+pub(super) struct JsonProblems<'a> {
+    count: u64,
+    /// At most 100.
+    first: Vec<JsonProblem<'a>>,
+}
+
+#[derive(Serialize)]
+struct JsonProblem<'a> {
+    name: &'a str,
+    reason: &'a str,
+}
+
+impl<'a> From<&'a GroupProblems> for JsonProblems<'a> {
+    fn from(problems: &'a GroupProblems) -> Self {
+        let first = problems.first.iter().map(|GroupProblem { name, reason }| JsonProblem { name, reason });
+        Self { count: problems.count, first: first.collect() }
+    }
+}

@@ -1,0 +1,71 @@
+//! Checks what nodes report as their readiness, and that internal groups have enough voters.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quipu_protocol::{LogId, NodeId, ReplicaId};
+use quipu_raft::RaftNode;
+
+use super::{Run, WHOLE_LIMIT};
+use crate::checkers::always::Always;
+
+/// Reason for which `raft` must not be ready, by what all replicas of its groups have seen. Visits
+/// these only if `may_have_new_replicas`, which saves time.
+pub(super) fn obstacle(raft: &RaftNode, always: &Always, may_have_new_replicas: bool) -> Option<String> {
+    if raft.absences().lost.count > 0 {
+        // Lost logs do not count. That none is lost is checked at the end.
+        return None;
+    }
+    if let Some(failed) = raft.failed_replicas().first() {
+        return Some(format!("{failed:?}"));
+    }
+    if !may_have_new_replicas {
+        return None;
+    }
+    let running = raft.replicas().into_iter().map(|(group, replica, _)| (group, replica));
+    let sleeping = raft.sleeping_replicas().into_iter().map(|it| (it.key.group, it.key.replica));
+    let here: BTreeMap<LogId, ReplicaId> = running.chain(sleeping).collect();
+    always.groups().find_map(|(group, replicas)| {
+        let own = here.get(&group)?;
+        let memberships = || replicas.values().map(|it| &it.status.membership);
+        if memberships().any(|membership| membership.is_voter(*own)) {
+            return None;
+        }
+        let newest = memberships().max_by_key(|membership| membership.set_at)?;
+        let is_former = |(id, node): &(&ReplicaId, &NodeId)| **node == raft.id() && *id < own && newest.is_voter(**id);
+        let (former, _) = newest.replicas.iter().find(is_former)?;
+        Some(format!("in group {group}, replica {former} votes instead of its replica {own}"))
+    })
+}
+
+impl Run<'_> {
+    /// Checks that all nodes become ready, and that none takes a log for lost.
+    pub(super) fn check_readiness(&mut self) {
+        let complaint = |run: &Self| {
+            run.cluster.nodes.values().find_map(|node| {
+                let server = node.server()?;
+                let lost = server.node().absences().lost.first.pop().map(|it| format!("{} is lost", it.name));
+                Some(format!("node {}: {}", node.number, server.why_not_ready().or(lost)?))
+            })
+        };
+        self.until(WHOLE_LIMIT, |run| complaint(run).is_none());
+        if let Some(complaint) = complaint(self) {
+            self.violated("nodes-become-ready", format!("not within {WHOLE_LIMIT:?}: {complaint}"));
+        }
+    }
+
+    /// Checks that the coordinators and the audit log have a voter wherever the catalog has one.
+    pub(super) fn check_internal_groups(&mut self) {
+        let Some(server) = self.cluster.nodes.values().find_map(|node| node.server()) else { return };
+        let voters = |group: LogId| -> Option<BTreeSet<NodeId>> {
+            let (_, replicas) = self.always.groups().find(|(id, _)| *id == group)?;
+            let newest = replicas.values().map(|it| &it.status.membership).max_by_key(|it| it.set_at)?;
+            Some(newest.replicas.iter().filter(|(id, _)| newest.is_voter(**id)).map(|(_, node)| *node).collect())
+        };
+        let of_catalog = voters(LogId::CATALOG).unwrap_or_default();
+        let mut groups = server.node().internal_groups().into_iter().filter_map(|group| Some((group, voters(group)?)));
+        if let Some((group, nodes)) = groups.find(|(_, nodes)| *nodes != of_catalog) {
+            let details = format!("group {group} has voters on {nodes:?}, and the catalog on {of_catalog:?}");
+            self.violated("internal-groups-match-the-catalog", details);
+        }
+    }
+}
