@@ -120,7 +120,7 @@ pub enum NodeState {
     Down,
     /// Copies logs onto a new disk, or fetches what it missed while it was down.
     Resyncing,
-    /// A replica on it has failed, or its disk hangs.
+    /// A replica on it has failed, or its disk hangs or is full.
     Degraded,
     /// A state that this version of the client does not know.
     Unknown,

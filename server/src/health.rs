@@ -106,6 +106,7 @@ impl Health {
         }
         let absent = self.node.absences().absent;
         let mut why = match absent.count {
+            _ if self.node.journal().low_space().is_some() => "the disk is too full for appends".to_owned(),
             0 => return None,
             1 => "1 replica is absent".to_owned(),
             count => format!("{count} replicas are absent"),
@@ -122,7 +123,8 @@ impl Health {
     }
 
     fn can_stand_in(&self) -> bool {
-        self.node.disk_stalled().is_none() && self.node.lost_majority().is_none() && !self.node.has_absent_replicas()
+        let disk_works = self.node.disk_stalled().is_none() && self.node.journal().low_space().is_none();
+        disk_works && self.node.lost_majority().is_none() && !self.node.has_absent_replicas()
     }
 
     /// Reports changes only, because each report is a message to all that watch.

@@ -104,7 +104,7 @@ fn node(status: NodeStatus) -> v1::NodeStatus {
         return v1::NodeStatus { id, address, state: State::Down.into(), ..v1::NodeStatus::default() };
     };
     let state = match &report.absent {
-        _ if report.has_failed_replicas || report.disk_stalled_ms > 0 => State::Degraded,
+        _ if report.has_failed_replicas || report.disk_stalled_ms > 0 || report.low_space.is_some() => State::Degraded,
         Some(absent) if absent.count > 0 => State::Resyncing,
         _ => State::Up,
     };

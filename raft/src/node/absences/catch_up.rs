@@ -1,7 +1,7 @@
 //! Finds out when a returning replica has caught up.
 //!
-//! It has if its leader has confirmed its age since it started, or if the other replicas have no
-//! newer entries. The second way wakes no log. Fetching the entries is the work of
+//! It has if its leader has recently confirmed its age, or if the other replicas have no newer
+//! entries. The second way wakes no log. Fetching the entries is the work of
 //! [`sleep`](crate::node::sleep).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,8 +24,16 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Checks the returning replicas until the node ends: on average one page for each heartbeat.
 pub(super) async fn run(node: &Inner) {
     loop {
+        let is_full = node.journal.low_space().is_some();
         let returning: Vec<LogId> = {
-            let logs = node.logs.lock();
+            let mut logs = node.logs.lock();
+            if is_full {
+                // They may refuse records at any moment, and have to catch up once there is space.
+                let awake: Vec<LogId> = logs.active().keys().copied().collect();
+                for group in awake {
+                    logs.mark_returning(group);
+                }
+            }
             logs.returning.difference(&logs.joining).copied().collect()
         };
         for page in returning.chunks(PAGE) {
@@ -51,7 +59,7 @@ impl Inner {
             if !works(self.logs.state(key).as_ref()) {
                 continue;
             }
-            if self.staleness_of(group).is_some_and(|staleness| staleness.as_of.is_some()) {
+            if self.had_majority_within(group, self.config.group.election_max) {
                 self.note_caught_up(key);
                 continue;
             }
@@ -74,9 +82,11 @@ impl Inner {
     }
 
     fn note_caught_up(&self, key: ReplicaKey) {
+        let has_space = self.journal.low_space().is_none();
         let mut logs = self.logs.lock();
+        let state = logs.state(key);
         // It may have failed again meanwhile.
-        if works(logs.state(key).as_ref()) {
+        if works(state.as_ref()) && (has_space || matches!(state, Some(LogState::Asleep(_)))) {
             logs.returning.remove(&key.group);
         }
     }

@@ -6,7 +6,7 @@
 //!                                              └──────┐
 //!                                                     ├─ no leader is possible ─▶ lost
 //!                                              ┌──────┘
-//!   the node restarts, or the replica fails ─▶ returning ─ has caught up ─▶ present
+//!   a restart, a failure, or a full disk ───▶ returning ─ has caught up ─▶ present
 //! ```
 //!
 //! A founder of a new log is present from the beginning. A replica that lags while it runs stays
@@ -37,7 +37,8 @@ const MAX_NAMED: usize = 100;
 
 const JOINING: &str = "the replica is new, and does not vote yet";
 const JOINING_WITHOUT_SPACE: &str = "the replica is new, and the disk has no space to copy it";
-const RETURNING: &str = "the replica has not caught up since it started";
+const RETURNING: &str = "the replica has not caught up yet";
+const RETURNING_WITHOUT_SPACE: &str = "the disk has no space for further records";
 const LOST: &str = "a majority of the replicas is lost";
 
 /// The absent replicas of a node.
@@ -96,7 +97,10 @@ impl Inner {
         self.note_voters();
         let of_catalog = self.catalog_absence();
         let internal = self.view(Catalog::internal_groups).unwrap_or_default();
-        let joining = if self.journal.low_space().is_some() { JOINING_WITHOUT_SPACE } else { JOINING };
+        let (joining, returning) = match self.journal.low_space() {
+            Some(_) => (JOINING_WITHOUT_SPACE, RETURNING_WITHOUT_SPACE),
+            None => (JOINING, RETURNING),
+        };
         let logs = self.logs.lock();
         let failure = |group: &LogId| match &logs.active().get(group)?.state {
             LogState::Failed { reason, .. } if logs.returning.contains(group) => Some(reason),
@@ -110,7 +114,7 @@ impl Inner {
         let of_logs = by_urgency.filter(|group| named.insert(**group)).map(|group| match failure(group) {
             Some(reason) => problem(*group, format!("the replica does not run: {reason}")),
             None if logs.joining.contains(group) => problem(*group, joining),
-            None => GroupProblem { votes: true, ..problem(*group, RETURNING) },
+            None => GroupProblem { votes: true, ..problem(*group, returning) },
         });
         let absent: Vec<GroupProblem> = of_catalog.iter().cloned().chain(of_logs).take(MAX_NAMED).collect();
         let count = all().count() + usize::from(of_catalog.is_some());
@@ -204,7 +208,8 @@ impl Inner {
         }
     }
 
-    /// True if the replica here knows that a majority of `group` followed a leader within `time`.
+    /// True if the replica here has everything that the leader of `group` had committed `time` ago, and
+    /// a majority followed that leader then.
     fn had_majority_within(&self, group: LogId, time: Duration) -> bool {
         let as_of = self.staleness_of(group).and_then(|staleness| staleness.as_of);
         as_of.is_some_and(|as_of| self.environment.clock.monotonic() <= as_of + time)

@@ -27,8 +27,8 @@ const LARGE_HOLD_BYTES: u64 = 100_000_000;
 /// Show the nodes and the number of logs.
 ///
 /// A node is up, down (its peers get no response), resyncing (it copies logs onto a new disk, or
-/// fetches what it missed while it was down) or degraded (a replica has failed, or its disk hangs).
-/// Stop or replace a node only while all others are up.
+/// fetches what it missed while it was down) or degraded (a replica has failed, or its disk hangs or
+/// is full). Stop or replace a node only while all others are up.
 ///
 /// `damaged` is the number of replicas on the node with damaged entries. `refetched`
 /// is the number of damaged entries that the node replaced with copies from other nodes since it

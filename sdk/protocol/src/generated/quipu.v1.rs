@@ -6931,7 +6931,7 @@ pub mod node_status {
         Down = 2,
         /// Copies logs onto a new disk, or fetches what it missed while it was down.
         Resyncing = 3,
-        /// A replica on it has failed, or its disk hangs.
+        /// A replica on it has failed, or its disk hangs or is full.
         Degraded = 4,
     }
     impl State {
