@@ -195,6 +195,10 @@ impl RetryLoop {
             (FailedAttempt::Declined { .. }, ErrorClass::NotLeader { leader: Some(leader), .. }) => {
                 self.named = Some((leader.clone(), address.to_owned()));
             }
+            // The failures of the nodes with a replica are the cause.
+            (_, ErrorClass::NoReplica { others, .. }) if !others.is_empty() => {
+                return self.last.clone().unwrap_or_else(|| failure.attempt.clone());
+            }
             // It may be the leader, under another address.
             (FailedAttempt::Declined { .. }, _) => self.named = None,
             _ => {}

@@ -148,7 +148,7 @@ async fn node_whose_new_disk_is_too_small_is_not_up_and_names_the_log() {
     .await;
     assert_eq!(readiness(&cluster, small).await, [false; 4]);
     assert!(readyz(&cluster, small).await.is_err_and(|why| why.contains("\nlarge: ")));
-    let checked = cluster.quipu(["status", "--check"]).is_refused().await.complains_of("stop no other node");
+    let checked = cluster.quipu(["status", "--check"]).is_refused().await.mentions("node 3 is degraded");
     assert!(checked.text().contains("node 3 has ") && checked.text().contains("large"), "{checked}");
     // A part of the log would look like all of it.
     let read = cluster.quipu(["read", "large", "--replica", "3", "--timeout", "1"]).run().await;
@@ -181,9 +181,10 @@ async fn lost_logs_are_named_and_block_neither_readiness_nor_the_next_replacemen
     assert_eq!(names(&lost["lost"]), ["single", pair], "{lost}");
     assert_eq!(metric(&cluster.http_of(replaced), "quipu_logs_lost").await, 2);
     assert_eq!(cluster.describe("single").await.replicas[0].state, ReplicaState::Lost);
-    cluster.quipu(["read", "single", "--local"]).is_refused().await.complains_of("has not received the log");
-    let name = "single".parse::<LogName>().expect("a log's name");
-    cluster.client().offsets(&name, Consistency::Local).await.expect_err("its end is unknown");
+    let read = cluster.quipu(["read", "single", "--local", "--timeout", "1"]).run().await;
+    read.exits_with(4).complains_of("has not received the log, and never will");
+    let node = replaced.id().to_string();
+    cluster.quipu(["read", "single", "--replica", &node, "--from", "end"]).is_refused().await.complains_of("is lost");
     cluster.quipu(["read", pair, "--local"]).succeeds().await.prints("tea\n");
 
     let next = cluster.node(replaced.id().get() % 3 + 1);
