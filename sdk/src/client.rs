@@ -249,9 +249,11 @@ impl Client {
 
     /// Creates a reader that continues at a saved [position](Reader::position), instead of at
     /// `config.from`. If the log was deleted, [`Reader::next`] fails with [`ReadError::UnknownLog`],
-    /// even if another log has its name now.
+    /// even if another log has its name now. It fails with [`ReadError::Diverged`] if the position is of
+    /// another cluster, unless this one was recovered from that one with all records before the position.
     pub fn reader_at(&self, log: &LogName, position: Position, config: ReaderConfig) -> Result<Reader, ConfigError> {
-        self.reader(LogRef::new(log, position.log), ReaderConfig { from: ReadFrom::Offset(position.next), ..config })
+        let config = ReaderConfig { from: ReadFrom::Offset(position.next), ..config };
+        Ok(self.reader(LogRef::new(log, position.log), config)?.checking(log, position))
     }
 
     /// Returns a reader group to join. Its members share the logs whose names match `pattern`,

@@ -11,6 +11,8 @@ use quipu_protocol::{ClusterId, DiskUsage, NodeId, Timestamp};
 pub struct ClusterStatus {
     /// Its id.
     pub cluster: ClusterId,
+    /// Cluster of which `quipu recover` has made this one, and the time.
+    pub recovered: Option<(ClusterId, Timestamp)>,
     /// Its nodes, sorted by id.
     pub nodes: Vec<NodeStatus>,
     /// Number of logs.

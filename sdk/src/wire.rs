@@ -131,6 +131,8 @@ impl FromMessage<v1::StatusResponse> for ClusterStatus {
         nodes.sort_by_key(|node| node.id);
         Self {
             cluster: ClusterId::new(answer.cluster_id),
+            recovered: (answer.recovered_from != 0)
+                .then(|| (ClusterId::new(answer.recovered_from), Timestamp::new(answer.recovered_at))),
             nodes,
             logs: answer.logs,
             catalog_leader: node(answer.catalog_leader),

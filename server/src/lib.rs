@@ -29,5 +29,6 @@ mod services;
 pub mod system;
 pub mod telemetry;
 
+pub use quipu_raft::node::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode};
 pub use security::SecurityError;
 pub use server::{Failure, KvFactory, NodeEnvironment, Server, StartError, recover};

@@ -33,7 +33,7 @@ use quipu_protocol::v1::reader_groups_server::ReaderGroupsServer;
 use quipu_protocol::v1::records_server::RecordsServer;
 use quipu_protocol::v1::resync_server::ResyncServer;
 use quipu_protocol::v1::writer_sessions_server::WriterSessionsServer;
-use quipu_raft::node::{self, Fatal, Gauge, NodeStartError, Recovered, RecoveryError};
+use quipu_raft::node::{self, Fatal, Gauge, NodeStartError, Recovered, RecoveryError, RecoveryMode};
 use quipu_raft::{GroupOptions, LogOptions, NodeConfig, RaftNode};
 use quipu_storage::journal::JournalConfig;
 use quipu_storage::{Disk, Kv, KvError};
@@ -385,6 +385,14 @@ impl Failure {
             Fatal::OtherCluster { .. } => {
                 "the node has joined neither. Give it the data directory and the peers of one cluster"
             }
+            Fatal::Recovered { .. } => {
+                "to join the recovered cluster, start this node with an empty data directory. Keep this one until you \
+                 know that none of its records is needed. To continue with the former cluster, stop the recovered one"
+            }
+            Fatal::Expected { .. } => {
+                "no cluster was created. To join that cluster, list all its nodes in peers. To create another one, \
+                 use another address"
+            }
             Fatal::Catalog { .. } => "start the node again; if it fails again, its data directory is damaged",
         };
         Self { reason: format!("{fatal}; {advice}") }
@@ -475,7 +483,7 @@ fn connections_within(settings: &Settings, max_descriptors: Option<u64>) -> u64 
     settings.max_connections.min(most)
 }
 
-/// Restores a cluster from the data directory of one node.
+/// Makes a new cluster of the data directory of one node.
 ///
 /// Boxed for the reason given at [`Server::start`].
 ///
@@ -484,11 +492,12 @@ fn connections_within(settings: &Settings, max_descriptors: Option<u64>) -> u64 
 pub fn recover(
     config: &ServerConfig,
     outside: NodeEnvironment,
+    mode: RecoveryMode,
 ) -> Result<LocalBoxFuture<'static, Result<Recovered, RecoveryError>>, SecurityError> {
     let NodeEnvironment { mut environment, disk, kv, .. } = outside;
     // Without TLS, the recovery would not notice peers that still run.
     security::secure(config, config.settings().clone(), &mut environment)?;
-    Ok(Box::pin(node::recover(node_config(config), environment, disk, move || kv())))
+    Ok(Box::pin(node::recover(node_config(config), environment, disk, move || kv(), mode)))
 }
 
 fn node_config(config: &ServerConfig) -> NodeConfig {
@@ -512,6 +521,7 @@ fn node_config(config: &ServerConfig) -> NodeConfig {
         concurrent_wake_ups: usize::try_from(settings.concurrent_wake_ups).unwrap_or(NodeConfig::CONCURRENT_WAKE_UPS),
         max_awake_logs: usize::try_from(settings.max_awake_logs).unwrap_or(NodeConfig::MAX_AWAKE_LOGS),
         replaces_disk: settings.replaces_lost_disk == 1,
+        founding_delay: Duration::from_millis(settings.founding_delay_ms),
         // In range of u32: the setting's upper bound is 64 MiB.
         default_batch_bytes: u32::try_from(settings.max_batch_bytes).unwrap_or(u32::MAX),
         version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -127,7 +127,8 @@ mod tests {
     /// Applies and commits `records`. Returns the file.
     fn apply(machine: &mut Machine, records: impl IntoIterator<Item = Record>) -> Result<Vec<u8>, BoxError> {
         records.into_iter().for_each(|record| machine.apply(record));
-        machine.commit(ResyncPosition { log: LogId::default(), next: Offset::ZERO, last_record: None })?;
+        let (cluster, log) = (quipu_sdk::ClusterId::default(), LogId::default());
+        machine.commit(ResyncPosition { cluster, log, next: Offset::ZERO, last_record: None })?;
         Ok(std::fs::read(machine.file.path())?)
     }
 

@@ -1,5 +1,6 @@
 //! One `quipu serve` process, its data directory and its log file.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -28,6 +29,8 @@ pub struct Node {
     arguments: Vec<OsString>,
     /// Further arguments, which may differ from one start to the next.
     flags: Mutex<Vec<String>>,
+    /// Values that replace those of flags in `arguments`.
+    replaced: Mutex<BTreeMap<OsString, OsString>>,
     variables: Vec<(OsString, OsString)>,
     /// Network namespace of the process, if it is not the test's own.
     namespace: Option<String>,
@@ -45,7 +48,18 @@ impl Node {
     ) -> Self {
         let log = directory.join(format!("node-{id}.log"));
         let (flags, process) = (Mutex::default(), Mutex::default());
-        Self { id, address, data, log, arguments, flags, variables, namespace: None, process }
+        Self {
+            id,
+            address,
+            data,
+            log,
+            arguments,
+            flags,
+            replaced: Mutex::default(),
+            variables,
+            namespace: None,
+            process,
+        }
     }
 
     pub(crate) fn within(mut self, namespace: Option<String>) -> Self {
@@ -85,6 +99,12 @@ impl Node {
         self
     }
 
+    /// Gives a flag among its [arguments](Self::arguments) another value, for all later starts.
+    pub fn replace_argument(&self, flag: &str, value: &str) -> &Self {
+        self.replaced.lock().expect("no test panicked with the lock").insert(flag.into(), value.into());
+        self
+    }
+
     /// Id of its process, if it runs.
     pub fn pid(&self) -> Option<u32> {
         let pid = self.process.lock().expect("no test panicked with the lock").as_ref().map(Child::id);
@@ -109,8 +129,10 @@ impl Node {
             command.env_remove(name);
         }
         let flags = self.flags.lock().expect("no test panicked with the lock").clone();
+        let replaced = self.replaced.lock().expect("no test panicked with the lock").clone();
+        let values = self.arguments.windows(2).map(|pair| replaced.get(&pair[0]).unwrap_or(&pair[1]));
         let child = command
-            .args(&self.arguments)
+            .args(self.arguments.first().into_iter().chain(values))
             .args(flags)
             // The node ends with the test, even if the test is killed.
             .args(["--ends-with", &std::process::id().to_string()])

@@ -125,7 +125,8 @@ impl Catalog {
                 }
                 let catalog_replica = self.nodes[&id].catalog_replica.get();
                 let nodes = self.peers().into_iter().map(Into::into).collect();
-                Outcome::Joined(Joined { cluster_id: self.cluster.get(), catalog_replica, nodes })
+                let recovered_from = self.origins.iter().map(|origin| origin.cluster.get()).collect();
+                Outcome::Joined(Joined { cluster_id: self.cluster.get(), catalog_replica, nodes, recovered_from })
             }
             Err(why) => refuse(refusal::Reason::OlderDisk, &why),
         }
@@ -157,7 +158,7 @@ impl Catalog {
 
     /// Every replica on the old disk gets a new id, so that the node never sends messages, and
     /// above all never votes, under an old one.
-    fn replace_disk(&mut self, id: NodeId, registration: &stored::RegisterNode) {
+    pub(super) fn replace_disk(&mut self, id: NodeId, registration: &stored::RegisterNode) {
         let catalog_replica = self.next_replica();
         if let Some(node) = self.nodes.get_mut(&id) {
             node.retired.insert(node.incarnation);
@@ -273,6 +274,9 @@ impl Catalog {
                 self.loads.remove(log);
                 self.logs.remove(&id);
                 self.owners.remove(id);
+                for origin in &mut self.origins {
+                    origin.logs.remove(&id);
+                }
                 self.changed(Affected::One(id));
                 Outcome::LogDeleted(LogDeleted { deleted: true })
             }
@@ -379,7 +383,7 @@ impl Catalog {
 
     /// Founds all coordinators again on the node `here` alone, creating them if there are none. Their
     /// state is lost. Not a command: only a [recovery](crate::node::recover) calls this.
-    pub(crate) fn refound_coordinators(&mut self, here: NodeId) {
+    pub(super) fn refound_coordinators(&mut self, here: NodeId) {
         self.create_coordinators(&stored::CreateCoordinators::default());
         for id in self.coordinators() {
             let founder = Place { replica: self.next_replica(), node: here };

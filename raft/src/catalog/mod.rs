@@ -21,6 +21,7 @@ mod access;
 mod apply;
 mod changes;
 mod commands;
+mod recovery;
 mod state;
 
 pub use access::{AccessRules, JoinToken, User};
@@ -30,7 +31,7 @@ pub use commands::{
     register, replace_replica,
 };
 pub(crate) use state::logs_matching;
-pub use state::{Catalog, CatalogLog, CatalogNode, GroupKind, LogSummary, Place};
+pub use state::{Catalog, CatalogLog, CatalogNode, GroupKind, LogSummary, Origin, Place, Survived};
 
 use crate::machine::CompactionPoint;
 

@@ -90,6 +90,16 @@ impl Checkpoints {
         self.uploads.retain(|upload| upload.until > now);
     }
 
+    /// Ends all uploads.
+    pub(super) fn end_uploads(&mut self) {
+        self.uploads.clear();
+    }
+
+    /// Gives later uploads ids above `number`.
+    pub(super) fn number_after(&mut self, number: u64) {
+        self.last_id = self.last_id.max(CheckpointId::new(number));
+    }
+
     /// Removes everything before the log's new `start`.
     pub(super) fn trim(&mut self, start: Offset) {
         self.kept.retain(|checkpoint| checkpoint.offset >= start);

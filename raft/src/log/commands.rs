@@ -102,6 +102,12 @@ impl Commands {
     }
 }
 
+/// First command of a log in a cluster that was recovered at `now`.
+pub(crate) fn recovery_command(now: Timestamp, recovery: stored::RecoverLog) -> types::Command {
+    let command = Some(Command::Recover(recovery));
+    types::Command::encode(&stored::LogCommand { stamp: now.get(), command, rules: RULES, ..Default::default() })
+}
+
 /// Command that settles the outcome of the append that begins with `append`'s sequence.
 pub(super) fn resolve(append: Producer) -> Command {
     Command::Resolve(stored::Resolve {

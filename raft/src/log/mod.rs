@@ -57,6 +57,7 @@ pub use crate::types::{Cursor, CursorHold, Hold, HoldState};
 
 pub(crate) use activity::{Activity, KeepAwake};
 pub(crate) use checkpoints::Checkpoints;
+pub(crate) use commands::recovery_command;
 pub use commands::{IssuedProducers, ProducerBounds};
 pub use cursors::{
     CursorTotals, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, MAX_HOLDS,

@@ -29,6 +29,9 @@ pub const MAX_HOLDER_BYTES: usize = 256;
 /// Length of a request id in bytes.
 pub const REQUEST_ID_BYTES: usize = 16;
 
+/// Holder of the epoch that a recovery of the cluster has set.
+const RECOVERY: &str = "quipu recover";
+
 /// The writer of one log.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Writer {
@@ -104,6 +107,17 @@ impl Writer {
     fn acquired(&self, epoch: WriterEpoch, end: Offset) -> Acquired {
         let fenced_session = self.lease().filter(|lease| lease.epoch < epoch).map(|lease| lease.session);
         Acquired { epoch, end, fenced_session }
+    }
+
+    /// Fences all writers up to `epoch`, also those whose acquisition was lost. The new holder's name
+    /// ends with the former one, which clients may use to recognize their predecessor.
+    pub(crate) fn recover(&mut self, epoch: WriterEpoch, now: Timestamp) {
+        let holder = match &*self.holder {
+            "" => RECOVERY.to_owned(),
+            former if former.starts_with(RECOVERY) => former.to_owned(),
+            former => format!("{RECOVERY}, after {former}"),
+        };
+        *self = Self { epoch: self.epoch.max(epoch), holder, acquired_at: now, ..Self::default() };
     }
 
     /// Ends the lease, if the request with this id has acquired it.

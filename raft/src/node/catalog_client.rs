@@ -311,7 +311,7 @@ impl Inner {
     }
 
     /// Returns a refusal if the catalog has never had the disk of a `member`. The disk joined
-    /// after the data was written from which the cluster was [recovered](super::recovery).
+    /// after the snapshots were taken from which the other nodes were restored.
     async fn check_member(&self, member: &stored::RegisterNode) -> Result<Option<Refusal>, AttemptError> {
         let (node, disk) = (NodeId::new(member.id), Incarnation::new(member.incarnation));
         let is_known = |catalog: &catalog::Catalog| {
@@ -324,7 +324,7 @@ impl Inner {
         // A new leader may not have applied the registration yet.
         catch_up(&catalog).await?;
         let message = format!(
-            "the cluster does not know node {node}'s data directory: it was recovered from another one that is older"
+            "the cluster does not know node {node}'s data directory: the other nodes were restored from older ones"
         );
         Ok((!catalog.view(is_known)).then(|| refusal(refused::Reason::OlderDisk, message)))
     }
@@ -377,7 +377,7 @@ impl Inner {
                 let (id, log) = catalog.log_named(name)?;
                 Some((id, log.clone(), catalog.peers_of(log)))
             });
-            found.flatten()
+            found.flatten().map(|(id, log, replicas)| (id, log, self.located(replicas)))
         };
         let is_meant = |found: LogId| id.is_none_or(|id| id == found);
         match look() {

@@ -25,6 +25,9 @@ pub struct NodeConfig {
     /// True if the operator has confirmed that the node's former disk is lost. The new disk
     /// then replaces it even while another node's disk is still being replaced.
     pub replaces_disk: bool,
+    /// Time for which a new node without peers waits for calls of an existing cluster, before it
+    /// creates one.
+    pub founding_delay: Duration,
     /// Timing and limits of its groups.
     pub group: GroupOptions,
     /// Limits of its logs.
@@ -85,6 +88,8 @@ impl NodeConfig {
     pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(10);
     /// See [`default_batch_bytes`](Self::default_batch_bytes).
     pub const DEFAULT_BATCH_BYTES: u32 = 1 << 20;
+    /// Default of `founding_delay`: longer than a peer's pause between two attempts to connect.
+    pub const FOUNDING_DELAY: Duration = Duration::from_millis(1_500);
 }
 
 impl NodeConfig {
@@ -95,6 +100,7 @@ impl NodeConfig {
             address: address.into(),
             peers: BTreeMap::new(),
             replaces_disk: false,
+            founding_delay: Self::FOUNDING_DELAY,
             group: GroupOptions::default(),
             log: LogOptions::default(),
             sleep_after: Some(Self::SLEEP_AFTER),

@@ -22,6 +22,9 @@ pub enum NodeStartError {
          data directory to let the node join again"
     )]
     JournalGone,
+    /// The data directory has left its cluster, and is not that of a new one yet.
+    #[error("a recovery of the data directory was interrupted; run `quipu recover` again")]
+    RecoveryInterrupted,
     /// The journal ends before the commit that it had at the node's last start. An old copy was
     /// put in its place, or the disk lost writes that it had confirmed.
     #[error(
@@ -112,6 +115,30 @@ pub enum Fatal {
         theirs: ClusterId,
         /// Peers that reported this.
         nodes: Vec<NodeId>,
+    },
+    /// A recovered cluster has taken the place of the data directory's cluster. Nothing was changed.
+    #[error("the data directory belongs to cluster {own}, from which node {by} was recovered as cluster {theirs}")]
+    Recovered {
+        /// Cluster of the data directory.
+        own: ClusterId,
+        /// The recovered cluster.
+        theirs: ClusterId,
+        /// Peer that belongs to it.
+        by: NodeId,
+    },
+    /// The node has an empty data directory and lists no peers, but a cluster has a member at its
+    /// address.
+    #[error(
+        "this node is new and lists no other nodes, but node {by} of cluster {cluster}, at {address}, expects a \
+         member of that cluster here"
+    )]
+    Expected {
+        /// That cluster.
+        cluster: ClusterId,
+        /// The node that has called.
+        by: NodeId,
+        /// Its address.
+        address: String,
     },
     /// This node's replica of the catalog stopped.
     #[error("the catalog's replica stopped: {reason}")]

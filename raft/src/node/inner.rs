@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 
 use quipu_protocol::environment::Environment;
-use quipu_protocol::peer::{DiskStart, Founder, Introduction, NodeAddress};
-use quipu_protocol::{ClusterId, Incarnation, LogId, NodeId, stored};
+use quipu_protocol::peer::{self, DiskStart, Founder, Introduction};
+use quipu_protocol::{ClusterId, Incarnation, LogId, NodeAddress, NodeId, stored};
 use quipu_storage::identity::{self, IdentityError};
 use quipu_storage::journal::{Journal, OpenError, Owner};
 use quipu_storage::{Disk, Kv, KvError};
@@ -41,7 +41,10 @@ impl Inner {
             return Err(NodeStartError::JournalGone);
         }
         let owner = Owner {
-            cluster: ClusterId::new(identity.cluster_id),
+            cluster: ClusterId::new(match identity.journal_cluster_id {
+                0 => identity.cluster_id,
+                before_recovery => before_recovery,
+            }),
             node: config.node,
             incarnation: Incarnation::new(identity.incarnation),
         };
@@ -161,6 +164,17 @@ impl Inner {
         self.unchecked.lock().expect(POISONED).insert(group);
     }
 
+    /// Replaces the catalog's addresses of `nodes` by those that this node uses. Clients get only these:
+    /// a copy of a data directory that is started with other addresses must not send them to its original.
+    pub(crate) fn located(&self, mut nodes: Vec<NodeAddress>) -> Vec<NodeAddress> {
+        for known in &mut nodes {
+            if let Some(address) = self.peers.address(known.node) {
+                known.address = address;
+            }
+        }
+        nodes
+    }
+
     /// Name of a log; its number if the local copy of the catalog lacks it.
     pub(crate) fn log_name(&self, id: LogId) -> String {
         self.catalog_log(id).map_or_else(|| id.to_string(), |log| log.name.to_string())
@@ -226,6 +240,7 @@ impl Inner {
         }
         self.peers.introduce(|me| {
             me.cluster_id = identity.cluster_id;
+            me.recovered_from.clone_from(&identity.recovered_from);
             me.founders = identity.founders.iter().map(founder).collect();
         });
         Ok(())
@@ -265,10 +280,11 @@ fn introduction(config: &NodeConfig, identity: &stored::Identity, boot: u64) -> 
         boot,
         cluster_id: identity.cluster_id,
         address: config.address.clone(),
-        configured: configured.map(|(node, address)| NodeAddress { node: node.get(), address }).collect(),
+        configured: configured.map(|(node, address)| peer::NodeAddress { node: node.get(), address }).collect(),
         founders: identity.founders.iter().map(founder).collect(),
         starts: identity.starts.iter().map(start).collect(),
         replaces_disk: config.replaces_disk,
+        recovered_from: identity.recovered_from.clone(),
     }
 }
 

@@ -87,7 +87,7 @@ pub use inspection::{FailedReplica, ObservedLog, SleepingReplica};
 pub use log_handle::LogHandle;
 pub use peer_service::PeersService;
 pub use reader_groups::CoordinatorLookupError;
-pub use recovery::{Recovered, RecoveryError, recover};
+pub use recovery::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode, recover};
 pub(crate) use replica_table::{LocalLog, LogState, ReplicaTable, SleepId};
 pub use sleep::WakeLane;
 pub use status::{ClusterStatus, LogDescription, NodeStatus, ReplicaDescription, ReplicaState};
@@ -224,6 +224,10 @@ impl RaftNode {
         kv: impl FnOnce() -> Result<Arc<dyn Kv>, KvError>,
     ) -> Result<Self, NodeStartError> {
         let inner = Inner::open(config, environment, disk, kv)?;
+        if inner.identity().is_recovering {
+            inner.shutdown().await;
+            return Err(NodeStartError::RecoveryInterrupted);
+        }
         inner.spawn_tasks();
         Ok(Self { handle: Arc::new(Handle { inner }) })
     }
@@ -310,7 +314,7 @@ impl RaftNode {
     /// Nodes with a replica of the log, as far as this node knows.
     pub fn replicas_of(&self, name: &LogName) -> Vec<NodeAddress> {
         let known = self.inner().view(|catalog| catalog.log_named(name).map(|(_, log)| catalog.peers_of(log)));
-        known.flatten().unwrap_or_default()
+        self.inner().located(known.flatten().unwrap_or_default())
     }
 
     /// Address of `node`.
@@ -418,12 +422,24 @@ impl RaftNode {
 
     /// Addresses of the cluster's nodes, as known here. Sends no requests.
     pub fn addresses(&self) -> Vec<NodeAddress> {
-        self.inner().view(Catalog::peers).unwrap_or_default()
+        self.inner().located(self.inner().view(Catalog::peers).unwrap_or_default())
     }
 
     /// The node's cluster; `None` before it has one.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.inner().peers().cluster()
+    }
+
+    /// True if the node's cluster was recovered from `cluster`.
+    pub fn is_recovered_from(&self, cluster: ClusterId) -> bool {
+        self.inner().peers().me().recovered_from.contains(&cluster.get())
+    }
+
+    /// Clusters from which the node's cluster was recovered, oldest first, each with the records of
+    /// `log` that survived.
+    pub fn origins_of(&self, log: LogId) -> Vec<(ClusterId, catalog::Survived)> {
+        let origins = |catalog: &Catalog| catalog.origins().iter().map(|it| (it.cluster, it.survived(log))).collect();
+        self.inner().view(origins).unwrap_or_default()
     }
 
     /// Peers that belong to another cluster, and the next step. `None` once a peer of the

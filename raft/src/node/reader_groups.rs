@@ -107,6 +107,7 @@ impl RaftNode {
             Some((log.replica_on(inner.config().node), catalog.peers_of(log)))
         });
         let (here, replicas) = known.flatten().ok_or_else(|| starting("it is not known here".to_owned()))?;
+        let replicas = inner.located(replicas);
         if here.is_none() {
             return Err(CoordinatorLookupError::NoReplicaHere { replicas });
         }
@@ -120,7 +121,7 @@ impl RaftNode {
     /// Nodes with a replica of this coordinator, as far as this node knows.
     pub fn coordinator_replicas(&self, coordinator: LogId) -> Vec<NodeAddress> {
         let known = self.inner().view(|catalog| catalog.logs().get(&coordinator).map(|log| catalog.peers_of(log)));
-        known.flatten().unwrap_or_default()
+        self.inner().located(known.flatten().unwrap_or_default())
     }
 }
 

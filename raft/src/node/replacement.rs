@@ -147,7 +147,9 @@ impl Inner {
         addresses.extend(self.peers.address(node).filter(|address| *address != former.address));
         let asked = addresses.into_iter().map(|address| async move {
             let answer = self.peers.hello(node, &address, ANSWER_TIMEOUT).await.ok()?;
-            (Incarnation::new(answer.incarnation) == former.incarnation).then_some(address)
+            // A recovered copy of the disk has its incarnation.
+            let is_copy = self.peers.cluster().is_some_and(|own| answer.recovered_from.contains(&own.get()));
+            (Incarnation::new(answer.incarnation) == former.incarnation && !is_copy).then_some(address)
         });
         if let Some(address) = futures_util::future::join_all(asked).await.into_iter().flatten().next() {
             return Some(address);

@@ -219,7 +219,7 @@ impl Inner {
             // Its copy of the catalog is incomplete, and its own report says so.
             nodes.push(NodeAddress { node: self.config.node, address: self.config.address.clone() });
         }
-        let asked = nodes.into_iter().map(|NodeAddress { node, address }| async move {
+        let asked = self.located(nodes).into_iter().map(|NodeAddress { node, address }| async move {
             let report = self.report_of(node, &[], REPORT_TIMEOUT).await;
             NodeStatus { node, address, report }
         });
@@ -228,6 +228,7 @@ impl Inner {
         let lost = self.lost_groups(&nodes);
         ClusterStatus {
             cluster: self.peers.cluster(),
+            recovered: self.view(|catalog| catalog.origins().last().map(|it| (it.cluster, it.recovered_at))).flatten(),
             without_majority: self.groups_without_majority(&nodes, &lost),
             lost,
             nodes,

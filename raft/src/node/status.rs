@@ -4,7 +4,7 @@
 //! ([`quipu_protocol::peer`]). A client's protocol converts them at its edge.
 
 use quipu_protocol::peer::{GroupProblems, NodeReport, ReplicaReport};
-use quipu_protocol::{ClusterId, NodeId, ReplicaId};
+use quipu_protocol::{ClusterId, NodeId, ReplicaId, Timestamp};
 
 use crate::catalog::LogSummary;
 
@@ -13,6 +13,8 @@ use crate::catalog::LogSummary;
 pub struct ClusterStatus {
     /// Its id; `None` while the node has no cluster yet.
     pub cluster: Option<ClusterId>,
+    /// Cluster from which it was recovered last, and the time.
+    pub recovered: Option<(ClusterId, Timestamp)>,
     /// Its nodes.
     pub nodes: Vec<NodeStatus>,
     /// Number of logs.

@@ -34,7 +34,7 @@ use quipu_protocol::environment::Environment;
 use quipu_protocol::peer::{Introduction, Refusal};
 use quipu_protocol::{BootCount, ClusterId, Incarnation, NodeId};
 use quipu_storage::journal::{LastCommit, PeerCommit, ReplicaKey};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, SetOnce, watch};
 use tonic::transport::Channel;
 
 use bounds::{
@@ -96,6 +96,8 @@ pub(crate) struct Peers {
     is_closed: watch::Sender<bool>,
     /// The peer that refused this node's disk, and why.
     disk_refused: watch::Sender<Option<(NodeId, String)>>,
+    /// First member of a cluster that has called while this node had none.
+    first_caller: SetOnce<Introduction>,
 }
 
 impl Peers {
@@ -126,6 +128,7 @@ impl Peers {
             disconnected: watch::Sender::default(),
             is_closed: watch::channel(false).0,
             disk_refused: watch::channel(None).0,
+            first_caller: SetOnce::new(),
             links: Mutex::default(),
             channels: Mutex::default(),
         })
@@ -220,9 +223,12 @@ impl Peers {
 
     /// Admits a node of this cluster that runs on its newest disk.
     pub(crate) fn admit(&self, from: &Introduction) -> Result<DiskReports, Refusal> {
-        let cluster = self
-            .cluster()
-            .ok_or_else(|| refusal(quipu_protocol::peer::refusal::Reason::NotNow, "this node has no cluster yet"))?;
+        let Some(cluster) = self.cluster() else {
+            if from.cluster_id != 0 {
+                let _ = self.first_caller.set(from.clone());
+            }
+            return Err(refusal(quipu_protocol::peer::refusal::Reason::NotNow, "this node has no cluster yet"));
+        };
         let now = self.environment.clock.monotonic();
         let reports = self.disk_history.lock().expect(POISONED).admit(from, cluster, now)?;
         // The newest start of a node has its newest address.
@@ -230,6 +236,11 @@ impl Peers {
             self.set_address(NodeId::new(from.node), &from.address);
         }
         Ok(reports)
+    }
+
+    /// Waits until a member of a cluster calls this node while it has no cluster.
+    pub(crate) async fn first_caller(&self) -> Introduction {
+        self.first_caller.wait().await.clone()
     }
 
     /// Checks the disk of a node that claims to belong to this cluster. Introductions from

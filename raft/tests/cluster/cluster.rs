@@ -11,7 +11,7 @@ use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::{LogName, NodeId, Offset, OffsetRange, ReplicaId, Timestamp, transport, v1};
 use quipu_raft::catalog::LogSummary;
 use quipu_raft::group::{GroupStatus, Role};
-use quipu_raft::node::{NodeStartError, NodeStatus, Recovered, RecoveryError, recover};
+use quipu_raft::node::{NodeStartError, NodeStatus, Recovered, RecoveryError, RecoveryMode, recover};
 use quipu_raft::{GroupOptions, LogReplica, NodeConfig, RaftNode};
 use quipu_storage::journal::JournalConfig;
 use quipu_storage::{Disk, Kv, MemoryDisk, MemoryKv};
@@ -209,7 +209,7 @@ impl Cluster {
     pub(crate) async fn recover_from(&mut self, id: u64) -> Result<Recovered, RecoveryError> {
         let ((disk, kv), environment) = (self.storage(id), self.wires.environment(&address(id)));
         self.wires.mend(&address(id));
-        let recovered = recover(self.config(id), environment, disk, || Ok(kv)).await;
+        let recovered = recover(self.config(id), environment, disk, || Ok(kv), RecoveryMode::EvenIfIncomplete).await;
         // The process of the recovery has ended.
         self.kill(id);
         recovered

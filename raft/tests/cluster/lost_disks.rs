@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quipu_protocol::{Generation, MemberId, NodeId, ReplicaId, v1};
 use quipu_raft::coordinator::NewMember;
-use quipu_raft::node::{Fatal, LogLookupError, NodeStartError, Recovered, RecoveryError};
+use quipu_raft::node::{Fatal, LogLookupError, NodeStartError, RecoveryError};
 
 use crate::cluster::{Cluster, address, is_up, log_name, settled_voters};
 
@@ -379,12 +379,12 @@ async fn cluster_continues_from_one_of_several_restored_snapshots() {
     }
 
     let recovered = cluster.recover_from(1).await.expect("the disk has a copy of the catalog");
-    assert_eq!(recovered, Recovered { logs: 1, lost: Vec::new() });
+    assert!(matches!(&recovered.logs[..], [log] if log.survived.is_some_and(|it| it.end.get() == 3)), "{recovered:?}");
     cluster.start(1).await;
     cluster.append("orders", "after the recovery").await;
     // Its snapshot is useless for this cluster now.
     cluster.start(2).await;
-    ends_as_an_old_disk(&cluster, 2).await;
+    ends_because_of_the_recovery(&cluster, 2).await;
     for id in [2, 3] {
         cluster.wipe(id);
         cluster.start(id).await;
@@ -396,6 +396,11 @@ async fn cluster_continues_from_one_of_several_restored_snapshots() {
     let expected = [3, 2, 1].map(|id| format!("before the snapshot of node {id}"));
     let expected = expected.into_iter().chain(["after the recovery", "with all three"].map(str::to_owned));
     assert_eq!(cluster.read_all(&leader, end).await, expected.collect::<Vec<_>>());
+}
+
+async fn ends_because_of_the_recovery(cluster: &Cluster, id: u64) {
+    let fatal = cluster.within("the former cluster's disk is refused", cluster.node(id).failed()).await;
+    assert!(matches!(fatal, Fatal::Recovered { .. }), "{fatal:?}");
 }
 
 /// Joins a reader group. No two calls may have the same `request`.
@@ -443,7 +448,8 @@ async fn recovered_cluster_works_without_the_groups_that_its_disk_lacked() {
     }
 
     let recovered = cluster.recover_from(1).await.expect("the disk has a copy of the catalog");
-    assert_eq!(recovered, Recovered { logs: kept.len() as u64, lost: lost.clone() });
+    let without_records = recovered.logs.iter().filter(|log| log.survived.is_none()).map(|log| &log.name);
+    assert!(without_records.eq(&lost) && recovered.logs.len() == kept.len() + lost.len(), "{recovered:?}");
     cluster.start(1).await;
     let after = join_readers(&cluster, 2).await;
     assert!(after.0 > before.0 && after.1 > before.1, "{after:?} after {before:?}");
@@ -485,7 +491,7 @@ async fn disk_that_joined_after_the_recovered_state_is_refused() {
     cluster.recover_from(1).await.expect("the disk has a copy of the catalog");
     cluster.start(1).await;
     cluster.start(joined).await;
-    ends_as_an_old_disk(&cluster, joined).await;
+    ends_because_of_the_recovery(&cluster, joined).await;
     cluster.wipe(joined);
     cluster.start(joined).await;
     cluster.ready(joined).await;

@@ -39,7 +39,8 @@ pub(crate) async fn run(client: &Client, log: &LogName, directory: &Path) -> Res
                 if !bar.is_finished() && record.offset.get().is_multiple_of(1_000) {
                     show(&bar, &mut session);
                 } else if bar.is_finished() && record.key.as_deref() == Some(SAVE.as_bytes()) {
-                    save(client, log, &file, &index, ResyncPosition::after(session.plan().log, &record)).await?;
+                    let position = ResyncPosition::after(session.plan().cluster, session.plan().log, &record);
+                    save(client, log, &file, &index, position).await?;
                 }
             }
             Ok(Some(ResyncEvent::CaughtUp)) => {

@@ -100,7 +100,7 @@ number! {
     BootCount(u64)
 }
 newtype! {
-    /// Random number of a cluster, drawn when it is bootstrapped.
+    /// Random number of a cluster, drawn when it is bootstrapped or recovered.
     ClusterId(u64)
 }
 number! {
@@ -112,6 +112,21 @@ number! {
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
+    }
+}
+
+impl serde::Serialize for ClusterId {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for ClusterId {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        let id = u64::from_str_radix(&text, 16).ok().filter(|_| text.len() == 16);
+        let invalid = || format!("invalid cluster id {text:?}: expected 16 hexadecimal digits");
+        id.map(Self).ok_or_else(|| serde::de::Error::custom(invalid()))
     }
 }
 

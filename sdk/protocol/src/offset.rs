@@ -12,7 +12,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::LogId;
+use crate::{ClusterId, LogId};
 
 /// Position of a record in its log; contiguous from 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -59,9 +59,11 @@ impl fmt::Display for Offset {
 }
 
 /// Place of a reader in one log. Save this instead of an offset: an offset alone would also fit a
-/// later log of the same name.
+/// later log of the same name, a log of another cluster, or records that replaced lost ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Position {
+    /// Id of the cluster.
+    pub cluster: ClusterId,
     /// Id of the log.
     pub log: LogId,
     /// Offset of the next record to read.
@@ -123,7 +125,8 @@ mod tests {
 
     #[test]
     fn saved_position_has_a_stable_form() {
-        let (position, saved) = (Position { log: LogId::new(7), next: Offset::new(42) }, r#"{"log":7,"next":42}"#);
+        let position = Position { cluster: ClusterId::new(0xab), log: LogId::new(7), next: Offset::new(42) };
+        let saved = r#"{"cluster":"00000000000000ab","log":7,"next":42}"#;
         assert_eq!(serde_json::to_string(&position).unwrap(), saved);
         assert_eq!(serde_json::from_str::<Position>(saved).unwrap(), position);
     }

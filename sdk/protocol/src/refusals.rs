@@ -317,10 +317,12 @@ refusals! {
         status: FailedPrecondition, retry: Never, changed: Nothing,
         message: format!("checkpoint {id}: {}", why.to_string());
 
-    /// A call for the cluster `expected` has reached `node`, which belongs to `cluster`.
-    other_cluster(node: NodeId, cluster: ClusterId, expected: ClusterId) => OtherCluster {
+    /// A call for the cluster `expected` has reached `node`, which belongs to `cluster`. That one may
+    /// have been recovered from the expected one.
+    other_cluster(node: NodeId, cluster: ClusterId, expected: ClusterId, is_recovered: bool) => OtherCluster {
             cluster_id: cluster.get(),
             expected: expected.get(),
+            is_recovered,
         },
         status: FailedPrecondition, retry: OtherNode, changed: Nothing,
         message: format!("node {node} belongs to cluster {cluster}, and the call is for cluster {expected}");
@@ -466,7 +468,7 @@ pub(crate) fn one_of_each_kind() -> Vec<v1::Error> {
         v1::Error::not_yet_applied(node, Offset::new(9), Offset::new(5)),
         v1::Error::records_held(vec![v1::Hold::default()]),
         v1::Error::checkpoint_refused(CheckpointId::new(3), v1::checkpoint_refused::Reason::Gone, "it was deleted"),
-        v1::Error::other_cluster(node, ClusterId::new(7), ClusterId::new(8)),
+        v1::Error::other_cluster(node, ClusterId::new(7), ClusterId::new(8), false),
         v1::Error::unauthenticated("wrong secret"),
         v1::Error::permission_denied(v1::PermissionDenied::default(), "no permission"),
         v1::Error::throttled("connections", 4, 1_000),

@@ -112,12 +112,12 @@ pub(crate) fn of_error(address: &str, error: v1::Error) -> Failure {
         Retry::OtherReplica => ErrorClass::NoReplica { refusal: refusal(error), others },
         Retry::OtherNode => match error.kind {
             Some(Kind::UnknownLog(_)) => ErrorClass::UnknownLog(refusal(error)),
-            Some(Kind::OtherCluster(v1::OtherCluster { cluster_id, expected })) => {
+            Some(Kind::OtherCluster(v1::OtherCluster { cluster_id, expected, is_recovered })) => {
                 let (expected, found) = (ClusterId::new(expected), ClusterId::new(cluster_id));
-                ErrorClass::OtherCluster(Box::new(ClusterMismatch::Moved {
-                    address: address.to_owned(),
-                    expected,
-                    found,
+                let address = address.to_owned();
+                ErrorClass::OtherCluster(Box::new(match is_recovered {
+                    true => ClusterMismatch::Recovered { address, expected, found },
+                    false => ClusterMismatch::Moved { address, expected, found },
                 }))
             }
             _ => ErrorClass::OtherNode,

@@ -283,6 +283,23 @@ impl Cluster {
         Some(Silence { waited: self.now().saturating_sub(since), addresses, last })
     }
 
+    /// Returns the id of the client's cluster, after the first contact if there was none yet.
+    pub(crate) async fn bind(self: &Arc<Self>) -> Result<ClusterId, CallError> {
+        let mut retry = RetryLoop::new(Arc::clone(self), Target::Any, Some(self.config.retry_timeout));
+        loop {
+            if let Some(id) = self.id() {
+                return Ok(id);
+            }
+            // Makes the contact. It binds the client unless the node has no cluster yet.
+            retry.next_address().await?;
+        }
+    }
+
+    /// Id of the client's cluster; `None` before the first contact.
+    pub(crate) fn id(&self) -> Option<ClusterId> {
+        self.binding.cluster()
+    }
+
     /// True once the client is bound to a cluster.
     fn is_bound(&self) -> bool {
         self.binding.cluster().is_some()

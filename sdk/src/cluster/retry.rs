@@ -88,7 +88,12 @@ impl RetryLoop {
             }
             let now = self.cluster.now();
             let recently = now.saturating_sub(self.cluster.config.request_timeout);
-            if let (true, Some(mismatch)) = (self.round.is_all_foreign(recently), self.other_cluster.take()) {
+            let is_replaced = |mismatch: &ClusterMismatch| match mismatch {
+                // The other nodes of a recovered cluster may stay down for long.
+                ClusterMismatch::Recovered { .. } => !self.round.has_found_log(),
+                _ => self.round.is_all_foreign(recently),
+            };
+            if let Some(mismatch) = self.other_cluster.take().filter(is_replaced) {
                 return Err(self.mismatched(mismatch));
             }
             if self.limit.is_some_and(|limit| now - started >= limit) {
@@ -175,7 +180,9 @@ impl RetryLoop {
             }
             ErrorClass::OtherCluster(mismatch) => {
                 self.round.foreign(self.cluster.now());
-                self.other_cluster = Some(*mismatch);
+                if !matches!(self.other_cluster, Some(ClusterMismatch::Recovered { .. })) {
+                    self.other_cluster = Some(*mismatch);
+                }
             }
             ErrorClass::NoReplica { refusal, .. } | ErrorClass::Permanent(refusal) => {
                 drop(directory);

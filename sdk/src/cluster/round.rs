@@ -57,6 +57,11 @@ impl RetryRound {
         self.log_unknown && !self.log_known
     }
 
+    /// True if a node of the client's cluster has named others to try, or a time to try again.
+    pub(super) fn has_found_log(&self) -> bool {
+        self.log_known
+    }
+
     /// Records that the last node belongs to another cluster.
     pub(super) fn foreign(&mut self, now: Duration) {
         self.first_foreign_at.get_or_insert(now);

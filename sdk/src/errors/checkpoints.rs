@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use quipu_protocol::v1::checkpoint_refused::Reason;
 use quipu_protocol::v1::error::Kind;
-use quipu_protocol::{CheckpointId, LogId, LogName, Offset};
+use quipu_protocol::{CheckpointId, LogName, Offset};
 
 use super::operation::operation_error;
-use super::{CallError, ReadError};
+use super::{CallError, Divergence, ReadError};
 
 operation_error! {
     /// Error of an operation on a checkpoint. After an unknown outcome, list the checkpoints.
@@ -145,33 +145,6 @@ pub enum ResyncError {
     /// A read has failed.
     #[error(transparent)]
     Read(#[from] ReadError),
-}
-
-/// Difference between a state and a log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Divergence {
-    /// The state belongs to a log that was deleted. It shares no record with this one.
-    #[error("it belongs to the log with the id {saved}, and the log of that name has the id {present}")]
-    OtherLog {
-        /// Id in the state's position.
-        saved: LogId,
-        /// Id of the log that has the name now.
-        present: LogId,
-    },
-    /// The state has records that the log does not have. It differs from `end` on, or earlier.
-    #[error("it is at offset {next}, and the log ends at {end}")]
-    BeyondEnd {
-        /// Offset of the next record that the state needs.
-        next: Offset,
-        /// The log's end.
-        end: Offset,
-    },
-    /// The last record of the state is not the log's. It differs from there on, or earlier.
-    #[error("its record at offset {offset} has another hash than the log's")]
-    OtherRecord {
-        /// Offset of that record.
-        offset: Offset,
-    },
 }
 
 impl ResyncError {

@@ -17,11 +17,11 @@ mod request;
 
 pub use access::AccessError;
 pub use append::{AppendError, SendError};
-pub use checkpoints::{CheckpointError, Divergence, ResyncError};
+pub use checkpoints::{CheckpointError, ResyncError};
 pub use cursors::{CursorError, CursorRefusal};
 pub use groups::{GroupError, PositionError};
 pub use logs::{AlterLogError, CreateLogError, DeleteLogError, LogError, TrimError, WriterError};
-pub use read::ReadError;
+pub use read::{Divergence, ReadError};
 pub(crate) use refusal::{CallError, Refusal};
 pub use replica::{Lost, ProposeError, ReplicaError};
 pub use request::{ClusterMismatch, Denial, FailedAttempt, RequestError};

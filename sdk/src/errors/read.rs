@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_protocol::batch::BatchError;
-use quipu_protocol::{LogName, NodeId, Offset};
+use quipu_protocol::{ClusterId, LogId, LogName, NodeId, Offset};
 
 use super::RequestError;
 
@@ -32,6 +32,9 @@ pub enum ReadError {
         /// The log's end: the offset of the next record to be appended.
         end: Offset,
     },
+    /// The saved position at which the reader was to begin is not one of this log.
+    #[error("the saved position does not fit the log: {0}")]
+    Diverged(Divergence),
     /// The cluster has no node with this id.
     #[error("the cluster has no node {node}")]
     UnknownNode {
@@ -122,4 +125,49 @@ impl ReadError {
     pub const fn has_no_side_effects(&self) -> bool {
         true
     }
+}
+
+/// Difference between a state and a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Divergence {
+    /// The state belongs to another cluster, from which this one was not recovered.
+    #[error("it belongs to cluster {saved}, and this is cluster {present}")]
+    OtherCluster {
+        /// Cluster in the state's position.
+        saved: ClusterId,
+        /// The client's cluster.
+        present: ClusterId,
+    },
+    /// This cluster was recovered from that of the state, without some of the state's records.
+    #[error("it is at offset {next} of cluster {saved}, whose recovery has kept only the records before {end}")]
+    LostInRecovery {
+        /// Cluster in the state's position.
+        saved: ClusterId,
+        /// Offset of the next record that the state needs.
+        next: Offset,
+        /// End of the records that both clusters are known to share.
+        end: Offset,
+    },
+    /// The state belongs to a log that was deleted. It shares no record with this one.
+    #[error("it belongs to the log with the id {saved}, and the log of that name has the id {present}")]
+    OtherLog {
+        /// Id in the state's position.
+        saved: LogId,
+        /// Id of the log that has the name now.
+        present: LogId,
+    },
+    /// The state has records that the log does not have. It differs from `end` on, or earlier.
+    #[error("it is at offset {next}, and the log ends at {end}")]
+    BeyondEnd {
+        /// Offset of the next record that the state needs.
+        next: Offset,
+        /// The log's end.
+        end: Offset,
+    },
+    /// The last record of the state is not the log's. It differs from there on, or earlier.
+    #[error("its record at offset {offset} has another hash than the log's")]
+    OtherRecord {
+        /// Offset of that record.
+        offset: Offset,
+    },
 }

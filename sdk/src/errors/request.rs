@@ -151,10 +151,23 @@ pub enum ClusterMismatch {
         /// The cluster of the node that answers there.
         found: ClusterId,
     },
+    /// The client's cluster was replaced by one that `quipu recover` has made of it.
+    #[error(
+        "cluster {expected} was recovered as cluster {found}, at {address}, and its last records may be lost: start \
+         this client again. Saved positions are then checked against the records that survived"
+    )]
+    Recovered {
+        /// Address of a node of the recovered cluster.
+        address: String,
+        /// The client's cluster, that of its first contact.
+        expected: ClusterId,
+        /// The recovered cluster.
+        found: ClusterId,
+    },
     /// The addresses that the client starts from belong to different clusters.
     #[error(
         "the bootstrap addresses belong to different clusters: {}; name the nodes of one cluster. A node that was first \
-         started without its peers is a cluster of its own",
+         started without its peers is a cluster of its own, and so is one after `quipu recover`",
         named(.clusters)
     )]
     Bootstrap {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use quipu_protocol::environment::BoxFuture;
-use quipu_protocol::{Generation, LogId, LogName, Offset};
+use quipu_protocol::{Generation, LogId, LogName, Offset, Position};
 
 use super::commits::{CommitTarget, Commits};
 use super::log_reader::{LogReader, RecordBatch};
@@ -59,7 +59,9 @@ impl AssignedLog {
         assignment: &Assignment,
         on_trimmed: OnTrimmed,
     ) -> Self {
-        let target = CommitTarget { positions, log: assignment.log.clone(), id, generation: assignment.generation };
+        // A node has assigned the log, so the client has a cluster.
+        let (log, generation) = (assignment.log.clone(), assignment.generation);
+        let target = CommitTarget { positions, cluster: cluster.id().unwrap_or_default(), log, id, generation };
         let commits = Commits::new(cluster.environment.clone(), target.clone());
         let renewal = Renewal::new(Arc::clone(&cluster.environment.clock));
         let state = LogState::Claiming(None);
@@ -159,7 +161,7 @@ impl AssignedLog {
                     match claimed {
                         Ok(position) => {
                             self.renewal.postpone();
-                            self.claimed = position;
+                            self.claimed = position.map(|position| position.next);
                             self.state = self.reading(position);
                         }
                         // The next heartbeat reports the new assignment.
@@ -219,14 +221,18 @@ impl AssignedLog {
     }
 
     /// Starts to read at `max(position, delivered)`, or at the log's start if both are `None`.
-    fn reading(&self, position: Option<Offset>) -> LogState {
+    fn reading(&self, position: Option<Position>) -> LogState {
         let config = ReaderConfig {
-            from: position.max(self.delivered).map_or(ReadFrom::Start, ReadFrom::Offset),
+            from: position.map(|it| it.next).max(self.delivered).map_or(ReadFrom::Start, ReadFrom::Offset),
             follow: true,
             on_trimmed: self.on_trimmed,
             ..ReaderConfig::default()
         };
         let reader = Reader::new(Arc::clone(&self.cluster), crate::LogRef::new(self.name(), self.target.id), config);
+        let reader = match position {
+            Some(position) => reader.checking(self.name(), position),
+            None => reader,
+        };
         // Records of other logs would hide that this one is unavailable.
         LogState::Reading(Box::new(LogReader::new(reader.with_time_limit())))
     }

@@ -16,7 +16,7 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::StreamExt as _;
 use quipu_protocol::environment::{Clock, Environment, Task};
-use quipu_protocol::{Generation, LogId, LogName, Offset};
+use quipu_protocol::{ClusterId, Generation, LogId, LogName, Offset, Position};
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 
@@ -26,6 +26,7 @@ use super::{PositionError, Positions};
 #[derive(Clone)]
 pub(super) struct CommitTarget {
     pub(super) positions: Arc<dyn Positions>,
+    pub(super) cluster: ClusterId,
     pub(super) log: LogName,
     pub(super) id: LogId,
     pub(super) generation: Generation,
@@ -121,7 +122,8 @@ async fn run(
 ) {
     loop {
         let position = *requests.borrow_and_update();
-        let attempt = target.positions.commit(&target.log, target.id, target.generation, position).await;
+        let whole = Position { cluster: target.cluster, log: target.id, next: position };
+        let attempt = target.positions.commit(&target.log, target.generation, whole).await;
         let error = match attempt {
             // A deleted log has no records that could be delivered again.
             Ok(()) | Err(PositionError::LogDeleted) => None,
@@ -168,21 +170,20 @@ mod tests {
             _: &LogName,
             _: LogId,
             _: Generation,
-        ) -> BoxFuture<'static, Result<Option<Offset>, PositionError>> {
+        ) -> BoxFuture<'static, Result<Option<Position>, PositionError>> {
             Box::pin(std::future::ready(Ok(None)))
         }
 
         fn commit(
             &self,
             _: &LogName,
-            _: LogId,
             _: Generation,
-            position: Offset,
+            position: Position,
         ) -> BoxFuture<'static, Result<(), PositionError>> {
             let (permits, commits, fenced) = (Arc::clone(&self.permits), Arc::clone(&self.commits), self.fenced);
             Box::pin(async move {
                 permits.acquire().await.expect("the semaphore stays open").forget();
-                commits.lock().expect("nobody panicked").push(position.get());
+                commits.lock().expect("nobody panicked").push(position.next.get());
                 if fenced { Err(PositionError::Fenced) } else { Ok(()) }
             })
         }
@@ -193,6 +194,7 @@ mod tests {
         let positions = Slow { permits: Arc::clone(&permits), commits: Arc::clone(&made), fenced };
         let target = CommitTarget {
             positions: Arc::new(positions),
+            cluster: ClusterId::new(1),
             log: "orders".parse().expect("a name"),
             id: LogId::new(1),
             generation: Generation::new(1),

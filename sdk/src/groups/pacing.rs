@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_protocol::environment::{BoxFuture, Clock};
-use quipu_protocol::{Generation, LogId, LogName, Offset};
+use quipu_protocol::{Generation, LogId, LogName, Position};
 use tokio::sync::Semaphore;
 
 use super::{PositionError, Positions};
@@ -42,7 +42,7 @@ impl Positions for PacedPositions {
         log: &LogName,
         id: LogId,
         generation: Generation,
-    ) -> BoxFuture<'static, Result<Option<Offset>, PositionError>> {
+    ) -> BoxFuture<'static, Result<Option<Position>, PositionError>> {
         let (positions, log) = (Arc::clone(&self.positions), log.clone());
         let (claims, clock) = (Arc::clone(&self.claims), Arc::clone(&self.clock));
         Box::pin(async move {
@@ -59,14 +59,13 @@ impl Positions for PacedPositions {
     fn commit(
         &self,
         log: &LogName,
-        id: LogId,
         generation: Generation,
-        position: Offset,
+        position: Position,
     ) -> BoxFuture<'static, Result<(), PositionError>> {
         let (positions, log, commits) = (Arc::clone(&self.positions), log.clone(), Arc::clone(&self.commits));
         Box::pin(async move {
             let _permit = commits.acquire().await;
-            positions.commit(&log, id, generation, position).await
+            positions.commit(&log, generation, position).await
         })
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::v1::cursors_client::CursorsClient;
 use quipu_protocol::v1::error::Kind;
-use quipu_protocol::{Generation, LogId, LogName, Offset, ReaderGroupName, v1};
+use quipu_protocol::{Generation, LogId, LogName, Offset, Position, ReaderGroupName, v1};
 
 use crate::cluster::{CallError, Cluster, Refusal, Target};
 use crate::{CursorName, PositionError, RequestError};
@@ -17,6 +17,8 @@ use crate::{CursorName, PositionError, RequestError};
 ///   member. This fences a member that has lost a log without noticing it. `claim` returns the last
 ///   committed position.
 /// - Both calls may be repeated.
+/// - The whole [`Position`] is stored. A member does not read at one of another cluster, or at one whose
+///   records were lost in a recovery.
 pub trait Positions: Send + Sync + 'static {
     /// Claims a log's position for `generation`, and returns it. `None` if none was ever committed.
     fn claim(
@@ -24,15 +26,14 @@ pub trait Positions: Send + Sync + 'static {
         log: &LogName,
         id: LogId,
         generation: Generation,
-    ) -> BoxFuture<'static, Result<Option<Offset>, PositionError>>;
+    ) -> BoxFuture<'static, Result<Option<Position>, PositionError>>;
 
     /// Commits `position`: all records before it are processed.
     fn commit(
         &self,
         log: &LogName,
-        id: LogId,
         generation: Generation,
-        position: Offset,
+        position: Position,
     ) -> BoxFuture<'static, Result<(), PositionError>>;
 }
 
@@ -56,7 +57,7 @@ impl Positions for CursorPositions {
         log: &LogName,
         id: LogId,
         generation: Generation,
-    ) -> BoxFuture<'static, Result<Option<Offset>, PositionError>> {
+    ) -> BoxFuture<'static, Result<Option<Position>, PositionError>> {
         let (cluster, log) = (Arc::clone(&self.cluster), log.clone());
         let request = v1::ClaimCursorRequest {
             log: log.to_string(),
@@ -67,21 +68,22 @@ impl Positions for CursorPositions {
         Box::pin(async move {
             let call = |channel| async { CursorsClient::new(channel).claim_cursor(request.clone()).await };
             let claimed = cluster.call(Target::Leader(log), call).await.map_err(PositionError::of)?.value.cursor;
-            Ok(claimed.and_then(|cursor| cursor.position).map(Offset::new))
+            let cluster = cluster.bind().await.map_err(PositionError::of)?;
+            let position = |next| Position { cluster, log: id, next: Offset::new(next) };
+            Ok(claimed.and_then(|cursor| cursor.position).map(position))
         })
     }
 
     fn commit(
         &self,
         log: &LogName,
-        id: LogId,
         generation: Generation,
-        position: Offset,
+        position: Position,
     ) -> BoxFuture<'static, Result<(), PositionError>> {
         let (cluster, log) = (Arc::clone(&self.cluster), log.clone());
         let commit = v1::CursorCommit {
             cursor: self.cursor.to_string(),
-            position: position.get(),
+            position: position.next.get(),
             generation: generation.get(),
             ..v1::CursorCommit::default()
         };
@@ -89,7 +91,7 @@ impl Positions for CursorPositions {
             log: log.to_string(),
             commit: Some(commit),
             request_id: cluster.environment.random.next().max(1),
-            log_id: id.get(),
+            log_id: position.log.get(),
         };
         Box::pin(async move {
             let call = |channel| async { CursorsClient::new(channel).commit_cursor(request.clone()).await };

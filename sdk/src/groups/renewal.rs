@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use quipu_protocol::Offset;
+use quipu_protocol::Position;
 use quipu_protocol::environment::{BoxFuture, Clock};
 
 use super::PositionError;
@@ -17,7 +17,7 @@ use super::PositionError;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A claim under way.
-pub(super) type Claim = BoxFuture<'static, Result<Option<Offset>, PositionError>>;
+pub(super) type Claim = BoxFuture<'static, Result<Option<Position>, PositionError>>;
 
 /// Timer for the next claim of a position.
 pub(super) struct Renewal {
@@ -88,7 +88,7 @@ mod tests {
         }
     }
 
-    fn look(renewal: &mut Renewal, claimed: Result<Option<Offset>, PositionError>) -> (Poll<bool>, usize) {
+    fn look(renewal: &mut Renewal, claimed: Result<Option<Position>, PositionError>) -> (Poll<bool>, usize) {
         let mut claims = 0;
         let mut cx = Context::from_waker(std::task::Waker::noop());
         let looked = renewal.poll(&mut cx, || {

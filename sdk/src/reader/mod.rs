@@ -17,6 +17,7 @@
 
 mod opener;
 mod record_decoder;
+pub(crate) mod saved_position;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use futures_util::Stream;
 use futures_util::future::{Either, select};
 use quipu_protocol::batch::{Header, PlacedBatch, Record};
 use quipu_protocol::environment::BoxFuture;
-use quipu_protocol::{LogId, Offset, Position, Timestamp, v1};
+use quipu_protocol::{LogId, LogName, Offset, Position, Timestamp, v1};
 
 use crate::cluster::Cluster;
 use crate::cluster::error_class::{self, Failure};
@@ -34,6 +35,7 @@ use crate::wire::FromMessage;
 use crate::{LogRef, OnTrimmed, ReadError, ReadFrom, ReaderConfig, Staleness};
 use opener::{OpenStream, StreamOpener};
 use record_decoder::{DecodeError, RecordDecoder};
+use saved_position::Validity;
 
 pub(crate) use opener::read_error;
 
@@ -42,6 +44,9 @@ pub struct Reader {
     cluster: Arc<Cluster>,
     /// Known to the opener too, which is away while it opens a stream.
     log_id: Option<LogId>,
+    /// Saved position at which it begins, until that is checked.
+    unchecked: Option<(LogName, Position)>,
+    check: Option<BoxFuture<'static, Result<Validity, ReadError>>>,
     follow: bool,
     max_records: Option<u64>,
     /// Decodes what arrives; `None` until the first position is known.
@@ -88,6 +93,8 @@ impl Reader {
         };
         Self {
             log_id: log.id(),
+            unchecked: None,
+            check: None,
             follow: config.follow,
             max_records: config.max_records,
             on_trimmed: config.on_trimmed,
@@ -103,6 +110,11 @@ impl Reader {
             end: None,
             cluster,
         }
+    }
+
+    /// Makes this reader check the saved `position` at which it begins, before it reads.
+    pub(crate) fn checking(self, log: &LogName, position: Position) -> Self {
+        Self { unchecked: Some((log.clone(), position)), ..self }
     }
 
     /// Makes this reader a part of a resync session. Unless it follows its log, its reads are
@@ -136,6 +148,7 @@ impl Reader {
     /// [`NotYetApplied`](ReadError::NotYetApplied): the chosen `node` has exceeded `max_age` or
     /// `after_wait`.
     pub async fn next(&mut self) -> Result<Option<ReadRecord>, ReadError> {
+        self.check_position().await?;
         loop {
             if self.done {
                 return Ok(None);
@@ -170,7 +183,10 @@ impl Reader {
     /// Returns the position after the records that were returned so far; `None` until the log's id and
     /// the first offset are known. [`Client::reader_at`](crate::Client::reader_at) continues there.
     pub fn position(&self) -> Option<Position> {
-        Some(Position { log: self.log_id?, next: self.next_offset()? })
+        match &self.unchecked {
+            Some((_, saved)) => Some(*saved),
+            None => Some(Position { cluster: self.cluster.id()?, log: self.log_id?, next: self.next_offset()? }),
+        }
     }
 
     /// Returns the highest end of the log in any response so far; `None` before the first one. Its
@@ -195,6 +211,31 @@ impl Reader {
     /// for linearizable reads.
     pub const fn staleness(&self) -> Option<Staleness> {
         self.staleness
+    }
+
+    /// Checks the saved position at which the reader begins, or continues to check it.
+    async fn check_position(&mut self) -> Result<(), ReadError> {
+        let Some((log, position)) = &self.unchecked else { return Ok(()) };
+        if self.check.is_none() {
+            let (cluster, log, position, follow) = (Arc::clone(&self.cluster), log.clone(), *position, self.follow);
+            self.check = Some(Box::pin(async move {
+                loop {
+                    match saved_position::check(&cluster, &log, position).await {
+                        Err(error) if error.is_retryable() && follow => {}
+                        checked => return checked,
+                    }
+                    cluster.back_off().await;
+                }
+            }));
+        }
+        let Some(check) = &mut self.check else { return Ok(()) };
+        let checked = check.await;
+        self.check = None;
+        match checked? {
+            Validity::Valid => self.unchecked = None,
+            Validity::Unconfirmed(why) | Validity::Invalid(why) => return Err(ReadError::Diverged(why)),
+        }
+        Ok(())
     }
 
     /// Continues after the record at `offset` was trimmed. The log starts at `start`.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join;
 use quipu_protocol::environment::Clock;
-use quipu_protocol::{LogId, Offset, Timestamp, point};
+use quipu_protocol::{ClusterId, LogId, Offset, Timestamp, point};
 use tokio::sync::mpsc;
 
 use super::blocking::{self, PipeReader};
@@ -66,7 +66,8 @@ impl<M: StateMachine> Applier<M> {
     /// Applies `records`, which begin at [`next`](Self::next).
     pub(super) async fn apply(&mut self, mut records: VecDeque<ReadRecord>) -> Result<(), ReplicaError> {
         while !records.is_empty() {
-            let (log, clock) = (self.shared.log_id, Arc::clone(&self.shared.environment().clock));
+            let (log, clock) =
+                ((self.shared.cluster_id, self.shared.log_id), Arc::clone(&self.shared.environment().clock));
             let until =
                 self.comparisons.as_ref().map(|(every, _)| self.next().advance(every - self.next().get() % every));
             let fingerprints = self.comparisons.as_ref().map(|(_, fingerprints)| fingerprints.clone());
@@ -111,7 +112,8 @@ impl<M: StateMachine> Applier<M> {
         on_chunk: impl FnMut(),
     ) -> Result<(), ReplicaError> {
         let (environment, checkpoint) = (self.shared.environment(), *download.checkpoint());
-        let position = ResyncPosition { log: self.shared.log_id, next: checkpoint.offset, last_record: None };
+        let (cluster, log) = (self.shared.cluster_id, self.shared.log_id);
+        let position = ResyncPosition { cluster, log, next: checkpoint.offset, last_record: None };
         let (chunks, input) = blocking::pipe(environment);
         let mut view = self.lock().await?;
         let job = move || {
@@ -183,7 +185,7 @@ impl<M: StateMachine> View<M> {
     fn apply(
         &mut self,
         records: &mut VecDeque<ReadRecord>,
-        log: LogId,
+        (cluster, log): (ClusterId, LogId),
         until: Option<Offset>,
         clock: &dyn Clock,
     ) -> Result<Series<M::Output>, ReplicaError> {
@@ -208,7 +210,7 @@ impl<M: StateMachine> View<M> {
                 break;
             }
         }
-        series.position = last.map(|last| ResyncPosition::after(log, &last));
+        series.position = last.map(|last| ResyncPosition::after(cluster, log, &last));
         series.position.map_or(Ok(()), |position| self.commit(position))?;
         Ok(series)
     }

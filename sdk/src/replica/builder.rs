@@ -109,6 +109,7 @@ impl<M: StateMachine> ReplicaBuilder<M> {
         let shared = Arc::new(Shared {
             client,
             log,
+            cluster_id: session.plan().cluster,
             log_id: session.plan().log,
             producer,
             resync,

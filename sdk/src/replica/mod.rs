@@ -29,7 +29,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use quipu_protocol::environment::{Environment, Task};
-use quipu_protocol::{Checkpoint, LogId, LogName, Offset};
+use quipu_protocol::{Checkpoint, ClusterId, LogId, LogName, Offset};
 use tokio::sync::{Notify, Semaphore, SetOnce, watch};
 
 pub use builder::ReplicaBuilder;
@@ -65,6 +65,7 @@ struct Inner<M: StateMachine> {
 struct Shared<M: StateMachine> {
     client: Client,
     log: LogName,
+    cluster_id: ClusterId,
     log_id: LogId,
     producer: ProducerConfig,
     resync: ResyncConfig,

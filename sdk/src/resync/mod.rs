@@ -181,9 +181,10 @@ impl ResyncSession {
     /// was not read to the end. Hashes the last record.
     pub fn position(&self) -> Option<ResyncPosition> {
         match (&self.last, &self.step, self.origin) {
-            (Some(record), ..) => Some(ResyncPosition::after(self.plan.log, record)),
+            (Some(record), ..) => Some(ResyncPosition::after(self.plan.cluster, self.plan.log, record)),
             (_, Step::Checkpoint(transfer), _) => transfer.is_complete.load(Ordering::Relaxed).then(|| self.first()),
-            (.., Origin::At(position)) => Some(position),
+            // The plan has checked a position from before a recovery.
+            (.., Origin::At(position)) => Some(ResyncPosition { cluster: self.plan.cluster, ..position }),
             (.., Origin::Empty | Origin::Unknown) => None,
         }
     }
@@ -327,7 +328,8 @@ impl ResyncSession {
 
     /// The position before the plan's records.
     fn first(&self) -> ResyncPosition {
-        ResyncPosition { log: self.plan.log, next: self.plan.records.start(), last_record: None }
+        let ResyncPlan { cluster, log, records, .. } = self.plan;
+        ResyncPosition { cluster, log, next: records.start(), last_record: None }
     }
 
     fn log(&self) -> LogRef<'_> {

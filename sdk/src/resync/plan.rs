@@ -3,17 +3,20 @@
 use std::time::Duration;
 
 use quipu_protocol::v1::resync_client::ResyncClient;
-use quipu_protocol::{Checkpoint, CheckpointId, LogId, LogName, Offset, OffsetRange, v1};
+use quipu_protocol::{Checkpoint, CheckpointId, ClusterId, LogId, LogName, Offset, OffsetRange, Position, v1};
 
 use super::ResyncPosition;
 use crate::checkpoints::Listed;
 use crate::cluster::Target;
 use crate::reader::read_error;
+use crate::reader::saved_position::{self, Validity};
 use crate::{Client, Divergence, LogRef, ReadError, ReadFrom, Reader, ReaderConfig, ResyncError};
 
 /// The way from a state to the end of its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResyncPlan {
+    /// Id of the cluster.
+    pub cluster: ClusterId,
     /// Id of the log.
     pub log: LogId,
     /// Checkpoint that replaces the state first, if one is needed or saves bytes.
@@ -107,19 +110,27 @@ impl Planner<'_> {
         }
         let records = OffsetRange::new(next, self.listed.range.end());
         let v1::CountBytesResponse { bytes, bytes_per_second } = self.count(next, records.end()).await?;
-        Ok(ResyncPlan { log: self.listed.log, checkpoint, records, record_bytes: bytes, bytes_per_second })
+        let cluster = self.client.cluster().bind().await.map_err(|error| read_error(self.name, error, None))?;
+        Ok(ResyncPlan { cluster, log: self.listed.log, checkpoint, records, record_bytes: bytes, bytes_per_second })
     }
 
     /// Checks that the state at `position` is made of this log, as far as the log can tell.
     async fn compare(&self, position: ResyncPosition) -> Result<(), ResyncError> {
-        let (Listed { log, range, .. }, ResyncPosition { next, .. }) = (&self.listed, position);
+        let (Listed { log, range, .. }, ResyncPosition { cluster, next, .. }) = (&self.listed, position);
+        let last_record = position.last_record.filter(|_| next > range.start());
+        let saved = Position { cluster, log: position.log, next };
+        match saved_position::check(self.client.cluster(), self.name, saved).await? {
+            Validity::Valid => {}
+            Validity::Unconfirmed(_) if last_record.is_some() => {}
+            Validity::Unconfirmed(why) | Validity::Invalid(why) => return Err(ResyncError::Diverged(why)),
+        }
         if position.log != *log {
             return Err(ResyncError::Diverged(Divergence::OtherLog { saved: position.log, present: *log }));
         }
         if next > range.end() {
             return Err(ResyncError::Diverged(Divergence::BeyondEnd { next, end: range.end() }));
         }
-        let Some(expected) = position.last_record.filter(|_| next > range.start()) else { return Ok(()) };
+        let Some(expected) = last_record else { return Ok(()) };
         let offset = Offset::new(next.get() - 1);
         let config = ReaderConfig { from: ReadFrom::Offset(offset), max_records: Some(1), ..ReaderConfig::default() };
         let mut reader = Reader::new(self.client.cluster().clone(), LogRef::new(self.name, *log), config);

@@ -1,15 +1,17 @@
 //! The position of a state in its log, with evidence that the state is made of that log.
 
-use quipu_protocol::{Digest, LogId, Offset, Position};
+use quipu_protocol::{ClusterId, Digest, LogId, Offset, Position};
 use serde::{Deserialize, Serialize};
 
 use crate::ReadRecord;
 
 /// Position of a state in its log. Save it together with the state, in the same transaction.
 ///
-/// In JSON: `{"log":7,"next":42,"last_record":"af13…3262"}`.
+/// In JSON: `{"cluster":"5c1e0f3a9b27d468","log":7,"next":42,"last_record":"af13…3262"}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResyncPosition {
+    /// Id of the cluster.
+    pub cluster: ClusterId,
     /// Id of the log.
     pub log: LogId,
     /// Offset of the next record that the state needs.
@@ -21,15 +23,15 @@ pub struct ResyncPosition {
 }
 
 impl ResyncPosition {
-    /// The position after `record` of the log with the id `log`.
-    pub fn after(log: LogId, record: &ReadRecord) -> Self {
-        Self { log, next: record.offset.next(), last_record: Some(record.digest()) }
+    /// The position after `record` of the log with the id `log` in `cluster`.
+    pub fn after(cluster: ClusterId, log: LogId, record: &ReadRecord) -> Self {
+        Self { cluster, log, next: record.offset.next(), last_record: Some(record.digest()) }
     }
 }
 
 impl From<Position> for ResyncPosition {
-    fn from(Position { log, next }: Position) -> Self {
-        Self { log, next, last_record: None }
+    fn from(Position { cluster, log, next }: Position) -> Self {
+        Self { cluster, log, next, last_record: None }
     }
 }
 

@@ -1,60 +1,117 @@
-//! `quipu recover`: continues the cluster with one data directory.
+//! `quipu recover`: makes a new cluster of one data directory.
 
-use std::io::Write as _;
+use std::io::{self, Write};
 
 use clap::Args;
 use quipu_cli::failure::{Failure, with_causes};
-use quipu_cli::report;
-use quipu_output::counted;
+use quipu_output::{Table, counted};
 use quipu_server::config::{ConfigError, Draft};
-use quipu_server::system;
+use quipu_server::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode, system};
 
 use super::config::ConfigArguments;
 
-/// Continue the cluster with the data directory of this node only.
+/// Make a new cluster of the data directory of this node.
 ///
-/// This is the last resort after the loss of a majority of the data directories, or after all nodes
-/// were restored from snapshots of different times and reject each other. Records that only other
-/// nodes have are lost, even if they were acknowledged, and later records get their offsets. Logs
-/// without an intact replica on this node are lost, too. They are listed, and stay without a leader
-/// until you delete them. Reader groups continue once their members have joined again.
+/// This restores a backup. It is also the last resort after the loss of a majority of the data
+/// directories, or after all nodes were restored from snapshots of different times and reject each
+/// other. Records that only other nodes have are lost, even if they were acknowledged, and later
+/// records get their offsets.
 ///
-/// Stop all nodes first. Then run this with the `quipu serve` flags of the node with the newest
-/// data, start that node, and delete the lost logs with `quipu log delete`. Start the others with
-/// empty data directories: their former ones are rejected.
+/// The cluster gets a new id, and keeps no address of the former one. Running clients of the former
+/// cluster stop, its writers are fenced, and saved positions are checked against the records that
+/// survived.
+///
+/// Stop all nodes first, and compare their directories with --dry-run. Then run this with the
+/// `quipu serve` flags of the node with the newest data, start that node, and delete the lost logs
+/// with `quipu log delete`. Start the others with empty data directories. Never start a majority of
+/// them with their former ones: they would continue the former cluster.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
+  quipu recover --config node-1.toml --dry-run
   quipu recover --config node-1.toml --accept-data-loss")]
 pub(crate) struct RecoverArguments {
     #[command(flatten)]
     config: ConfigArguments,
+    /// Print the end of each log in this directory, and recover nothing.
+    #[arg(long)]
+    dry_run: bool,
     /// Confirm that data that only other nodes have is lost permanently.
     #[arg(long)]
     accept_data_loss: bool,
+    /// Recover even if the directory has no complete replica of some logs. These continue with the
+    /// records that it has. Without any, they stay without a leader until you delete them.
+    #[arg(long)]
+    accept_incomplete: bool,
 }
 
 pub(crate) async fn run(arguments: RecoverArguments) -> Result<(), Failure> {
-    if !arguments.accept_data_loss {
-        let message = "data that only other nodes have will be lost permanently: confirm this with --accept-data-loss";
-        return Err(Failure::Usage(message.to_owned()));
-    }
+    let mode = match (arguments.dry_run, arguments.accept_data_loss, arguments.accept_incomplete) {
+        (true, ..) => RecoveryMode::DryRun,
+        (false, true, false) => RecoveryMode::IfComplete,
+        (false, true, true) => RecoveryMode::EvenIfIncomplete,
+        (false, false, _) => {
+            let message = "data that only other nodes have will be lost permanently: see what this directory has \
+                           with --dry-run, and confirm with --accept-data-loss";
+            return Err(Failure::Usage(message.to_owned()));
+        }
+    };
     let refused = |error: ConfigError| Failure::Refused(error.to_string());
     let config = arguments.config.draft().and_then(Draft::validate).map_err(refused)?;
     let Some(directory) = config.data_directory() else {
         return Err(refused(ConfigError::Missing { key: "data_dir", flag: "--data-dir" }));
     };
     let outside = system::environment(directory).map_err(|error| Failure::Refused(with_causes(&error)))?;
-    let recovered = quipu_server::recover(&config, outside).map_err(|error| Failure::Refused(error.to_string()))?;
-    let recovered = recovered.await.map_err(|error| Failure::Refused(with_causes(&error)))?;
-    let (node, logs) = (config.node(), counted(recovered.logs, "log", "logs"));
-    for log in &recovered.lost {
-        report(&format!("log {log} is lost: node {node} has no intact replica of it"));
-    }
-    let delete = if recovered.lost.is_empty() { "" } else { " delete the lost logs with `quipu log delete`," };
+    let recovery =
+        quipu_server::recover(&config, outside, mode).map_err(|error| Failure::Refused(error.to_string()))?;
+    let Recovered { from, cluster, logs } = match recovery.await {
+        Ok(recovered) => recovered,
+        Err(ref error @ RecoveryError::Incomplete { ref logs, .. }) => {
+            print_logs(logs.iter())?;
+            return Err(Failure::Refused(format!(
+                "{error}; nothing was recovered. Compare the directories of the other nodes with --dry-run, or \
+                 confirm with --accept-incomplete that the rest of these logs is lost"
+            )));
+        }
+        Err(error) => return Err(Failure::Refused(with_causes(&error))),
+    };
+    let (node, summary) = (config.node(), summary(&logs));
+    let Some(cluster) = cluster else {
+        print_logs(logs.iter())?;
+        return Ok(writeln!(io::stdout(), "node {node} of cluster {from} has {summary}; nothing was recovered")?);
+    };
+    print_logs(logs.iter().filter(|log| log.completeness != Completeness::Complete))?;
+    let has_lost = logs.iter().any(|log| log.survived.is_none());
+    let delete = if has_lost { " and delete the lost logs with `quipu log delete`" } else { "" };
     writeln!(
-        std::io::stdout(),
-        "recovered {logs} from node {node}: start it,{delete} then start the other nodes with empty data directories"
+        io::stdout(),
+        "recovered cluster {from} as cluster {cluster}, with {summary}\n\
+         Start node {node}{delete}. Then start the other nodes with empty data directories. Keep their former ones \
+         until you have checked the logs, but start no node with them."
     )?;
     Ok(())
+}
+
+/// Prints a table of `logs`, if there are any.
+fn print_logs<'a>(logs: impl Iterator<Item = &'a LogCopy>) -> io::Result<()> {
+    let mut logs = logs.peekable();
+    if logs.peek().is_none() {
+        return Ok(());
+    }
+    let mut table = Table::new(["log", " id", " committed", " end", "replica"]);
+    for log in logs {
+        let ends = log.survived.map(|it| [it.committed_end, it.end].map(|end| end.to_string()));
+        let [committed, end] = ends.unwrap_or_else(|| ["-", "lost"].map(str::to_owned));
+        table.row([&log.name, &log.id, &committed, &end, &log.completeness]);
+    }
+    table.write(&mut quipu_output::for_people(), "")
+}
+
+/// `2 complete logs, 1 incomplete, 3 lost`
+fn summary(logs: &[LogCopy]) -> String {
+    let complete = logs.iter().filter(|log| log.completeness == Completeness::Complete).count();
+    let lost = logs.iter().filter(|log| log.survived.is_none()).count();
+    let others = [(logs.len() - complete - lost, "incomplete"), (lost, "lost")].into_iter();
+    let others = others.filter(|(count, _)| *count > 0).map(|(count, state)| format!(", {count} {state}"));
+    counted(complete as u64, "complete log", "complete logs") + &others.collect::<String>()
 }

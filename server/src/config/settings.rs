@@ -189,6 +189,8 @@ settings! {
             "Number of appends to trace, of a million without a trace context of their client. Those with one are traced if it says so. Needs telemetry.otlp_endpoint.";
     }
     internal {
+        founding_delay_ms = "raft.founding_delay_ms", Milliseconds, 1_500, 0 => 60_000,
+            "Time for which a new node without peers waits for calls of an existing cluster, before it creates one.";
         replication_bytes = "raft.replication_bytes", Bytes, GROUP.replication_bytes, KIB => 64 * MIB,
             "Maximum size of the entries in one message to a follower. A single entry always fits.";
         largest_max_batch_bytes = "log.largest_max_batch_bytes", Bytes, LogOptions::MAX_BATCH_BYTES, KIB => 64 * MIB,

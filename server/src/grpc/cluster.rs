@@ -86,7 +86,8 @@ impl Cluster for ClusterService {
         let v1::DescribeLogRequest { name, id } = request.into_inner();
         let log = LogRef::new(named(&name)?, log_id(id));
         let described = logs::describe(&self.shared, log).await.map_err(status)?;
-        Ok(Response::new(reports::description(described)))
+        let origins = described.log.as_ref().map(|log| self.shared.node.origins_of(log.id)).unwrap_or_default();
+        Ok(Response::new(reports::description(described, origins)))
     }
 
     async fn status(&self, request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {

@@ -34,7 +34,10 @@ impl Interceptor for ClusterCheck {
             v1::Error::invalid_argument(CLUSTER_ID, "expected a decimal number, the cluster_id that Status returns")
         })?;
         match self.shared.node.cluster() {
-            Some(own) if own != expected => Err(v1::Error::other_cluster(self.shared.node_id, own, expected).into()),
+            Some(own) if own != expected => {
+                let is_recovered = self.shared.node.is_recovered_from(expected);
+                Err(v1::Error::other_cluster(self.shared.node_id, own, expected, is_recovered).into())
+            }
             Some(_) => Ok(request),
             None => Err(v1::Error::unavailable("this node has no cluster yet").into()),
         }

@@ -3,17 +3,23 @@
 use quipu_protocol::peer::{self, replica_report};
 use quipu_protocol::v1::{self, node_status, replica_description};
 use quipu_protocol::{ClusterId, NodeAddress, NodeId};
-use quipu_raft::catalog::LogSummary;
+use quipu_raft::catalog::{LogSummary, Survived};
 use quipu_raft::node::{ClusterStatus, LogDescription, NodeStatus, ReplicaDescription, ReplicaState};
 
 pub(super) fn summary(log: LogSummary) -> v1::LogSummary {
     v1::LogSummary { name: log.name.to_string(), id: log.id.get(), config: Some(log.config) }
 }
 
-pub(super) fn description(log: LogDescription) -> v1::DescribeLogResponse {
+pub(super) fn description(log: LogDescription, origins: Vec<(ClusterId, Survived)>) -> v1::DescribeLogResponse {
+    let origin = |(cluster, Survived { committed_end, end }): (ClusterId, Survived)| v1::LogOrigin {
+        cluster_id: cluster.get(),
+        committed_end: committed_end.get(),
+        end: end.get(),
+    };
     let LogDescription { log, leader, foremost, replicas, age_retention_held } = log;
     v1::DescribeLogResponse {
         log: log.map(summary),
+        origins: origins.into_iter().map(origin).collect(),
         start: foremost.start,
         end: foremost.end,
         leader: leader.map_or(0, NodeId::get),
@@ -88,6 +94,8 @@ pub(super) fn addresses(cluster: Option<ClusterId>, nodes: Vec<NodeAddress>) -> 
 pub(super) fn cluster(status: ClusterStatus) -> v1::StatusResponse {
     v1::StatusResponse {
         cluster_id: status.cluster.map_or(0, ClusterId::get),
+        recovered_from: status.recovered.map_or(0, |(from, _)| from.get()),
+        recovered_at: status.recovered.map_or(0, |(_, at)| at.get()),
         nodes: status.nodes.into_iter().map(node).collect(),
         logs: status.logs as u64,
         catalog_leader: status.catalog_leader.map_or(0, NodeId::get),

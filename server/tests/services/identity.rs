@@ -127,7 +127,10 @@ async fn any_call_that_names_another_cluster_is_refused() {
     };
     within(node.cluster().status(naming(&own.get().to_string()))).await.expect("is answered");
     let status = within(node.cluster().status(naming("7"))).await.expect_err("is refused");
-    assert_eq!(kind(&status), Kind::OtherCluster(v1::OtherCluster { cluster_id: own.get(), expected: 7 }));
+    assert_eq!(
+        kind(&status),
+        Kind::OtherCluster(v1::OtherCluster { cluster_id: own.get(), expected: 7, is_recovered: false })
+    );
     let status = within(node.cluster().status(naming("seven"))).await.expect_err("is refused");
     assert!(matches!(kind(&status), Kind::InvalidArgument(_)), "{status:?}");
     // Programs that use reflection and health do not know the cluster's id.

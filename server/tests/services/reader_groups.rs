@@ -10,7 +10,7 @@ use quipu_protocol::v1::error::Kind;
 use quipu_protocol::v1::reader_groups_client::ReaderGroupsClient;
 use quipu_sdk::{
     Client, ClientConfig, Generation, GroupConfig, GroupError, GroupReader, LogConfig, LogId, LogName, Offset,
-    OnTrimmed, PositionError, Positions, Producer, ProducerConfig, ReadError,
+    OnTrimmed, Position, PositionError, Positions, Producer, ProducerConfig, ReadError,
 };
 use tonic::transport::Channel;
 
@@ -223,11 +223,11 @@ async fn example_workers_process_every_order_and_continue_after_each_other() {
 }
 
 /// Highest generation of a log, and the position of its readers.
-type Position = (Generation, Option<Offset>);
+type Claimed = (Generation, Option<Position>);
 
 /// Positions in memory, which reject commits under old generations.
 #[derive(Clone, Default)]
-struct Kept(Arc<Mutex<BTreeMap<LogId, Position>>>);
+struct Kept(Arc<Mutex<BTreeMap<LogId, Claimed>>>);
 
 impl Positions for Kept {
     fn claim(
@@ -235,7 +235,7 @@ impl Positions for Kept {
         _: &LogName,
         id: LogId,
         generation: Generation,
-    ) -> BoxFuture<'static, Result<Option<Offset>, PositionError>> {
+    ) -> BoxFuture<'static, Result<Option<Position>, PositionError>> {
         let mut kept = self.0.lock().expect("nobody panicked");
         let (highest, position) = kept.entry(id).or_default();
         let claimed = if generation < *highest { Err(PositionError::Fenced) } else { Ok(*position) };
@@ -246,12 +246,11 @@ impl Positions for Kept {
     fn commit(
         &self,
         _: &LogName,
-        id: LogId,
         generation: Generation,
-        position: Offset,
+        position: Position,
     ) -> BoxFuture<'static, Result<(), PositionError>> {
         let mut kept = self.0.lock().expect("nobody panicked");
-        let (highest, committed) = kept.entry(id).or_default();
+        let (highest, committed) = kept.entry(position.log).or_default();
         let answer = if generation < *highest { Err(PositionError::Fenced) } else { Ok(()) };
         if answer.is_ok() {
             (*highest, *committed) = (generation, Some(position));
@@ -277,6 +276,26 @@ async fn reads(reader: &mut GroupReader, count: usize, seen: &mut BTreeSet<(Stri
             seen.insert((records.log.to_string(), record.offset.get()));
         }
         assert_eq!(reader.commit().await.expect("it commits").lost, []);
+    }
+}
+
+#[tokio::test]
+async fn member_does_not_read_at_a_stored_position_of_another_cluster() {
+    let (positions, log) = (Kept::default(), "orders/1".parse::<LogName>().expect("a name"));
+    for is_first in [true, false] {
+        let node = Node::start().await;
+        let client = node.client();
+        within(client.create_log(&log, LogConfig::default())).await.expect("created");
+        let producer = client.producer(&log, ProducerConfig::default()).expect("a good configuration");
+        within(producer.append(vec![producer.record("a")])).await.expect("appended");
+        let mut reader = within(member(&client, &positions, Duration::from_secs(2))).await.expect("joined");
+        if is_first {
+            reads(&mut reader, 1, &mut BTreeSet::new()).await;
+        } else {
+            within(producer.append(vec![producer.record("b")])).await.expect("appended");
+            let refused = within(reader.next()).await.err();
+            assert!(matches!(refused, Some(GroupError::Read { error: ReadError::Diverged(_), .. })), "{refused:?}");
+        }
     }
 }
 
@@ -326,7 +345,8 @@ async fn two_members_share_logs_and_the_remaining_one_continues_at_the_last_comm
     within(second.leave()).await.expect("left");
     let groups = within(client.reader_groups()).await.expect("listed");
     assert_eq!(groups.iter().map(|group| (group.name.as_str(), group.members)).collect::<Vec<_>>(), [(GROUP, 0)]);
-    let ends = positions.0.lock().expect("nobody panicked").values().map(|(_, end)| *end).collect::<Vec<_>>();
+    let ends =
+        positions.0.lock().expect("nobody panicked").values().map(|(_, end)| end.map(|it| it.next)).collect::<Vec<_>>();
     assert_eq!(ends, vec![Some(Offset::new(3)); 4], "nothing was skipped");
 }
 
@@ -341,7 +361,9 @@ async fn trimmed_past(client: &Client, positions: &Kept, start: u64) -> [Produce
         within(producer.append(records)).await.expect("appended");
     }
     let id = within(client.describe_log(&logs[0])).await.expect("described").log.id;
-    positions.0.lock().expect("nobody panicked").insert(id, (Generation::default(), Some(Offset::new(1))));
+    let cluster = within(client.status()).await.expect("a status").cluster;
+    let position = Position { cluster, log: id, next: Offset::new(1) };
+    positions.0.lock().expect("nobody panicked").insert(id, (Generation::default(), Some(position)));
     within(client.trim(&logs[0], Offset::new(start))).await.expect("trimmed");
     producers
 }
@@ -390,7 +412,7 @@ async fn trimmed_records_are_skipped_and_counted_even_if_none_remains() {
         assert_eq!(next(&mut reader).await, (0, 2, 3), "{on_trimmed:?}");
         assert_eq!(within(reader.commit()).await.expect("committed").lost, []);
         let position = positions.0.lock().expect("nobody panicked").values().next().and_then(|(_, position)| *position);
-        assert_eq!(position, Some(Offset::new(3)), "nothing is skipped twice");
+        assert_eq!(position.map(|it| it.next), Some(Offset::new(3)), "nothing is skipped twice");
         within(trimmed.append(vec![trimmed.record("d")])).await.expect("appended");
         assert_eq!(next(&mut reader).await, (1, 0, 4), "{on_trimmed:?}");
     }
@@ -404,10 +426,12 @@ async fn late_commit_does_not_move_back_the_position_of_another_member() {
     let producer = client.producer(&log, ProducerConfig::default()).expect("a good configuration");
     within(producer.append(["a", "b", "c"].map(|value| producer.record(value)).into())).await.expect("appended");
     let id = within(client.describe_log(&log)).await.expect("described").log.id;
-    positions.0.lock().expect("nobody panicked").insert(id, (Generation::default(), Some(Offset::new(2))));
+    let cluster = within(client.status()).await.expect("a status").cluster;
+    let position = Position { cluster, log: id, next: Offset::new(2) };
+    positions.0.lock().expect("nobody panicked").insert(id, (Generation::default(), Some(position)));
     let mut reader = within(member_with(&client, &positions, GroupConfig::default())).await.expect("joined");
     assert_eq!(within(reader.next()).await.expect("it reads").next, Offset::new(3));
-    let position = || positions.0.lock().expect("nobody panicked")[&id].1;
+    let position = || positions.0.lock().expect("nobody panicked")[&id].1.map(|it| it.next);
 
     // Commit of a record that this member received before the other one had the log.
     assert_eq!(reader.commit_in_background(id, Offset::new(1)).lost, []);

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use quipu_protocol::environment::BoxFuture;
 use quipu_sdk::{
-    Consistency, Generation, GroupConfig, GroupError, GroupReader, GroupRecords, LogId, LogName, Offset, PositionError,
-    Positions, ReadError, RequestError,
+    Consistency, Generation, GroupConfig, GroupError, GroupReader, GroupRecords, LogId, LogName, Position,
+    PositionError, Positions, ReadError, RequestError,
 };
 
 use super::{Context, value_of};
@@ -167,7 +167,7 @@ impl Positions for CheckedPositions {
         log: &LogName,
         id: LogId,
         generation: Generation,
-    ) -> BoxFuture<'static, Result<Option<Offset>, PositionError>> {
+    ) -> BoxFuture<'static, Result<Option<Position>, PositionError>> {
         let (context, group, member, log_name) =
             (self.context.clone(), self.group.clone(), self.member, log.to_string());
         let claim = self.inner.claim(log, id, generation);
@@ -180,7 +180,7 @@ impl Positions for CheckedPositions {
                     log: &log_name,
                     generation: generation.get(),
                     member,
-                    found: found.map(Offset::get),
+                    found: found.map(|it| it.next.get()),
                     began,
                     ended: context.tick_began() + context.shared.tick,
                 };
@@ -195,13 +195,12 @@ impl Positions for CheckedPositions {
     fn commit(
         &self,
         log: &LogName,
-        id: LogId,
         generation: Generation,
-        position: Offset,
+        position: Position,
     ) -> BoxFuture<'static, Result<(), PositionError>> {
         let (context, group, member, log_name) =
             (self.context.clone(), self.group.clone(), self.member, log.to_string());
-        let commit = self.inner.commit(log, id, generation, position);
+        let commit = self.inner.commit(log, generation, position);
         let session_ms = self.session_ms;
         Box::pin(async move {
             if context.is_working() && context.below(ONE_IN_LATE) == 0 {
@@ -213,7 +212,7 @@ impl Positions for CheckedPositions {
                 log: &log_name,
                 generation: generation.get(),
                 member,
-                position: position.get(),
+                position: position.next.get(),
                 began: context.tick_began(),
             };
             if let Some(violation) = context.groups(|groups| groups.commits(asked)) {

@@ -31,6 +31,7 @@ mod postgres;
 mod power;
 mod primary_standby;
 mod readiness;
+mod recovery;
 mod refusals;
 mod replicas;
 mod replicated_map;

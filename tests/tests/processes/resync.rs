@@ -127,7 +127,8 @@ async fn own_position_is_saved_after_a_checkpoint_but_not_after_records() {
     let printed = async || offsets(cluster.quipu(arguments).run().await);
     assert_eq!([printed().await, printed().await], [[0, 1], [0, 1]]);
 
-    let own = serde_json::json!({ "log": position(&cluster)["log"], "next": 1 });
+    let own =
+        serde_json::json!({ "cluster": position(&cluster)["cluster"], "log": position(&cluster)["log"], "next": 1 });
     fs::write(directory.join("position"), own.to_string()).expect("is written");
     assert_eq!(printed().await, [1]);
     assert_eq!(position(&cluster), own);

@@ -66,6 +66,11 @@ impl User {
 }
 
 impl AccessRules {
+    /// Removes all join tokens. An older copy of the rules cannot know which were redeemed since.
+    pub(super) fn remove_tokens(&mut self) {
+        self.tokens.clear();
+    }
+
     /// The user of that name.
     pub fn user(&self, name: &UserName) -> Option<&User> {
         self.users.get(name).map(Arc::as_ref)

@@ -1,5 +1,6 @@
 //! State of the catalog, in memory and as a snapshot.
 
+mod origins;
 mod owners;
 mod placement;
 
@@ -21,6 +22,9 @@ use crate::machine::MachineError;
 use owners::Owners;
 use placement::Loads;
 
+pub(super) use origins::MAX_ORIGINS;
+pub use origins::{Origin, Survived};
+
 /// The catalog's state.
 ///
 /// # Invariants
@@ -31,6 +35,8 @@ use placement::Loads;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Catalog {
     pub(super) cluster: ClusterId,
+    /// Oldest first.
+    pub(super) origins: Vec<Origin>,
     pub(super) nodes: BTreeMap<NodeId, CatalogNode>,
     /// Boxed, because ascending keys leave half of a tree's slots empty.
     pub(super) logs: BTreeMap<LogId, Box<CatalogLog>>,
@@ -54,7 +60,7 @@ pub struct Catalog {
 /// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CatalogNode {
-    /// Address for peers and clients, `host:port`.
+    /// Address for peers and clients, `host:port`. Empty after a recovery, until the node has joined.
     pub address: String,
     /// Its current disk.
     pub incarnation: Incarnation,
@@ -123,6 +129,7 @@ impl Default for Catalog {
     fn default() -> Self {
         Self {
             cluster: ClusterId::default(),
+            origins: Vec::new(),
             nodes: BTreeMap::new(),
             logs: BTreeMap::new(),
             names: BTreeMap::new(),
@@ -167,6 +174,11 @@ impl Catalog {
     /// Id of the cluster; `None` until it is bootstrapped.
     pub fn cluster(&self) -> Option<ClusterId> {
         (self.cluster != ClusterId::default()).then_some(self.cluster)
+    }
+
+    /// Clusters from which this one was recovered, oldest first.
+    pub fn origins(&self) -> &[Origin] {
+        &self.origins
     }
 
     /// First producer id that cannot have been issued yet, if no clock is more than `skew_ms`
@@ -240,7 +252,7 @@ impl Catalog {
         id != LogId::CATALOG && id.get() < self.next_log && !self.logs.contains_key(&id)
     }
 
-    /// Number of logs that were deleted so far.
+    /// Number of log ids that are not in use any more. It grows with each deletion.
     pub fn deletions(&self) -> u64 {
         let created = self.next_log.saturating_sub(LogId::CATALOG.get() + 1);
         created.saturating_sub(self.logs.len() as u64)
@@ -318,13 +330,13 @@ impl Catalog {
         self.nodes.iter().map(|(node, it)| NodeAddress { node: *node, address: it.address.clone() }).collect()
     }
 
-    /// Addresses of the nodes that have a replica of `log`.
+    /// Addresses of the nodes that have a replica of `log`, as far as they are known.
     pub fn peers_of(&self, log: &CatalogLog) -> Vec<NodeAddress> {
         let peer = |place: &Place| {
             let address = self.nodes.get(&place.node).map(|it| it.address.clone()).unwrap_or_default();
             NodeAddress { node: place.node, address }
         };
-        log.wanted.iter().map(peer).collect()
+        log.wanted.iter().map(peer).filter(|peer| !peer.address.is_empty()).collect()
     }
 
     pub(super) fn to_snapshot(&self) -> Bytes {
@@ -338,6 +350,7 @@ impl Catalog {
             time: self.time.get(),
             version: self.version,
             access: self.access.to_stored(),
+            origins: self.origins.iter().map(Origin::to_stored).collect(),
         };
         snapshot.encode_to_vec().into()
     }
@@ -354,6 +367,7 @@ impl Catalog {
         }
         let mut catalog = Self {
             cluster: ClusterId::new(snapshot.cluster_id),
+            origins: snapshot.origins.into_iter().map(Origin::from_stored).collect(),
             next_log: snapshot.next_log,
             next_replica: snapshot.next_replica,
             next_producer: snapshot.next_producer,

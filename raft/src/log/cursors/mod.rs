@@ -119,6 +119,17 @@ impl Cursors {
         self.by_time.iter().take_while(is_over).map(|(_, name)| name.as_str()).filter(|name| !self.is_holding(name))
     }
 
+    /// Gives later holds numbers above `number`, and moves positions in other logs back to their `ends`.
+    /// Otherwise their readers would skip the records that get the offsets of lost ones.
+    pub(crate) fn recover(&mut self, number: u64, ends: &[stored::LogEnd]) {
+        self.last_hold = self.last_hold.max(number);
+        for Known { cursor, .. } in self.known.values_mut() {
+            if let Some(other) = ends.iter().find(|it| cursor.of == Some(LogId::new(it.log))) {
+                cursor.position = cursor.position.map(|position| position.min(Offset::new(other.end)));
+            }
+        }
+    }
+
     /// Adds the size of a command in an entry.
     pub(crate) fn count(&mut self, bytes: usize) {
         self.written += bytes as u64;

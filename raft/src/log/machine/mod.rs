@@ -52,6 +52,8 @@ pub struct LogMachine {
     cursors: Cursors,
     leases: Leases,
     checkpoints: Checkpoints,
+    /// Uploads get higher ids, since the cluster was recovered.
+    numbered_after: u64,
     /// True if appends require a writer epoch. Set when the log is created, and therefore equal on
     /// all replicas.
     exclusive: bool,
@@ -73,6 +75,9 @@ struct LocalStart {
     /// Size of all batches before `offset`, in bytes.
     bytes: u64,
 }
+
+/// Upper bound of the number with which a recovered log continues. Larger values are corrupt.
+const MAX_RECOVERED_NUMBER: u64 = 1 << 61;
 
 /// Initial capacity for an entry's batches. Entries with more batches take longer to decode.
 const USUAL_BATCHES: usize = 64;
@@ -149,6 +154,10 @@ impl LogMachine {
 
     fn run_checkpoint_command(&mut self, command: stored::CheckpointCommand) -> Result<Reply, MachineError> {
         let action = command.action.ok_or_else(|| unknown("a command to a checkpoint"))?;
+        // Only now: nodes look for the chunks of every log that ever had an id of an upload.
+        if matches!(action, stored::checkpoint_command::Action::Begin(_)) {
+            self.checkpoints.number_after(self.numbered_after);
+        }
         let answer = self.checkpoints.run(&action, self.full_range(), self.time)?;
         if let (stored::checkpoint_command::Action::Commit(commit), Ok(_)) = (action, answer)
             && let Some(oldest) = self.checkpoints.kept().first().filter(|_| commit.trim)
@@ -160,6 +169,16 @@ impl LogMachine {
             });
         }
         Ok(Reply::Checkpoint(answer))
+    }
+
+    /// Ends the work of the former cluster's clients, and skips the numbers that they may have.
+    fn recover(&mut self, recovery: &stored::RecoverLog) -> Result<Reply, MachineError> {
+        let number = check_number(recovery.numbered_after)?;
+        self.numbered_after = self.numbered_after.max(number);
+        self.writer.recover(WriterEpoch::new(number), self.time.by_clock(self.time.now()));
+        self.cursors.recover(number, &recovery.ends);
+        self.checkpoints.end_uploads();
+        Ok(Reply::None)
     }
 
     /// Range from the log's start to its end, even if this replica does not have all of it.
@@ -374,6 +393,14 @@ fn decode(command: Bytes) -> Result<stored::LogCommand, prost::DecodeError> {
     }
 }
 
+/// Refuses a number of a recovery from which counting on could overflow.
+fn check_number(number: u64) -> Result<u64, MachineError> {
+    match number {
+        0..=MAX_RECOVERED_NUMBER => Ok(number),
+        _ => Err(MachineError::new("a log's recovery", format!("{number} is above {MAX_RECOVERED_NUMBER}"))),
+    }
+}
+
 /// Error for a command of a kind that this version does not support.
 fn unknown(what: &'static str) -> MachineError {
     MachineError::new(what, "its kind is unknown to this version: upgrade this node")
@@ -407,6 +434,7 @@ impl Machine for LogMachine {
             }
             Some(Command::Trim(trim)) => Ok(self.trim(&trim)),
             Some(Command::Checkpoint(command)) => self.run_checkpoint_command(command),
+            Some(Command::Recover(recovery)) => self.recover(&recovery),
             Some(Command::ReleaseHold(release)) => {
                 self.cursors.count(release.encoded_len());
                 Ok(Reply::Released(self.cursors.release(&release.cursor, release.number)))
@@ -449,6 +477,7 @@ impl Machine for LogMachine {
             bytes: self.bytes,
             times: Some(self.times.snapshot()),
             checkpoints: self.checkpoints.snapshot(),
+            numbered_after: self.numbered_after,
             ..stored::LogState::default()
         };
         snapshot.next_producer = self.producers.next().get();
@@ -481,6 +510,7 @@ impl Machine for LogMachine {
             cursors,
             leases,
             checkpoints,
+            numbered_after: check_number(state.numbered_after)?,
             exclusive: self.exclusive,
             bytes: state.bytes,
             times: TimeIndex::from_snapshot(state.times, Offset::new(state.end))?,

@@ -80,19 +80,49 @@ impl<M: Machine> Shared<M> {
         Ok(newest)
     }
 
-    /// State after the last entry in the journal, committed or not. `machine` has applied nothing.
-    pub(crate) async fn last_state(machine: M, journal: &Journal, key: ReplicaKey) -> io::Result<M> {
-        let mut state = machine.blank();
-        let saved = compaction::load(journal, key).await?;
-        let last = journal.replica(key).and_then(|held| held.last);
-        let is_later = |last: &EntryId| saved.as_ref().is_none_or(|saved| saved.applied.index < last.index);
-        let saved = match last.filter(is_later) {
-            Some(last) => Some(Self::replay_into(machine, journal, key, saved, last, None).await?),
-            None => saved,
+    /// Applies all entries in the journal, committed or not, and writes nothing. `look` gets the state
+    /// after those that the journal has as committed. `machine` has applied nothing.
+    pub(crate) async fn replay_all<T>(
+        machine: M,
+        journal: &Journal,
+        kv: Arc<dyn Kv>,
+        key: ReplicaKey,
+        look: impl FnOnce(&M) -> T,
+    ) -> io::Result<(T, M, StoredMembership)> {
+        let (mut state, log) = (machine.blank(), LogStore::new(key, journal.clone(), MAX_LOAD_BYTES));
+        let opened = Self::open(&log, machine, kv, u64::MAX).await.map_err(io::Error::other)?;
+        let applied = *opened.applied.borrow();
+        let snapshot = opened.state.read().expect(POISONED).machine.snapshot();
+        let saved = applied.map(|applied| SavedState { applied, membership: opened.membership(), snapshot });
+        let held = journal.replica(key).unwrap_or_default();
+        let committed = Self::advance(&mut state, journal, key, saved, held.committed).await?;
+        let looked = look(&state);
+        let last = Self::advance(&mut state, journal, key, committed, held.last).await?;
+        Ok((looked, state, last.map(|last| last.membership).unwrap_or_default()))
+    }
+
+    /// Applies the entries after `from` up to `to`, if there are any, and installs the result in `state`.
+    async fn advance(
+        state: &mut M,
+        journal: &Journal,
+        key: ReplicaKey,
+        from: Option<SavedState>,
+        to: Option<EntryId>,
+    ) -> io::Result<Option<SavedState>> {
+        let saved = match to.filter(|to| from.as_ref().is_none_or(|from| from.applied.index < to.index)) {
+            Some(to) => Some(Self::replay_into(state.blank(), journal, key, from, to, None).await?),
+            None => from,
         };
-        if let Some(saved) = saved {
+        if let Some(saved) = &saved {
             state.install(&saved.snapshot).map_err(io::Error::other)?;
         }
+        Ok(saved)
+    }
+
+    /// State after the last entry in the journal, committed or not. `machine` has applied nothing.
+    pub(crate) async fn last_state(machine: M, journal: &Journal, key: ReplicaKey) -> io::Result<M> {
+        let (mut state, saved) = (machine.blank(), compaction::load(journal, key).await?);
+        Self::advance(&mut state, journal, key, saved, journal.replica(key).and_then(|held| held.last)).await?;
         Ok(state)
     }
 

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //!   ask every known node for its cluster
+//!     ├ one was recovered from this cluster ──▶ end
 //!     ├ one has the same cluster ─────────────▶ the check is done, as long as the node runs
 //!     ├ most have one other cluster ──────────▶ do not take part; end if it stays so
 //!     └ otherwise (silent, new, several) ─────▶ take part, and ask again
@@ -18,6 +19,12 @@
 //! answering under its own number. The remaining nodes are then no majority of the known nodes.
 //! This node could not reach a majority of its cluster, whichever nodes start later. One peer
 //! of its own cluster outweighs all others, and after one such answer the node stops checking.
+//!
+//! # After a recovery
+//! A node also ends if a recovered cluster answers at the address of one of its peers: an operator
+//! has put it in the place of the node's cluster. Only answers count, so that a restored copy cannot
+//! end its original by calling it. A recovered node is a majority by itself. It reports the peers
+//! of its former cluster, and continues.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -58,7 +65,7 @@ enum PeerClusters {
 /// Returns once the answers of the peers allow this node to take part in its cluster.
 ///
 /// # Errors
-/// If the peers belong to another cluster.
+/// If the peers belong to another cluster, or one of them was recovered.
 pub(crate) async fn check_peer_clusters(node: &Inner) -> Result<(), Fatal> {
     ask_until(node, Wait::UntilSame, |clusters| !matches!(clusters, PeerClusters::Other { .. })).await
 }
@@ -66,7 +73,7 @@ pub(crate) async fn check_peer_clusters(node: &Inner) -> Result<(), Fatal> {
 /// Returns once a peer of this node's cluster has answered, or if there are no peers.
 ///
 /// # Errors
-/// If the peers belong to another cluster.
+/// If the peers belong to another cluster, or one of them was recovered.
 pub(crate) async fn wait_for_peer(node: &Inner) -> Result<(), Fatal> {
     ask_until(node, Wait::ForAll, |clusters| *clusters == PeerClusters::Same).await
 }
@@ -83,10 +90,28 @@ enum Wait {
 async fn ask_until(node: &Inner, wait: Wait, enough: impl Fn(&PeerClusters) -> bool) -> Result<(), Fatal> {
     let clock = &node.environment().clock;
     let own = node.peers().cluster().unwrap_or_default();
+    let (origins, mut reported) = (node.peers().me().recovered_from, BTreeMap::new());
     let mut suspected: Option<(ClusterId, Duration)> = None;
     while !node.peers().others().is_empty() {
-        let (clusters, foreign) = ask(node, own, wait).await;
-        let report = report(own, &foreign);
+        let mut answers = ask(node, own, wait).await;
+        let recovered = answers.iter().find(|(by, it)| it.node == by.get() && it.recovered_from.contains(&own.get()));
+        if let Some((by, it)) = recovered {
+            return Err(Fatal::Recovered { own, theirs: ClusterId::new(it.cluster_id), by: *by });
+        }
+        let mut former = foreign(own, &answers);
+        former.retain(|_, cluster| origins.contains(&cluster.get()));
+        answers.retain(|other, _| !former.contains_key(other));
+        if wait == Wait::ForAll && !former.is_empty() && former != reported {
+            let named = list(former.iter().map(|(other, cluster)| (*other, *cluster)));
+            tracing::error!(
+                node = node.config().node.get(),
+                "cluster {own} was recovered, but listed peers still belong to its former cluster: {named}. Records \
+                 that they accept do not reach this cluster. Stop them, and start them with empty data directories"
+            );
+            reported = former;
+        }
+        let clusters = classify(own, node.peers().others().len(), &answers);
+        let report = report(own, &foreign(own, &answers));
         if clusters == PeerClusters::Same {
             node.report_foreign_peers(None);
             if let Some(report) = report.filter(|_| wait == Wait::ForAll) {
@@ -114,9 +139,9 @@ async fn ask_until(node: &Inner, wait: Wait, enough: impl Fn(&PeerClusters) -> b
     Ok(())
 }
 
-/// Asks every other known node at its last known address. Also returns the peers of other
-/// clusters, as far as the round waited for them.
-async fn ask(node: &Inner, own: ClusterId, wait: Wait) -> (PeerClusters, BTreeMap<NodeId, ClusterId>) {
+/// Asks every other known node at its last known address. Returns the answers for which the round
+/// has waited.
+async fn ask(node: &Inner, own: ClusterId, wait: Wait) -> BTreeMap<NodeId, Introduction> {
     let peers = node.peers();
     let others = peers.others();
     let mut asked: FuturesUnordered<_> = others
@@ -131,7 +156,7 @@ async fn ask(node: &Inner, own: ClusterId, wait: Wait) -> (PeerClusters, BTreeMa
             break;
         }
     }
-    (classify(own, others.len(), &answers), foreign(own, &answers))
+    answers
 }
 
 /// The peers that belong to another cluster.

@@ -8,6 +8,7 @@
 //!        ├ one has a cluster, with this very disk as a founder ─▶ take part as a founder
 //!        ├ one has a cluster ────────────────────▶ join it, with new replica ids
 //!        ├ all are new and list the same nodes ──▶ create a cluster
+//!        ├ none is listed, and a cluster calls ──▶ end
 //!        └ one is silent, or lists other nodes ──▶ ask again
 //! ```
 //!
@@ -16,6 +17,9 @@
 //! lost its disk finds peers that know the cluster, or waits for them. It never creates a
 //! second one. A decision is durable before it takes effect, and all founders decide the same:
 //! the cluster's id and its founders are computed from their introductions.
+//!
+//! A node that lists no peers has nobody to ask. Its cluster may have grown since the list was
+//! written, so it first waits for calls of members.
 
 mod cluster_check;
 mod old_disk;
@@ -68,6 +72,9 @@ enum Decision {
 pub(crate) async fn find_cluster(inner: &Inner) -> Result<(), Fatal> {
     let members = inner.config().members();
     let clock = &inner.environment().clock;
+    if members.len() == 1 && inner.peers().cluster().is_none() {
+        wait_for_callers(inner).await?;
+    }
     let mut in_use_since = None;
     let mut round: u64 = 0;
     while inner.peers().cluster().is_none() {
@@ -98,6 +105,20 @@ pub(crate) async fn find_cluster(inner: &Inner) -> Result<(), Fatal> {
         inner.environment().clock.sleep(RETRY_DELAY).await;
     }
     Ok(())
+}
+
+/// Fails if a member of a cluster calls this node within the founding delay.
+async fn wait_for_callers(inner: &Inner) -> Result<(), Fatal> {
+    let delay = inner.config().founding_delay;
+    if delay.is_zero() {
+        return Ok(());
+    }
+    match inner.environment().clock.timeout(delay, inner.peers().first_caller()).await {
+        Ok(Introduction { node, cluster_id, address, .. }) => {
+            Err(Fatal::Expected { cluster: ClusterId::new(cluster_id), by: NodeId::new(node), address })
+        }
+        Err(_) => Ok(()),
+    }
 }
 
 /// Asks every other node for its introduction; `None` if it did not answer. Also returns the
@@ -234,7 +255,8 @@ fn joined_as(inner: &Inner, joined: Joined) -> Result<(), Fatal> {
         identity.cluster_id = joined.cluster_id;
         identity.catalog_replica = joined.catalog_replica;
         let peer = |it: peer::NodeAddress| stored::NodeAddress { node: it.node, address: it.address };
-        identity.peers = joined.nodes.into_iter().map(peer).collect();
+        identity.peers = joined.nodes.into_iter().filter(|it| !it.address.is_empty()).map(peer).collect();
+        identity.recovered_from = joined.recovered_from;
         identity.founders.clear();
     })
 }

@@ -39,7 +39,8 @@ pub(crate) async fn find_original(node: &Inner) -> Option<String> {
     let asked = addresses.into_iter().map(|address| async move {
         let answer = node.peers().hello(node.peers().node(), &address, ANSWER_TIMEOUT).await.ok()?;
         // Usually this process itself answers.
-        (answer.incarnation == me.incarnation && answer.boot != me.boot).then_some(address)
+        let is_same_disk = (answer.cluster_id, answer.incarnation) == (me.cluster_id, me.incarnation);
+        (is_same_disk && answer.boot != me.boot).then_some(address)
     });
     futures_util::future::join_all(asked).await.into_iter().flatten().next()
 }

@@ -19,6 +19,7 @@
 
 mod fetch;
 mod maintenance;
+mod presence;
 mod secure;
 mod upload;
 

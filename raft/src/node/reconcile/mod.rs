@@ -168,15 +168,34 @@ impl Reconciler {
                 // The configured address is newer than the one that the catalog had before.
                 None => !self.node.config().peers.contains_key(id),
             };
-            if moved && !self.node.is_me(*id) {
+            if moved && !self.node.is_me(*id) && !node.address.is_empty() {
                 peers.set_address(*id, &node.address);
             }
         }
-        let known = nodes.iter();
+        self.report_unlisted(&nodes);
+        let known = nodes.iter().filter(|(_, node)| !node.address.is_empty());
         let known = known.map(|(id, node)| stored::NodeAddress { node: id.get(), address: node.address.clone() });
         if let Err(error) = self.node.remember_peers(known.collect()) {
             tracing::warn!(%error, "cannot save the addresses of the peers");
         }
         self.nodes = nodes;
+    }
+
+    /// Warns of members that the configured list lacks: after each start, and when one has joined.
+    /// The node needs the list only if it loses its data directory, and then it is too late.
+    fn report_unlisted(&self, nodes: &BTreeMap<NodeId, CatalogNode>) {
+        let listed = self.node.config().members();
+        let unlisted = |nodes: &BTreeMap<NodeId, CatalogNode>| -> Vec<String> {
+            let unlisted = nodes.iter().filter(|(id, node)| !listed.contains_key(id) && !node.address.is_empty());
+            unlisted.map(|(id, node)| format!("{id}={}", node.address)).collect()
+        };
+        let missing = unlisted(nodes);
+        if !missing.is_empty() && missing != unlisted(&self.nodes) {
+            tracing::warn!(
+                "the list of peers lacks members of this cluster: add {}. Otherwise this node may not find its \
+                 cluster after the loss of its data directory, or create a second one",
+                missing.join(",")
+            );
+        }
     }
 }

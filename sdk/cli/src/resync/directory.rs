@@ -49,7 +49,7 @@ impl Directory {
         let position = path.join("position");
         let file = unless_missing(File::open(&position)).map_err(unusable)?;
         let saved: Option<Saved> = file.map(serde_json::from_reader).transpose().map_err(|error| {
-            let expected = r#"expected JSON such as {"log":7,"next":42}, or no file for an empty state"#;
+            let expected = r#"expected JSON such as {"cluster":"5c1e0f3a9b27d468","log":7,"next":42}, or no file for an empty state"#;
             Failure::Refused(format!("invalid {}: {error}; {expected}", position.display()))
         })?;
         let checkpoint_offset = saved.and_then(|saved| saved.checkpoint_offset);

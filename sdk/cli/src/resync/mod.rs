@@ -12,8 +12,8 @@ use futures_util::FutureExt as _;
 use indicatif::ProgressBar;
 use quipu_output::counted;
 use quipu_sdk::{
-    ByteCount, CheckpointDownload, CheckpointError, Client, Divergence, Environment, Position, ResyncConfig,
-    ResyncError, ResyncEvent, ResyncPlan, ResyncSession,
+    ByteCount, CheckpointDownload, CheckpointError, Client, Divergence, Environment, ResyncConfig, ResyncError,
+    ResyncEvent, ResyncPlan, ResyncPosition, ResyncSession,
 };
 
 use self::directory::Directory;
@@ -61,7 +61,7 @@ pub(crate) struct ResyncArguments {
     #[arg(long)]
     pub(crate) follow: bool,
     /// Do not save the position after records: your program writes DIR/position when it has applied
-    /// them, as {"log":7,"next":42}. The position after a checkpoint is saved.
+    /// them, with the keys cluster, log and next. The position after a checkpoint is saved.
     #[arg(long)]
     own_position: bool,
     /// Name for quipu resync list and metrics. Default: DIR.
@@ -118,9 +118,10 @@ pub(crate) async fn run(arguments: ResyncArguments, client: &Client, environment
 /// Reports a plan for the state in `directory`.
 fn announce(plan: &ResyncPlan, directory: &mut Directory) -> Result<(), Failure> {
     report(&describe(plan));
-    if plan.checkpoint.is_none() && directory.saved().is_none() {
-        // A program that writes the position itself needs the log's id.
-        directory.save(Some(Position { log: plan.log, next: plan.records.start() }.into()))?;
+    if plan.checkpoint.is_none() && directory.saved().is_none_or(|saved| saved.cluster != plan.cluster) {
+        // A program that writes the position itself needs the ids of the cluster and the log.
+        let (cluster, last_record) = (plan.cluster, directory.saved().and_then(|saved| saved.last_record));
+        directory.save(Some(ResyncPosition { cluster, log: plan.log, next: plan.records.start(), last_record }))?;
     }
     Ok(())
 }
@@ -226,6 +227,10 @@ fn failure(error: ResyncError, directory: &Directory) -> Failure {
         ResyncError::Diverged(Divergence::OtherLog { .. }) => Failure::Refused(format!(
             "{error}. Check the log's name and --bootstrap. If the log was deleted and created again, discard the \
              state, and remove {}",
+            directory.position.display()
+        )),
+        ResyncError::Diverged(Divergence::OtherCluster { .. }) => Failure::Refused(format!(
+            "{error}. Check --bootstrap. To use this cluster, discard the state, and remove {}",
             directory.position.display()
         )),
         ResyncError::Diverged(_) | ResyncError::CheckpointGone => {

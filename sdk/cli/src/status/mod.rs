@@ -87,6 +87,10 @@ fn print(arguments: &StatusArguments, status: &ClusterStatus, environment: &Envi
     for line in status.nodes.iter().filter(|_| arguments.disks).flat_map(disks::account) {
         writeln!(output, "{line}")?;
     }
+    if let Some((from, at)) = status.recovered {
+        let at = crate::hold::utc(at).map(|at| format!(" at {at}")).unwrap_or_default();
+        writeln!(output, "cluster {} was recovered from cluster {from}{at}", status.cluster)?;
+    }
     let leader = match status.catalog_leader {
         Some(node) => format!("node {node} leads the catalog"),
         None => "the catalog has no leader".to_owned(),
@@ -179,6 +183,8 @@ struct JsonStatus<'a> {
     cluster: String,
     without_majority: JsonProblems<'a>,
     lost: JsonProblems<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    recovered_from: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -264,6 +270,7 @@ impl<'a> From<&'a ClusterStatus> for JsonStatus<'a> {
             cluster: status.cluster.to_string(),
             without_majority: (&status.without_majority).into(),
             lost: (&status.lost).into(),
+            recovered_from: status.recovered.map(|(from, _)| from.to_string()),
         }
     }
 }

@@ -39,6 +39,7 @@ fn node(id: u64) -> NodeStatus {
 fn status_of(nodes: impl IntoIterator<Item = NodeStatus>) -> ClusterStatus {
     ClusterStatus {
         cluster: Default::default(),
+        recovered: None,
         nodes: nodes.into_iter().collect(),
         logs: 2,
         catalog_leader: Some(NodeId::new(1)),

@@ -246,6 +246,7 @@ pub(super) mod tests {
     pub(in super::super) fn sample(seconds: u64, nodes: Vec<NodeStatus>, logs: Vec<LogDescription>) -> Sample {
         let at = Duration::from_secs(seconds);
         let status = ClusterStatus {
+            recovered: None,
             cluster: ClusterId::new(0xabc),
             nodes,
             logs: logs.len() as u64,

@@ -32,6 +32,9 @@ pub struct Introduction {
     /// The operator has confirmed that the node's former data directory is gone.
     #[prost(bool, tag = "91")]
     pub replaces_disk: bool,
+    /// Clusters from which its cluster was recovered.
+    #[prost(uint64, repeated, tag = "30")]
+    pub recovered_from: ::prost::alloc::vec::Vec<u64>,
 }
 /// One start of a data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -105,6 +108,9 @@ pub struct Joined {
     /// The cluster's nodes and their addresses.
     #[prost(message, repeated, tag = "3")]
     pub nodes: ::prost::alloc::vec::Vec<NodeAddress>,
+    /// See Introduction.
+    #[prost(uint64, repeated, tag = "4")]
+    pub recovered_from: ::prost::alloc::vec::Vec<u64>,
 }
 /// Reason why a node rejects a request of another node. Nothing was changed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -68,7 +68,7 @@ pub struct LogCommand {
     /// leader's copy of the catalog; 0 if unknown.
     #[prost(int64, tag = "101")]
     pub next_producer: i64,
-    #[prost(oneof = "log_command::Command", tags = "2, 3, 4, 5, 6, 51, 52, 53")]
+    #[prost(oneof = "log_command::Command", tags = "2, 3, 4, 5, 6, 51, 52, 53, 60")]
     pub command: ::core::option::Option<log_command::Command>,
 }
 /// Nested message and enum types in `LogCommand`.
@@ -92,7 +92,26 @@ pub mod log_command {
         ReleaseHold(super::ReleaseHold),
         #[prost(message, tag = "53")]
         Checkpoint(super::CheckpointCommand),
+        #[prost(message, tag = "60")]
+        Recover(super::RecoverLog),
     }
+}
+/// First command of a log in a recovered cluster. Fences its writer, and ends its uploads.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecoverLog {
+    /// Later writer epochs, holds and uploads have higher numbers.
+    #[prost(uint64, tag = "1")]
+    pub numbered_after: u64,
+    /// Cursors with a position in one of these logs move back to its end.
+    #[prost(message, repeated, tag = "2")]
+    pub ends: ::prost::alloc::vec::Vec<LogEnd>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogEnd {
+    #[prost(uint64, tag = "1")]
+    pub log: u64,
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
 }
 /// Part of a LogCommand, to decode only its trace.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -608,6 +627,34 @@ pub struct Catalog {
     /// Unset until the first ChangeAccess.
     #[prost(message, optional, tag = "9")]
     pub access: ::core::option::Option<AccessRules>,
+    /// Clusters from which this one was recovered, oldest first.
+    #[prost(message, repeated, tag = "30")]
+    pub origins: ::prost::alloc::vec::Vec<Origin>,
+}
+/// A cluster from which another one was recovered.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Origin {
+    #[prost(uint64, tag = "1")]
+    pub cluster_id: u64,
+    /// Time of the recovery, ms since 1970.
+    #[prost(int64, tag = "2")]
+    pub recovered_at: i64,
+    /// See RecoverLog.
+    #[prost(uint64, tag = "3")]
+    pub numbered_after: u64,
+    /// Sorted by log.
+    #[prost(message, repeated, tag = "4")]
+    pub logs: ::prost::alloc::vec::Vec<SurvivedLog>,
+}
+/// See quipu.v1.LogOrigin.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SurvivedLog {
+    #[prost(uint64, tag = "1")]
+    pub log: u64,
+    #[prost(uint64, tag = "2")]
+    pub committed_end: u64,
+    #[prost(uint64, tag = "3")]
+    pub end: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Log {
@@ -676,6 +723,9 @@ pub struct LogState {
     /// Number of the last hold.
     #[prost(uint64, tag = "54")]
     pub last_hold: u64,
+    /// See RecoverLog; 0 before the first one.
+    #[prost(uint64, tag = "60")]
+    pub numbered_after: u64,
     /// Stamp with which the next entry's stamp is compared, ms. Unset in snapshots from
     /// before rules 3, where it equals the log time.
     #[prost(int64, optional, tag = "100")]
@@ -889,6 +939,15 @@ pub struct Identity {
     /// The last starts, this one included, oldest first.
     #[prost(message, repeated, tag = "90")]
     pub starts: ::prost::alloc::vec::Vec<DiskStart>,
+    /// Clusters from which this node's cluster was recovered, oldest first.
+    #[prost(uint64, repeated, tag = "30")]
+    pub recovered_from: ::prost::alloc::vec::Vec<u64>,
+    /// Cluster that the journal's files name, if a recovery has changed cluster_id; else 0.
+    #[prost(uint64, tag = "31")]
+    pub journal_cluster_id: u64,
+    /// True from the first write of a recovery until its last one. No node starts meanwhile.
+    #[prost(bool, tag = "32")]
+    pub is_recovering: bool,
 }
 /// A node and its address, `host:port`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -569,6 +569,9 @@ pub struct OtherCluster {
     /// Cluster that the call is for.
     #[prost(uint64, tag = "2")]
     pub expected: u64,
+    /// True if the node's cluster was recovered from that one.
+    #[prost(bool, tag = "3")]
+    pub is_recovered: bool,
 }
 /// An active hold: a cursor keeps the records of its log from an offset on.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6671,6 +6674,23 @@ pub struct DescribeLogResponse {
     pub uncounted_ms: u64,
     #[prost(sint64, tag = "101")]
     pub trimmed_at: i64,
+    /// Clusters from which this one was recovered, oldest first.
+    #[prost(message, repeated, tag = "30")]
+    pub origins: ::prost::alloc::vec::Vec<LogOrigin>,
+}
+/// The records that a log shares with the log of the same id in a cluster from which this
+/// one was recovered. A position that was saved there is valid up to `committed_end`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogOrigin {
+    #[prost(uint64, tag = "1")]
+    pub cluster_id: u64,
+    /// Records before this offset are the same in both clusters.
+    #[prost(uint64, tag = "2")]
+    pub committed_end: u64,
+    /// End of the log at the recovery. From `committed_end` on, the other cluster may have
+    /// committed other records.
+    #[prost(uint64, tag = "3")]
+    pub end: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicaDescription {
@@ -6829,6 +6849,11 @@ pub struct StatusResponse {
     /// Node that leads the catalog; 0 if there is none.
     #[prost(uint64, tag = "4")]
     pub catalog_leader: u64,
+    /// Cluster from which this one was recovered last, and the time, ms since 1970; 0 for none.
+    #[prost(uint64, tag = "30")]
+    pub recovered_from: u64,
+    #[prost(int64, tag = "31")]
+    pub recovered_at: i64,
     /// Groups that have no majority until nodes return.
     #[prost(message, optional, tag = "130")]
     pub without_majority: ::core::option::Option<GroupProblems>,

@@ -1,0 +1,40 @@
+//! Checks that the chunks of checkpoints are on this node's disk, without the help of peers.
+
+use std::io;
+
+use quipu_protocol::chunk_list::{ChunkList, ChunkRef, Level};
+use quipu_protocol::{Checkpoint, LogId};
+use quipu_storage::chunks::ChunkStore;
+
+use super::Chunks;
+use crate::log::Checkpoints;
+
+impl Chunks {
+    /// Returns true if every chunk of the checkpoints in `state` has a file. Reads only the lists.
+    pub(in crate::node) async fn has_all_of(&self, log: LogId, state: &Checkpoints) -> io::Result<bool> {
+        let kept = state.kept().to_vec();
+        if kept.is_empty() {
+            return Ok(true);
+        }
+        self.on_disk(move |store| has_all(store, log, &kept)).await
+    }
+}
+
+fn has_all(store: &mut ChunkStore, log: LogId, checkpoints: &[Checkpoint]) -> io::Result<bool> {
+    let stored = store.list(log)?;
+    let mut entries = |list: ChunkRef, level| -> io::Result<Option<Vec<ChunkRef>>> {
+        let chunk = store.read(log, list.hash)?;
+        Ok(chunk.and_then(|chunk| ChunkList::decode(&chunk, level, list.bytes).ok()).map(|list| list.entries))
+    };
+    for checkpoint in checkpoints {
+        let root = ChunkRef { hash: checkpoint.root, bytes: checkpoint.bytes };
+        let Some(lists) = entries(root, Level::Root)? else { return Ok(false) };
+        for list in lists {
+            let is_stored = |chunk: &ChunkRef| stored.binary_search(&chunk.hash).is_ok();
+            if !entries(list, Level::List)?.is_some_and(|chunks| chunks.iter().all(is_stored)) {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}

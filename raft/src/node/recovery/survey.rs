@@ -1,0 +1,119 @@
+//! Finds out how much of each log a data directory has. Writes nothing.
+//!
+//! A directory cannot know the entries that it missed while its node was down or cut off. Only a
+//! comparison with other directories shows them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::{fmt, io};
+
+use quipu_protocol::{LogId, LogName, Offset, Writers};
+use quipu_storage::journal::{ReplicaKey, ReplicaState};
+
+use crate::catalog::{Catalog, CatalogLog, Survived};
+use crate::group::Membership;
+use crate::log::LogMachine;
+use crate::machine::{Machine as _, Shared};
+use crate::node::Inner;
+
+/// The part of a log that a data directory has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogCopy {
+    /// Name of the log.
+    pub name: LogName,
+    /// Its id.
+    pub id: LogId,
+    /// Its records; `None` if a recovery loses the log.
+    pub survived: Option<Survived>,
+    /// State of the replica.
+    pub completeness: Completeness,
+    /// Other logs in which its cursors have positions.
+    pub(super) cursors_of: BTreeSet<LogId>,
+}
+
+/// State of a data directory's replica of a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Completeness {
+    /// It was a voter, and has the chunks of its checkpoints.
+    Complete,
+    /// It had not finished copying the log from the others.
+    Resyncing,
+    /// It lacks chunks of a checkpoint.
+    LacksChunks,
+    /// It has damaged entries.
+    Damaged,
+    /// The log's replicas are on other nodes.
+    NoReplica,
+}
+
+impl fmt::Display for Completeness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Complete => "complete",
+            Self::Resyncing => "resync not finished",
+            Self::LacksChunks => "checkpoint incomplete",
+            Self::Damaged => "damaged",
+            Self::NoReplica => "no replica",
+        })
+    }
+}
+
+impl Inner {
+    /// Examines all logs of `catalog`. Returns them by name.
+    pub(super) async fn examine_logs(&self, catalog: &Catalog) -> io::Result<Vec<LogCopy>> {
+        let mut logs = Vec::new();
+        for id in catalog.names().values() {
+            logs.push(self.examine(*id, &catalog.logs()[id]).await?);
+        }
+        Ok(logs)
+    }
+
+    async fn examine(&self, id: LogId, log: &CatalogLog) -> io::Result<LogCopy> {
+        let copy = |completeness, survived| LogCopy {
+            name: log.name.clone(),
+            id,
+            survived,
+            completeness,
+            cursors_of: BTreeSet::new(),
+        };
+        let Some(replica) = log.replica_on(self.config.node) else { return Ok(copy(Completeness::NoReplica, None)) };
+        let key = ReplicaKey { group: id, replica };
+        if self.journal.damage(key).is_some() {
+            return Ok(copy(Completeness::Damaged, None));
+        }
+        if !self.is_intact(key) {
+            // A founder without entries has slept since the log was created.
+            return Ok(match log.founders.iter().any(|place| place.replica == replica) {
+                true => copy(Completeness::Complete, Some(Survived::default())),
+                false => copy(Completeness::Resyncing, None),
+            });
+        }
+        let machine = LogMachine::with_exclusive(log.config.writers == Writers::Exclusive);
+        let end = |state: &LogMachine| Offset::new(state.reach());
+        let (committed_end, state, membership) =
+            match Shared::replay_all(machine, &self.journal, Arc::clone(&self.kv), key, end).await {
+                Err(_) if self.journal.damage(key).is_some() => return Ok(copy(Completeness::Damaged, None)),
+                replayed => replayed?,
+            };
+        let completeness = if !Membership::of(&membership).is_voter(replica) {
+            Completeness::Resyncing
+        } else if !self.chunks.has_all_of(id, state.checkpoints()).await? {
+            Completeness::LacksChunks
+        } else {
+            Completeness::Complete
+        };
+        let cursors_of = state.cursors().named("", "").filter_map(|(_, cursor)| cursor.of).collect();
+        Ok(LogCopy { cursors_of, ..copy(completeness, Some(Survived { committed_end, end: end(&state) })) })
+    }
+
+    /// The replica of `group` that `catalog` assigns to this node.
+    pub(super) fn replica_here(&self, catalog: &Catalog, group: LogId) -> Option<ReplicaKey> {
+        Some(ReplicaKey { group, replica: catalog.logs().get(&group)?.replica_on(self.config.node)? })
+    }
+
+    /// True if the journal has entries of `key`, or a snapshot, and no damage of it is known.
+    pub(super) fn is_intact(&self, key: ReplicaKey) -> bool {
+        let has_state = |held: ReplicaState| held.last.is_some() || held.snapshot.is_some();
+        self.journal.replica(key).is_some_and(has_state) && self.journal.damage(key).is_none()
+    }
+}
