@@ -111,6 +111,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("reader-denied-mid-stream", "a following reader was denied after it had received records"),
     ("reader-expired", "members of a reader group were removed because they missed heartbeats"),
     ("reader-joined", "a member joined a reader group"),
+    ("recovered-copy-used", "a backup was recovered and changed beside its running cluster"),
     ("refetched", "a peer returned entries to replace damaged ones"),
     ("replica-fell-behind", "a live replica of a state machine needed records that were trimmed"),
     ("replica-restarted", "a replica that had stopped without damage was started again"),

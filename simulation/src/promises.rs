@@ -193,6 +193,16 @@ pub const ALL: &[(&str, &str)] = &[
         "a-wal-receiver-catches-up",
         "Once all faults are over, a receiver reports all WAL that the newest primary had then.",
     ),
+    // Of a backup that is restored beside its cluster.
+    (
+        "a-recovered-copy-stands-alone",
+        "A recovered copy has its own id and addresses, accepts appends at its own ends, and refuses lost positions.",
+    ),
+    (
+        "no-number-is-issued-twice",
+        "A recovered copy issues higher log ids and writer epochs than its original, and than an earlier copy.",
+    ),
+    ("survived-records-are-the-same", "Records that a recovered copy claims to share with its original are the same."),
     // Of the process that ran it.
     ("no-panic", "No assertion fails, and nothing panics."),
     ("no-hang", "A run ends within its limit of processor time."),

@@ -10,6 +10,7 @@
 //! a random part of the rest. Its key-value store has no log of its own, so that either may undo
 //! changes that were not flushed.
 
+mod recovered_copy;
 mod second_process;
 
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ use quipu_server::{NodeEnvironment, Server};
 use quipu_storage::{Disk, Kv, MemoryDisk, MemoryKv};
 use tokio::sync::Notify;
 
+pub(crate) use self::recovered_copy::{RecoveredCopy, Restoration};
 pub(crate) use self::second_process::Listed;
 use self::second_process::SecondProcess;
 use crate::checkers::always::Tasks;
@@ -294,6 +296,8 @@ pub(crate) struct Cluster<'a> {
     suspensions: Arc<Suspensions>,
     /// Second processes by node number. Empty if no fault of the scenario starts them.
     second_processes: BTreeMap<u64, Arc<SecondProcess>>,
+    /// `None` if no fault of the scenario starts it.
+    pub(crate) recovered_copy: Option<Arc<RecoveredCopy>>,
     seed: u64,
     /// Hosts of the clients, by [`client_number`].
     clients: BTreeMap<u64, Host>,
@@ -379,7 +383,20 @@ impl Cluster<'_> {
             let holder = certificates.issue(Subject::User(UserName::admin()), None);
             Identity { certificates, holder }
         });
-        Ok(Self { sim, nodes, links, random, suspensions, second_processes, seed, clients, passed, admin })
+        let recovered_copy = recovered_copy::add(&mut sim, scenario, recorder, admin.as_ref())?;
+        Ok(Self {
+            sim,
+            nodes,
+            links,
+            random,
+            suspensions,
+            second_processes,
+            recovered_copy,
+            seed,
+            clients,
+            passed,
+            admin,
+        })
     }
 
     /// Adds a host for a client and returns its name. The host runs `work`, and begins again after
@@ -580,5 +597,7 @@ pub(crate) fn node_config(scenario: &Scenario, node: u64) -> Result<ServerConfig
 }
 
 fn with_settings(draft: Draft, scenario: &Scenario) -> Result<ServerConfig, ConfigError> {
+    // No simulated cluster grows, so that no node that is alone has anybody to wait for.
+    let draft = draft.set("raft.founding_delay_ms", 0)?;
     scenario.settings.iter().try_fold(draft, |draft, (key, value)| draft.set(key, *value))?.validate()
 }

@@ -80,6 +80,7 @@ kinds! {
     ClientCrash = "client-crash", "A client is killed with calls in progress, and started again.";
     AddressPasses = "address-passes", "Clients that connect to a node's address reach a node of another cluster.";
     SecondProcess = "second-process", "Processes with empty disks start on other machines under the numbers of nodes.";
+    RecoveredCopy = "recovered-copy", "A copy of a node's disk is recovered twice on another machine, and used beside its original.";
     Suspend = "suspend", "Machines are suspended for seconds to hours: nothing runs, but clocks advance.";
     FailingMetadata = "failing-metadata", "Operations of a node's key-value store fail.";
     ChunkRot = "chunk-rot", "A bit flips in a chunk of a checkpoint: the node has to find the damage and to fetch the chunk again.";
@@ -150,6 +151,7 @@ impl Kind {
         self.needs_relays()
             || self.needs_scrubs()
             || self.needs_another_cluster()
+            || matches!(self, Self::RecoveredCopy)
             || matches!(self, Self::SecondProcess | Self::Suspend | Self::FailingMetadata | Self::ChunkRot)
             || matches!(self, Self::ClientPause | Self::ClientCutOff | Self::LeaderTransferAll)
             || matches!(self, Self::CertificatesExpire | Self::KeysRevoked | Self::AuthorityRotated)

@@ -163,6 +163,7 @@ impl Run<'_> {
             .strike_links(plan, &mut draw)
             .or_else(|| self.strike_messages(plan, &mut draw))
             .or_else(|| self.strike_places(plan, &mut draw))
+            .or_else(|| self.strike_with_a_copy(plan))
             .or_else(|| self.strike_candidates(plan, &mut draw))
             .or_else(|| self.strike_certificates(plan, &mut draw))
             .or_else(|| self.strike_processes(plan, &mut draw));

@@ -1,4 +1,4 @@
-//! Second processes under the numbers of nodes.
+//! Second processes under the numbers of nodes: with empty disks, or with recovered copies.
 //!
 //! ```text
 //!   the node answers ────────▶ the second process is refused, and nothing changes
@@ -55,6 +55,13 @@ impl Run<'_> {
         self.cluster.start_second(self.scenario, &nodes, &known, listed);
         let details = format!("under the numbers {nodes:?}, {listed:?}; they know nodes {known:?}");
         Some(Strike::on(nodes, details).undone_by(Undo::CheckNotReplaced(originals)))
+    }
+
+    /// Restores a snapshot of a node's disk on another machine. Not of a disk that a fault may have damaged.
+    pub(super) fn strike_with_a_copy(&mut self, plan: &FaultPlan) -> Option<Strike> {
+        let node = self.cluster.recovered_copy.as_ref().filter(|_| plan.kind == Kind::RecoveredCopy)?.node;
+        let is_started = !self.may_stop.contains(&node) && self.cluster.start_recovered_copy(plan.draw);
+        is_started.then(|| Strike::on([node], "its disk is copied"))
     }
 
     /// Starts a second process in place of a node that the others cannot reach.

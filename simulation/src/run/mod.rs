@@ -21,6 +21,7 @@ mod full_disks;
 mod judge;
 mod observations;
 mod readiness;
+mod recovered_copy;
 mod sleep;
 mod wal;
 
@@ -254,6 +255,7 @@ impl<'a> Run<'a> {
             self.violated("all-replicas-come-back", format!("not within {WHOLE_LIMIT:?}: {missing}"));
             return;
         }
+        self.wait_for_recovered_copy();
         self.phase(Phase::Judgement);
         self.judge_all();
     }
@@ -367,6 +369,7 @@ impl<'a> Run<'a> {
         };
         self.check_equal_states();
         self.judge_copies(&copies);
+        self.judge_recovered_copy(&copies);
         self.check_final_chunks();
         self.check_leaders();
         self.check_idle_logs();

@@ -202,6 +202,7 @@ impl Scenario {
         .with_security()
         .with_wal()
         .with_full_disks()
+        .with_a_recovered_copy()
         .or_burst()
     }
 

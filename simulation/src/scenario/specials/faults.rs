@@ -4,7 +4,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::{OF_BRANCHES, OF_LONE_FAULTS, OF_METADATA, OF_PASSED, OF_ROT, OF_SUSPENSIONS, QUIET_MS, SPARE};
+use super::{OF_BRANCHES, OF_COPIES, OF_LONE_FAULTS, OF_METADATA, OF_PASSED, OF_ROT, OF_SUSPENSIONS, QUIET_MS, SPARE};
 use crate::faults::Kind;
 use crate::scenario::{FaultPlan, Job, LogPlan, Scenario};
 
@@ -23,6 +23,8 @@ const MAX_SUSPENSIONS: usize = 3;
 const ONE_IN_FAILING_METADATA: u32 = 8;
 /// One run in this many begins with a single fault.
 const ONE_IN_LONE: u32 = 8;
+/// One run in this many, of those in which it is possible, has a recovered copy.
+const ONE_IN_COPIED: u32 = 6;
 
 impl Scenario {
     /// Adds bit rot and misreads to some scenarios, with nodes that scrub again and again.
@@ -128,6 +130,21 @@ impl Scenario {
             let jobs = (0..2).map(|_| Job::Barrier { log: chance.random_range(0..logs), pause_ms: 5 });
             client.jobs.extend(jobs);
         }
+        self
+    }
+
+    /// Restores a backup beside the cluster in some scenarios. Not with faults that would affect its
+    /// machine too: every call to the copy has to succeed.
+    pub(in crate::scenario) fn with_a_recovered_copy(mut self) -> Self {
+        let mut chance = StdRng::seed_from_u64(self.seed ^ OF_COPIES);
+        let everywhere = [Kind::Suspend, Kind::CertificatesExpire, Kind::KeysRevoked, Kind::AuthorityRotated];
+        if self.faults.iter().any(|fault| everywhere.contains(&fault.kind)) || chance.random_range(0..ONE_IN_COPIED) > 0
+        {
+            return self;
+        }
+        let (number, at_ms) = (self.next_fault(), chance.random_range(0..self.timing.chaos_ms));
+        self.faults.push(FaultPlan { number, at_ms, lasts_ms: 0, kind: Kind::RecoveredCopy, draw: chance.random() });
+        self.faults.sort_by_key(|fault| fault.at_ms);
         self
     }
 

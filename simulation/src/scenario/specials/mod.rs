@@ -48,6 +48,8 @@ const OF_SUSPENSIONS: u64 = 0x5133;
 const OF_METADATA: u64 = 0x3e7a;
 /// Same for a single fault at the beginning.
 const OF_LONE_FAULTS: u64 = 0x10e7;
+/// Same for a recovered copy of a disk.
+const OF_COPIES: u64 = 0xc09e;
 /// Number of replicas that can lose one.
 const SPARE: u32 = 3;
 
