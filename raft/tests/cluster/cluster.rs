@@ -345,18 +345,19 @@ impl Cluster {
         .await
     }
 
-    /// Leaves no space on the node's disk, and trims a log until the node's replica has stopped for
-    /// that reason: it would refuse records in time. Then appends, and returns the log's end.
+    /// Leaves no space on the node's disk, and sends commands to a log until the node's replica has
+    /// stopped for that reason: it would refuse records in time. Then appends, and returns the log's end.
     pub(crate) async fn fill_disk(&self, node: u64, log: &str) -> Offset {
         self.append(log, "before").await;
         let disk = &self.nodes[&node].disk;
         disk.limit_bytes(Some(disk.size()));
-        let mut trims = 0;
+        let mut commands = 0;
         while self.node(node).failed_replicas().is_empty() {
-            trims += 1;
-            assert!(trims < 20_000, "the node takes more than it has room for");
+            commands += 1;
+            assert!(commands < 2_000, "the node takes more than it has room for");
             let (_, leader) = self.leader(log).await;
-            let _ = self.within("a trim", leader.trim(Offset::ZERO, quipu_raft::HoldPolicy::Refuse)).await;
+            // It may have handed over its leadership.
+            let _ = self.within("a release", leader.release_hold("x".repeat(100_000), 0)).await;
         }
         let failed = self.node(node).failed_replicas();
         assert!(failed[0].reason.contains("no space") && !failed[0].damaged, "{failed:?}");

@@ -55,7 +55,7 @@ const ROWS_AT_ONCE: usize = 16_384;
 
 /// Size of a test file, in bytes. The disk must accept it before the engine is opened
 /// again.
-const PROBE_BYTES: usize = 1024 * 1024;
+const PROBE_BYTES: usize = 256 * 1024;
 
 /// A [`Kv`] over RocksDB.
 pub struct RocksKv {

@@ -389,7 +389,8 @@ fn deletion_frees_space_although_another_program_has_left_no_byte() {
     // However full the open segment is.
     for more in 0..16 {
         let memory = Memory::new(3);
-        let (journal, _) = memory.open(JournalConfig { allocates_reserve: true, ..config() });
+        let (journal, _) =
+            memory.open(JournalConfig { allocates_reserve: true, low_space_bytes: 3 * SHARED_BYTES, ..config() });
         for (log, count) in [(2, 60), (1, 160 + more)] {
             (0..count).for_each(|index| journal.append(key(log), vec![entry(1, index, ENTRY_BYTES)]).wait().unwrap());
         }

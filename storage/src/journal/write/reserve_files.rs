@@ -14,13 +14,15 @@ use crate::journal::{JournalConfig, Shared};
 
 const FILES: [&str; 3] = ["RESERVE-1", "RESERVE-2", "RESERVE-3"];
 
+/// Minimum length of one file, in bytes: enough to open the key-value store.
+const MIN_FILE_BYTES: u64 = 512 << 10;
 /// Maximum length of one file, in bytes.
 const MAX_FILE_BYTES: u64 = 16 << 20;
 
 /// Length of one file in bytes; 0 if there are none.
 fn file_bytes(config: &JournalConfig) -> u64 {
-    let bytes = (config.low_space_bytes / 8).min(config.segment_bytes / 2).min(MAX_FILE_BYTES);
-    if config.allocates_reserve { bytes - bytes % ALIGNMENT as u64 } else { 0 }
+    let bytes = (config.low_space_bytes / 8).clamp(MIN_FILE_BYTES, MAX_FILE_BYTES).min(config.segment_bytes / 2);
+    if config.allocates_reserve && config.low_space_bytes > 0 { bytes - bytes % ALIGNMENT as u64 } else { 0 }
 }
 
 /// Makes space for the start of a node if the disk is full. Call it before anything is written.
@@ -61,9 +63,11 @@ impl Shared {
         FILES.iter().map(|path| self.disk.bytes_below(path)).sum()
     }
 
-    /// Makes space for the key-value store. The last file is left for the manifest.
+    /// Makes space for the key-value store. The last file waits for a purge or a retirement: the
+    /// other program may take its space too, before anything can be freed.
     pub(in crate::journal) fn make_space_for_index(&self) {
-        self.release_one_of(&FILES[1..]);
+        let has_purged = self.lock().has_purged_while_low;
+        self.release_one_of(if has_purged { &FILES } else { &FILES[1..] });
     }
 
     pub(in crate::journal) fn make_space_for_manifest(&self) {

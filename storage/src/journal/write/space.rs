@@ -102,6 +102,7 @@ impl Shared {
         let known = if free == u64::MAX { 0 } else { free };
         let low = (free < bound || state.no_space.is_some()).then_some(LowSpace { free: known, bound });
         let before = std::mem::replace(&mut state.low_space, low);
+        state.has_purged_while_low &= low.is_some();
         // A round that was too large before may be possible now.
         state.may_free |= before.is_some_and(|before| known > before.free);
         let makes_room = low.is_some() && !std::mem::replace(&mut state.emergency_gc_queued, true);

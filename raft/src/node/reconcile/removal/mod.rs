@@ -118,11 +118,12 @@ fn is_obsolete(catalog: &Catalog, here: NodeId, disk: Incarnation, key: ReplicaK
 
 async fn forget(catalog: &Group<Catalog>, journal: &Journal, kv: &dyn Kv, key: ReplicaKey) -> io::Result<()> {
     catalog.persist_state().await?;
-    machine::remove(kv, key).map_err(io::Error::other)?;
+    // On a full disk, the store may accept no writes until the retirement has freed space.
+    let rows_removed = machine::remove(kv, key).map_err(io::Error::other);
     if journal.replica(key).is_some() {
         log_store::retire(journal, key).await?;
     }
-    Ok(())
+    rows_removed
 }
 
 #[cfg(test)]

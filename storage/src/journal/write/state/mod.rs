@@ -123,6 +123,8 @@ pub(in crate::journal) struct JournalState {
     pub(in crate::journal) low_space: Option<LowSpace>,
     /// True if the reserve files exist, or a task creates them.
     pub(in crate::journal) has_reserve_files: bool,
+    /// True if entries were purged, or a replica was retired, since space became low.
+    pub(in crate::journal) has_purged_while_low: bool,
     /// True if an emergency round may be worthwhile: since the last one was considered,
     /// entries were purged, a replica was retired or repaired, or the journal was opened.
     pub(in crate::journal) may_free: bool,
@@ -179,6 +181,7 @@ impl JournalState {
             no_space: None,
             low_space: None,
             has_reserve_files: false,
+            has_purged_while_low: false,
             may_free: true,
             emergency_gc_queued: false,
             progress: Progress::default(),
@@ -304,7 +307,7 @@ impl JournalState {
 
     pub(in crate::journal) fn purge(&mut self, key: ReplicaKey, through: EntryId, done: Done) -> Result<(), Refused> {
         self.stage(key, Frame::Purge(through), done)?;
-        self.may_free = true;
+        (self.may_free, self.has_purged_while_low) = (true, self.low_space.is_some());
         let replica = self.replicas.entry(key).or_default();
         if replica.purged.is_none_or(|purged| purged.index < through.index) {
             replica.purged = Some(through);
@@ -392,7 +395,7 @@ impl JournalState {
     pub(in crate::journal) fn retire(&mut self, key: ReplicaKey, done: Done) -> Result<(), Refused> {
         // A damaged replica accepts no writes, but can be retired.
         self.stage_even_if_damaged(key, Frame::Retire, done)?;
-        self.may_free = true;
+        (self.may_free, self.has_purged_while_low) = (true, self.low_space.is_some());
         let replica = self.replicas.entry(key).or_default();
         self.cache.clear(&mut replica.tail);
         replica.retired = true;
