@@ -35,6 +35,8 @@ fn release(disk: &dyn Disk, config: &JournalConfig, files: &[&str]) -> bool {
     let is_full = disk.free_bytes().is_ok_and(|free| free < file_bytes(config));
     let released = is_full && files.iter().rev().any(|path| disk.remove(path).is_ok());
     if released {
+        // A file system reuses the space once the removal is durable. The next write reports a failure.
+        let _ = disk.sync_directory("");
         point!("reserve-file-released");
         tracing::warn!("the file system is full: a reserve file is removed");
     }
