@@ -23,7 +23,7 @@ use quipu_protocol::point;
 use crate::journal::Background;
 use crate::journal::Shared;
 use crate::journal::index;
-use crate::journal::manifest::Segment;
+use crate::journal::manifest::{DIRECTORY, Segment};
 use crate::journal::segment::{self, SegmentFile};
 
 /// Files are kept for reuse only while the journal takes at most this percentage of the
@@ -98,6 +98,10 @@ impl Shared {
         } else {
             self.disk.remove(&segment::path(old.id))?;
             point!("segment-removed");
+            if self.lock().low_space.is_some() {
+                // Its space may be free only once the removal is durable.
+                self.disk.sync_directory(DIRECTORY)?;
+            }
         }
         Ok(())
     }
