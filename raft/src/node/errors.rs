@@ -116,7 +116,7 @@ pub enum Fatal {
         /// Peers that reported this.
         nodes: Vec<NodeId>,
     },
-    /// A recovered cluster has taken the place of the data directory's cluster. Nothing was changed.
+    /// A recovered cluster has taken the place of the data directory's cluster. The directory is kept.
     #[error("the data directory belongs to cluster {own}, from which node {by} was recovered as cluster {theirs}")]
     Recovered {
         /// Cluster of the data directory.

@@ -167,7 +167,8 @@ impl Inner {
     /// Replaces the catalog's addresses of `nodes` by those that this node uses. Clients get only these:
     /// a copy of a data directory that is started with other addresses must not send them to its original.
     pub(crate) fn located(&self, mut nodes: Vec<NodeAddress>) -> Vec<NodeAddress> {
-        for known in &mut nodes {
+        // A node that has not joined since a recovery may still run in the former cluster.
+        for known in nodes.iter_mut().filter(|known| !known.address.is_empty()) {
             if let Some(address) = self.peers.address(known.node) {
                 known.address = address;
             }

@@ -80,6 +80,7 @@ impl PeersRpc for PeersService {
 
     async fn hello(&self, request: Request<HelloRequest>) -> Result<Response<HelloReply>, Status> {
         let from = of_its_sender(request, |it| &it.from)?.from.unwrap_or_default();
+        super::bootstrap::check_caller(&self.node, &from).await;
         let refusal = self.peers().check_disk(&from).err();
         Ok(Response::new(HelloReply { from: Some(self.peers().me()), refusal }))
     }

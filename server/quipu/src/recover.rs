@@ -67,7 +67,7 @@ pub(crate) async fn run(arguments: RecoverArguments) -> Result<(), Failure> {
     let Recovered { from, cluster, logs } = match recovery.await {
         Ok(recovered) => recovered,
         Err(ref error @ RecoveryError::Incomplete { ref logs, .. }) => {
-            print_logs(logs.iter())?;
+            write_logs(logs.iter(), &mut anstream::stderr())?;
             return Err(Failure::Refused(format!(
                 "{error}; nothing was recovered. Compare the directories of the other nodes with --dry-run, or \
                  confirm with --accept-incomplete that the rest of these logs is lost"
@@ -77,10 +77,10 @@ pub(crate) async fn run(arguments: RecoverArguments) -> Result<(), Failure> {
     };
     let (node, summary) = (config.node(), summary(&logs));
     let Some(cluster) = cluster else {
-        print_logs(logs.iter())?;
+        write_logs(logs.iter(), &mut quipu_output::for_people())?;
         return Ok(writeln!(io::stdout(), "node {node} of cluster {from} has {summary}; nothing was recovered")?);
     };
-    print_logs(logs.iter().filter(|log| log.completeness != Completeness::Complete))?;
+    write_logs(logs.iter().filter(|log| log.completeness != Completeness::Complete), &mut quipu_output::for_people())?;
     let has_lost = logs.iter().any(|log| log.survived.is_none());
     let delete = if has_lost { " and delete the lost logs with `quipu log delete`" } else { "" };
     writeln!(
@@ -92,8 +92,8 @@ pub(crate) async fn run(arguments: RecoverArguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Prints a table of `logs`, if there are any.
-fn print_logs<'a>(logs: impl Iterator<Item = &'a LogCopy>) -> io::Result<()> {
+/// Writes a table of `logs`, if there are any.
+fn write_logs<'a>(logs: impl Iterator<Item = &'a LogCopy>, output: &mut impl Write) -> io::Result<()> {
     let mut logs = logs.peekable();
     if logs.peek().is_none() {
         return Ok(());
@@ -104,7 +104,7 @@ fn print_logs<'a>(logs: impl Iterator<Item = &'a LogCopy>) -> io::Result<()> {
         let [committed, end] = ends.unwrap_or_else(|| ["-", "lost"].map(str::to_owned));
         table.row([&log.name, &log.id, &committed, &end, &log.completeness]);
     }
-    table.write(&mut quipu_output::for_people(), "")
+    table.write(output, "")
 }
 
 /// `2 complete logs, 1 incomplete, 3 lost`

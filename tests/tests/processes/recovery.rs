@@ -91,8 +91,14 @@ async fn commands_for_a_restored_backup_never_reach_its_original() {
     test.each_replica_reads("orders").await.equals(["a", "test"]);
     test.quipu(["log", "delete", "orders", "--yes"]).succeeds().await;
 
+    // A copy that lists the original's nodes calls them, but is not at the address of one.
+    let (first, second) = (test.node(1), original.node(2));
+    test.kill_all();
+    first.replace_argument("--peers", &format!("1={},2={}", first.address(), second.address())).start();
+    has_logged(first, "still belong to its former cluster", 1).await;
+
     append(&original, "b\n").await;
-    original.each_replica_reads("orders").await.equals(["a", "b"]);
+    assert_eq!(original.each_replica_reads("orders").await.equals(["a", "b"]).count(), 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -119,15 +125,20 @@ async fn former_majority_is_another_cluster_than_the_recovered_one() {
 
     tokio::join!(two.start().serves(), three.start().serves());
     at(two, ["append", "orders"]).input("former\n").succeeds().await;
-    one.start().serves().await;
-    cluster.quipu(["append", "orders"]).input("any\n").is_refused().await.complains_of("different clusters");
-    has_logged(one, "still belong to its former cluster", 1).await;
-    at(one, ["read", "orders"]).succeeds().await.prints("a\nrecovered\n");
-    at(two, ["read", "orders"]).succeeds().await.prints("a\nformer\n");
+    let former = status(two).await["cluster"].clone();
 
-    // A node of the former cluster does not start beside the recovered one.
-    assert!(!two.kill().start().exits().await.success());
-    has_logged(two, "from which node 1 was recovered", 1).await;
+    // The former cluster ends once it meets the recovered one, and does not start beside it.
+    one.start().serves().await;
+    assert!(!two.exits().await.success() && !three.exits().await.success());
+    assert!(!two.start().exits().await.success());
+    has_logged(three, "from which node 1 was recovered", 1).await;
+    assert_eq!(status(one).await["recovered_from"], former);
+    cluster.quipu(["read", "orders"]).succeeds().await.prints("a\nrecovered\n");
+
+    // Its records are still there.
+    one.kill();
+    tokio::join!(two.start().serves(), three.start().serves());
+    at(two, ["read", "orders"]).succeeds().await.prints("a\nformer\n");
 }
 
 /// Makes the cluster issue a log id, a writer epoch and the id of a checkpoint.
@@ -283,9 +294,9 @@ async fn directory_in_the_middle_of_its_resync_is_recovered_only_with_a_further_
     cluster.kill_all();
 
     let refused = recover_with(one, &["--accept-data-loss"]).await.exits_with(1).complains_of("--accept-incomplete");
-    let line = refused.text().lines().find(|line| line.starts_with(&stuck));
+    let line = refused.stderr().lines().find(|line| line.starts_with(&stuck));
     assert!(line.is_some_and(|line| line.ends_with("resync not finished")), "{refused}");
-    assert!(!refused.text().contains("orders"), "{refused}");
+    assert!(!refused.stderr().contains("orders"), "{refused}");
     for node in [one, two] {
         let listed = recover_with(node, &["--dry-run"]).await.exits_with(0);
         let line = listed.text().lines().find(|line| line.starts_with("orders")).expect("it is listed");
@@ -297,7 +308,8 @@ async fn directory_in_the_middle_of_its_resync_is_recovered_only_with_a_further_
     two.start();
     append(&cluster, "b\n").await;
     cluster.kill_all();
-    recover_with(one, &["--accept-data-loss", "--accept-incomplete"]).await.exits_with(0).mentions(&stuck);
+    let recovered = recover_with(one, &["--accept-data-loss", "--accept-incomplete"]).await.exits_with(0);
+    assert!(recovered.text().contains(&stuck), "{recovered}");
     one.start();
     at(one, ["read", "orders"]).succeeds().await.prints("a\nb\n");
 }
@@ -309,7 +321,8 @@ async fn backup_without_the_chunks_of_a_checkpoint_is_incomplete() {
     create_orders(&cluster).await;
     cluster.quipu(["checkpoint", "put", "orders", "--offset", "1"]).input("state").succeeds().await;
     node.terminates().await;
-    recover_with(node, &["--dry-run"]).await.exits_with(0).mentions("1 complete log;");
+    let listed = recover_with(node, &["--dry-run"]).await.exits_with(0);
+    assert!(listed.text().contains("1 complete log;"), "{listed}");
     fs::remove_dir_all(node.data_directory().join("chunks")).expect("they can be removed");
     recover_with(node, &["--accept-data-loss"]).await.exits_with(1).mentions("checkpoint incomplete");
 }

@@ -22,9 +22,9 @@
 //!
 //! # After a recovery
 //! A node also ends if a recovered cluster answers at the address of one of its peers: an operator
-//! has put it in the place of the node's cluster. Only answers count, so that a restored copy cannot
-//! end its original by calling it. A recovered node is a majority by itself. It reports the peers
-//! of its former cluster, and continues.
+//! has put it in the place of the node's cluster. It asks when it starts, and when a recovered node
+//! calls. Only answers count, so that a restored copy elsewhere cannot end its original. A recovered
+//! node is a majority by itself. It reports the peers of its former cluster, and continues.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -78,6 +78,26 @@ pub(crate) async fn wait_for_peer(node: &Inner) -> Result<(), Fatal> {
     ask_until(node, Wait::ForAll, |clusters| *clusters == PeerClusters::Same).await
 }
 
+/// Ends this node if `caller` was recovered from its cluster, and answers at a peer's address.
+pub(crate) async fn check_caller(node: &Inner, caller: &Introduction) {
+    let (peers, by) = (node.peers(), NodeId::new(caller.node));
+    let Some(own) = peers.cluster().filter(|own| caller.recovered_from.contains(&own.get())) else { return };
+    let Some(address) = peers.address(by).filter(|_| by != peers.node()) else { return };
+    if let Ok(answer) = peers.hello(by, &address, ANSWER_TIMEOUT).await
+        && let Err(fatal) = check_not_recovered(own, by, &answer)
+    {
+        node.fail(fatal);
+    }
+}
+
+/// Fails if the `answer` at the address of the peer `by` comes from a cluster that was recovered from `own`.
+fn check_not_recovered(own: ClusterId, by: NodeId, answer: &Introduction) -> Result<(), Fatal> {
+    match answer.node == by.get() && answer.recovered_from.contains(&own.get()) {
+        true => Err(Fatal::Recovered { own, theirs: ClusterId::new(answer.cluster_id), by }),
+        false => Ok(()),
+    }
+}
+
 /// Answers for which a round waits.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wait {
@@ -94,10 +114,7 @@ async fn ask_until(node: &Inner, wait: Wait, enough: impl Fn(&PeerClusters) -> b
     let mut suspected: Option<(ClusterId, Duration)> = None;
     while !node.peers().others().is_empty() {
         let mut answers = ask(node, own, wait).await;
-        let recovered = answers.iter().find(|(by, it)| it.node == by.get() && it.recovered_from.contains(&own.get()));
-        if let Some((by, it)) = recovered {
-            return Err(Fatal::Recovered { own, theirs: ClusterId::new(it.cluster_id), by: *by });
-        }
+        answers.iter().try_for_each(|(by, answer)| check_not_recovered(own, *by, answer))?;
         let mut former = foreign(own, &answers);
         former.retain(|_, cluster| origins.contains(&cluster.get()));
         answers.retain(|other, _| !former.contains_key(other));

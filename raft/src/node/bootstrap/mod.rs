@@ -34,7 +34,7 @@ use crate::catalog::bootstrap_nodes;
 use crate::node::{Fatal, Inner};
 
 use cluster_check::MERGE;
-pub(crate) use cluster_check::{check_peer_clusters, wait_for_peer};
+pub(crate) use cluster_check::{check_caller, check_peer_clusters, wait_for_peer};
 pub(crate) use old_disk::{ask_peers, ask_silent_peers, find_original};
 
 /// Pause before the peers are asked again.
