@@ -139,12 +139,13 @@ async fn leader_refuses_appends_before_two_followers_are_full_and_a_trim_heals_t
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deletion_heals_a_full_cluster_after_a_restart_although_older_records_stay() {
-    let Some(shape) = on_disks([SMALL + (8 << 20), SMALL + (2 << 20), SMALL]) else { return };
+    let Some(shape) = on_disks([SMALL + (12 << 20), SMALL + (12 << 20), SMALL]) else { return };
     let cluster = shape.start().await;
     for log in ["invoices", "debug"] {
         cluster.create(log).await;
     }
     appends(&cluster, "invoices", 0..4).await;
+    // The third node is full long before the others.
     fills(&cluster, "debug").await;
     cluster.kill_all();
     cluster.start_all().await;
