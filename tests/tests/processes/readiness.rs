@@ -147,7 +147,8 @@ async fn node_whose_new_disk_is_too_small_is_not_up_and_names_the_log() {
     })
     .await;
     assert_eq!(readiness(&cluster, small).await, [false; 4]);
-    assert!(readyz(&cluster, small).await.is_err_and(|why| why.contains("\nlarge: ")));
+    let why = readyz(&cluster, small).await.expect_err("it is not ready");
+    assert!(why.contains("\nlarge: "), "{why}");
     let checked = cluster.quipu(["status", "--check"]).is_refused().await.mentions("node 3 is degraded");
     assert!(checked.text().contains("node 3 has ") && checked.text().contains("large"), "{checked}");
     // A part of the log would look like all of it.
