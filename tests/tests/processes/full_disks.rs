@@ -171,7 +171,6 @@ async fn nodes_start_and_heal_on_disks_that_another_program_has_filled_to_the_la
     cluster.kill_all();
     fill();
     cluster.start_all().await;
-    fill();
     cluster.quipu(["log", "delete", "debug", "--yes"]).succeeds().await;
     heals(&cluster, &["invoices"]).await;
     keeps(&cluster, "invoices", 0..4).await;

@@ -20,8 +20,8 @@ use crate::node::{Inner, SleepId};
 /// the rate of such checks.
 const RETRY_DELAY_PER_REPLICA: Duration = Duration::from_millis(1);
 
-/// Shortest sleep of a replica that lacks entries while its disk is nearly full. It wakes to learn of
-/// trims that it may have missed.
+/// Shortest sleep of a replica that lacks entries or a saved state while its disk is nearly full. Each
+/// election takes space. It wakes to learn of trims that it may have missed.
 const MIN_SLEEP_WITHOUT_SPACE: Duration = Duration::from_secs(60);
 
 /// Work of a sleeping replica.
@@ -88,7 +88,9 @@ impl Inner {
         sleeper.record_bytes = record_bytes;
         let waits_for_space = is_full && sleeper.since.is_some_and(|since| now < since + MIN_SLEEP_WITHOUT_SPACE);
         let should_lead = match work {
-            _ if sleeper.is_behind && waits_for_space => return logs.schedule_check(key.group, now + retry_delay),
+            _ if waits_for_space && (sleeper.is_behind || matches!(work, Work::Replicate)) => {
+                return logs.schedule_check(key.group, now + retry_delay);
+            }
             _ if sleeper.is_behind => false,
             // Its last run has left this work, and the next one may do so too.
             Work::Replicate if now < rested_at => return logs.schedule_check(key.group, rested_at),

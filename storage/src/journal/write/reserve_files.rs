@@ -65,11 +65,11 @@ impl Shared {
         FILES.iter().map(|path| self.disk.bytes_below(path)).sum()
     }
 
-    /// Makes space for the key-value store. The last file waits for a purge or a retirement: the
-    /// other program may take its space too, before anything can be freed.
+    /// Makes space for the key-value store. All files but one wait for a purge or a retirement: the
+    /// other program may take their space too, before anything can be freed.
     pub(in crate::journal) fn make_space_for_index(&self) {
         let has_purged = self.lock().has_purged_while_low;
-        self.release_one_of(if has_purged { &FILES } else { &FILES[1..] });
+        self.release_one_of(if has_purged { &FILES } else { &FILES[2..] });
     }
 
     pub(in crate::journal) fn make_space_for_manifest(&self) {
@@ -82,18 +82,24 @@ impl Shared {
         }
     }
 
-    /// Creates missing files on the background lane, if `free` bytes leave enough beside them.
+    /// Creates missing files on the background lane, as long as the length of one stays free. The
+    /// other program may take any space that is left unused.
     pub(in crate::journal) fn restore_reserve_files(self: &Arc<Self>, free: u64) {
         let bytes = file_bytes(&self.config);
-        let fits = bytes > 0 && free >= 2 * bytes * FILES.len() as u64;
-        if !fits || std::mem::replace(&mut self.lock().has_reserve_files, true) {
+        if bytes == 0 || free < 2 * bytes || std::mem::replace(&mut self.lock().has_reserve_files, true) {
             return;
         }
         let restore = move |shared: &Arc<Self>| {
-            if let Err(error) = FILES.iter().try_for_each(|path| create(shared.disk.as_ref(), path, bytes)) {
-                tracing::warn!(%error, "cannot create a reserve file");
-                shared.lock().has_reserve_files = false;
-            }
+            let disk = shared.disk.as_ref();
+            let restore_one = |path: &&str| {
+                let created = || {
+                    create(disk, path, bytes)
+                        .inspect_err(|error| tracing::warn!(%error, "cannot create a reserve file"))
+                };
+                disk.free_bytes().is_ok_and(|free| free >= 2 * bytes) && created().is_ok()
+            };
+            let is_complete = FILES.iter().all(restore_one);
+            shared.lock().has_reserve_files = is_complete;
         };
         self.submit_task(restore, |shared, _| shared.lock().has_reserve_files = false);
     }

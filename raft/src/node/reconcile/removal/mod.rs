@@ -117,10 +117,14 @@ fn is_obsolete(catalog: &Catalog, here: NodeId, disk: Incarnation, key: ReplicaK
 }
 
 async fn forget(catalog: &Group<Catalog>, journal: &Journal, kv: &dyn Kv, key: ReplicaKey) -> io::Result<()> {
-    catalog.persist_state().await?;
+    // A repetition writes nothing to the journal once the replica is retired: the disk may be full.
+    let is_in_journal = journal.replica(key).is_some();
+    if is_in_journal {
+        catalog.persist_state().await?;
+    }
     // On a full disk, the store may accept no writes until the retirement has freed space.
     let rows_removed = machine::remove(kv, key).map_err(io::Error::other);
-    if journal.replica(key).is_some() {
+    if is_in_journal {
         log_store::retire(journal, key).await?;
     }
     rows_removed
