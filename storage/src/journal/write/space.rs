@@ -49,22 +49,11 @@ pub struct JournalBytes {
 impl Shared {
     /// See [`Journal::has_room`](crate::journal::Journal::has_room).
     pub(in crate::journal) fn has_room(&self, lengths: &[u64], urgency: Urgency) -> bool {
-        let (mut state, segment_bytes) = (self.lock(), self.config.segment_bytes);
+        let (state, segment_bytes) = (self.lock(), self.config.segment_bytes);
+        let Some(low) = state.low_space else { return true };
         if lengths.iter().any(|length| segment_for(*length) > segment_bytes) {
-            return state.low_space.is_none();
+            return false;
         }
-        let low = match state.low_space {
-            Some(low) => low,
-            None if state.committer.fits_prepared(lengths) => return true,
-            // A new replica receives its log faster than the disk writes it. The waiting records may
-            // exceed all free space before that is low.
-            None => {
-                drop(state);
-                let Ok(free) = self.disk.free_bytes() else { return true };
-                state = self.lock();
-                LowSpace { free, bound: self.space_bound() }
-            }
-        };
         let kept = match urgency {
             Urgency::CanWait => self.config.room_for_gc(),
             Urgency::BlocksTrims => segment_bytes / 8,
