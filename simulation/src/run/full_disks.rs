@@ -23,8 +23,9 @@ use crate::workloads::{Context, record};
 const FILLING: &str = "filling";
 const BYSTANDER: &str = "bystander";
 /// Size of a record, in bytes.
-const RECORD_BYTES: usize = 200_000;
-/// Number of appends that are in flight together.
+const RECORD_BYTES: usize = 50_000;
+/// Number of appends that are in flight together: a tenth of a segment. A full follower that has to
+/// accept them takes their space from the room for garbage collection, which allows for a quarter.
 const IN_FLIGHT: u64 = 4;
 /// Limit for each task of the judge, and until the disks have space again.
 const STEP_LIMIT: Duration = Duration::from_secs(90);
