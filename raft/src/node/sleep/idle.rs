@@ -7,7 +7,7 @@
 //!
 //! A member that does not answer does not keep the log awake: it catches up after a
 //! [comparison](super::comparison). A follower that misses the decision campaigns after its timeout,
-//! which wakes the log once more. An unused replica without a leader falls asleep by itself.
+//! which wakes the log once more. An unused replica without a leader or a majority falls asleep by itself.
 //!
 //! # Invariant
 //! Without requests, replicas do not keep waking each other. An unused replica that has had no leader
@@ -132,6 +132,11 @@ impl Inner {
                     && self.fall_asleep(replica, limit, Some(decision))
                 {
                     return;
+                }
+                // Without a majority, its last entries are never committed.
+                let is_cut_off = group.majority_age().is_some_and(|age| age >= self.election_limit());
+                if is_cut_off && !group.is_compacting() && self.fall_asleep(replica, limit, None) {
+                    return point!("slept-without-leader");
                 }
                 (pause, retry_delay) = (retry_delay, interval.min(retry_delay * 3 / 2));
             } else if is_leaderless && !group.is_compacting() && self.fall_asleep(replica, limit, None) {
