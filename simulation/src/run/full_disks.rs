@@ -10,38 +10,15 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use quipu_sdk::{Consistency, LogConfig, LogName, Offset, ProducerConfig};
 use quipu_storage::journal::JournalConfig;
 
-use super::judge::{JudgeResult, JudgeTask, RETRY_DELAY};
+use super::judge::{JudgeResult, JudgeTask};
 use super::{Run, WHOLE_LIMIT};
 use crate::scenario::Remedy;
-use crate::workloads::{Context, record};
+use crate::workloads::filling::{BYSTANDER, FILLING, Task, name};
 
-/// The log that fills the disks, and one that is older and keeps its records.
-const FILLING: &str = "filling";
-const BYSTANDER: &str = "bystander";
-/// Size of a record, in bytes.
-const RECORD_BYTES: usize = 50_000;
-/// Number of appends that are in flight together: a tenth of a segment. A full follower that has to
-/// accept them takes their space from the room for garbage collection, which allows for a quarter.
-const IN_FLIGHT: u64 = 4;
 /// Limit for each task of the judge, and until the disks have space again.
 const STEP_LIMIT: Duration = Duration::from_secs(90);
-
-/// Tasks of the judge.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Task {
-    /// Create both logs with so many replicas.
-    Create(u32),
-    /// Append about so many bytes to a log. Stop at the first failure.
-    Fill(&'static str, u64),
-    /// Free the space of the filling log.
-    Free(Remedy),
-    /// Append to a log until it accepts a record.
-    Append(&'static str),
-}
 
 impl Run<'_> {
     /// The nodes' `storage.low_space_bytes`.
@@ -126,51 +103,4 @@ impl Run<'_> {
             false => Err(format!("after {WHOLE_LIMIT:?}: {}", self.what_is_missing())),
         }
     }
-}
-
-fn name(log: &str) -> LogName {
-    log.parse().expect("a good name")
-}
-
-/// Repeats `task` until it succeeds.
-pub(super) async fn execute(context: &Context, task: Task) {
-    while attempt(context, task).await.is_none() {
-        context.environment.clock.sleep(RETRY_DELAY).await;
-    }
-}
-
-async fn attempt(context: &Context, task: Task) -> Option<()> {
-    let (client, filling) = (&context.client, name(FILLING));
-    let config = ProducerConfig { delivery_timeout: Duration::from_secs(5), ..ProducerConfig::default() };
-    let producer = |log| client.producer(&name(log), config.clone()).expect("a good configuration");
-    match task {
-        Task::Create(replicas) => {
-            for log in [BYSTANDER, FILLING] {
-                client
-                    .create_log(&name(log), LogConfig { replicas: Some(replicas), ..LogConfig::default() })
-                    .await
-                    .ok()?;
-            }
-        }
-        Task::Fill(log, bytes) => {
-            let producer = producer(log);
-            for _ in 0..bytes.div_ceil(IN_FLIGHT * RECORD_BYTES as u64) {
-                let appends = (0..IN_FLIGHT).map(|value| producer.append(vec![record(value, RECORD_BYTES)]));
-                if join_all(appends).await.iter().any(Result::is_err) {
-                    break;
-                }
-            }
-        }
-        Task::Free(Remedy::Trim(kept_percent)) => {
-            let end = client.offsets(&filling, Consistency::Linearizable).await.ok()?.end().get();
-            client.trim(&filling, Offset::new(end - end * kept_percent / 100)).await.ok()?;
-        }
-        Task::Free(Remedy::Delete) => {
-            if client.list_logs().await.ok()?.iter().any(|log| log.name == filling) {
-                client.delete_log(&filling).await.ok()?;
-            }
-        }
-        Task::Append(log) => drop(producer(log).append(vec![record(0, 0)]).await.ok()?),
-    }
-    Some(())
 }

@@ -14,7 +14,7 @@ use quipu_sdk::{
 };
 use tokio::sync::mpsc;
 
-use super::{followers, full_disks};
+use super::followers;
 use crate::checkers::access::AuditLog;
 use crate::checkers::wal::StoredWal;
 use crate::cluster::Cluster;
@@ -24,7 +24,7 @@ use crate::history::{AppendConditions, Call, Copies, Outcome, UNSEEN};
 use crate::scenario::{BurstPlan, LogPlan};
 use crate::violation::Violation;
 use crate::workloads::{
-    Context, Shared, burst, checkpoints, create, fight, groups, pipeline, read, record, replica, wal,
+    Context, Shared, burst, checkpoints, create, fight, filling, groups, pipeline, read, record, replica, wal,
 };
 
 /// Client number of the judge.
@@ -32,7 +32,7 @@ const NUMBER: u64 = 0;
 /// Node number for the copy of a deleted log.
 const NOBODY: u64 = 0;
 /// Time after which a failed call is repeated.
-pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum number of times that an incomplete copy is read again.
 const MAX_ATTEMPTS: u32 = 20;
 
@@ -62,7 +62,7 @@ pub(super) enum JudgeTask {
     /// Use all of them at once.
     Burst(BurstPlan),
     /// Fill disks, or free them.
-    FullDisks(full_disks::Task),
+    FullDisks(filling::Task),
 }
 
 /// Results of tasks.
@@ -177,7 +177,7 @@ async fn execute(context: &Context, question: JudgeTask) -> JudgeResult {
         }
         JudgeTask::Burst(plan) => JudgeResult::LongestAppend(Box::pin(burst::run(context, plan)).await),
         JudgeTask::FullDisks(task) => {
-            Box::pin(full_disks::execute(context, task)).await;
+            Box::pin(filling::execute(context, task)).await;
             JudgeResult::Done
         }
         JudgeTask::Copies => JudgeResult::Copies(all_copies(context).await),

@@ -12,6 +12,7 @@ mod contested;
 pub(crate) mod create;
 mod cursors;
 pub(crate) mod fight;
+pub(crate) mod filling;
 pub(crate) mod groups;
 mod hold;
 mod late;
