@@ -172,7 +172,8 @@ impl Cluster {
         ClusterShape {
             nodes,
             settings,
-            internal: BTreeMap::new(),
+            // No former cluster can call a new node of a test.
+            internal: BTreeMap::from([("raft.founding_delay_ms".to_owned(), 0)]),
             stallable: false,
             on_hosts: false,
             with_http: false,

@@ -61,7 +61,7 @@ impl<M: Machine> Group<M> {
                     return;
                 }
             }
-            std::future::pending().await
+            std::future::pending::<()>().await;
         }
     }
 

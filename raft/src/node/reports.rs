@@ -279,7 +279,7 @@ impl Inner {
 enum ReplicaAnswer {
     Silent,
     NoReplica,
-    Replica(ReplicaReport),
+    Replica(Box<ReplicaReport>),
 }
 
 impl ReplicaAnswer {
@@ -290,7 +290,7 @@ impl ReplicaAnswer {
     fn of(report: Option<NodeReport>) -> Self {
         match report {
             None => Self::Silent,
-            Some(report) => report.replicas.into_iter().next().map_or(Self::NoReplica, Self::Replica),
+            Some(report) => report.replicas.into_iter().next().map(Box::new).map_or(Self::NoReplica, Self::Replica),
         }
     }
 }

@@ -79,7 +79,7 @@ pub enum ReplicaState {
     /// Its node has not started it yet.
     NotStarted,
     /// Its node's report.
-    Reported(ReplicaReport),
+    Reported(Box<ReplicaReport>),
 }
 
 impl ReplicaState {

@@ -249,7 +249,7 @@ async fn running_clients_stop_and_name_the_recovery() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_of_a_grown_cluster_warns_of_its_old_list_and_creates_no_second_cluster() {
-    let cluster = Cluster::of(3).prepare();
+    let cluster = Cluster::of(3).internal("raft.founding_delay_ms", 5_000).prepare();
     let [one, two, three] = [1, 2, 3].map(|node| cluster.node(node));
     one.replace_argument("--peers", &format!("1={}", one.address())).start().serves().await;
     two.start().serves().await;

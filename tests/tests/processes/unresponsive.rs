@@ -12,7 +12,7 @@ use quipu_sdk::environment::{BoxFuture, Connection, Listener, Network};
 use quipu_sdk::{
     AppendError, Client, ClientConfig, Consistency, Environment, LogName, ProducerConfig, ReaderConfig, system,
 };
-use quipu_tests::{Cluster, History, TIMEOUT, eventually, metric, within};
+use quipu_tests::{Cluster, History, Node, TIMEOUT, eventually, metric, within};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
 async fn append(client: &Client, log: &LogName, value: impl Into<bytes::Bytes>) {
@@ -41,7 +41,7 @@ async fn open_streams_leave_a_leader_whose_disk_hangs() {
             // A member that loses its log prints uncommitted records again.
             while !within(output.next_line()).await.expect("is read").expect("a line").contains(line) {}
         }
-        for record in within(join_all(locals.iter_mut().map(|reader| reader.next()))).await {
+        for record in within(join_all(locals.iter_mut().map(quipu_sdk::Reader::next))).await {
             assert_eq!(record.expect("is read").and_then(|record| record.value), Some(line.to_owned().into()));
         }
         eventually("the replica has the record", async || match replica.peek(History::commands).await {
@@ -71,7 +71,7 @@ async fn new_clients_wait_for_no_timeout_of_a_silent_leader() {
     cluster.leader_of("orders").await.pause();
     // Each client chooses its nodes at random.
     let calls = (0..12).map(async |_| {
-        let addresses = cluster.nodes().iter().map(|node| node.address());
+        let addresses = cluster.nodes().iter().map(Node::address);
         let config = ClientConfig { request_timeout: TIMEOUT * 2, keep_alive: TIMEOUT, ..ClientConfig::new(addresses) };
         let client = || Client::new(config.clone(), system::environment()).expect("a client");
         append(&client(), &log, "a").await;

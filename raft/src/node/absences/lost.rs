@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use quipu_protocol::peer::{Electorate, ReplicaReport, VoterSet};
 use quipu_protocol::{LogId, NodeId};
 
-use crate::catalog::{CatalogLog, Place};
+use crate::catalog::{CatalogLog, CatalogNode, Place};
 use crate::node::Inner;
 
 /// Number of groups in one request. The receiver loads the state of each sleeping one.
@@ -76,7 +76,7 @@ impl Inner {
                 }
             }
         }
-        let lacks_disk = |node: &NodeId| self.view(|it| it.nodes().get(node).is_some_and(|it| it.lacks_disk()));
+        let lacks_disk = |node: &NodeId| self.view(|it| it.nodes().get(node).is_some_and(CatalogNode::lacks_disk));
         let diskless: BTreeSet<NodeId> = questions.keys().copied().filter(|it| lacks_disk(it) == Some(true)).collect();
         let asked = questions.iter().filter(|(node, _)| !diskless.contains(*node));
         let asked = asked.map(|(node, groups)| self.report_of(*node, groups, ANSWER_TIMEOUT));

@@ -100,7 +100,8 @@ fn append_while_space_lasts<M: Machine>(
                 Ok(()) => raft.append_entries(request).await.map_err(|error| error.to_string()),
                 Err(why) => Err(why),
             };
-            let goes_on = answer.as_ref().is_ok_and(|it| it.is_success()) && gate.journal().low_space().is_some();
+            let goes_on =
+                answer.as_ref().is_ok_and(AppendEntriesResponse::is_success) && gate.journal().low_space().is_some();
             Some((answer, goes_on.then_some(requests)))
         })
     });

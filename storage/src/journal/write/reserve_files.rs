@@ -43,7 +43,7 @@ fn release(disk: &dyn Disk, config: &JournalConfig, files: &[&str]) -> bool {
     released
 }
 
-/// Creates the file at `path` unless it is complete. A crash may lose it, which does no harm.
+/// Creates the file at `path` unless it is complete. If a crash loses it, it is created again.
 fn create(disk: &dyn Disk, path: &str, bytes: u64) -> io::Result<()> {
     let file = match disk.open(path, Access::Buffered) {
         Err(error) if error.kind() == ErrorKind::NotFound => disk.create(path, Access::Buffered)?,
