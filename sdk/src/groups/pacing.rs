@@ -3,6 +3,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quipu_protocol::environment::{BoxFuture, Clock};
@@ -11,11 +12,12 @@ use tokio::sync::Semaphore;
 
 use super::{PositionError, Positions};
 
-/// Largest number of claims that have been in flight for less than [`SLOW_CLAIM`].
+/// Largest number of claims in flight, apart from those of unavailable logs.
 const MAX_CLAIMS: usize = 64;
 
-/// A claim that lasts this long stops counting, so that unavailable logs do not block the others.
-const SLOW_CLAIM: Duration = Duration::from_secs(1);
+/// If no claim ends for this long, the logs of those in flight count as unavailable, and others get
+/// their places. While claims end, the cluster is only slow, and more of them would make it slower.
+const STALL: Duration = Duration::from_secs(1);
 
 /// Largest number of commits in flight. Each may wait for a second to share an entry. A connection
 /// carries 1,024 calls.
@@ -26,13 +28,15 @@ pub(super) struct PacedPositions {
     positions: Arc<dyn Positions>,
     clock: Arc<dyn Clock>,
     claims: Arc<Semaphore>,
+    /// Number of claims that have ended while they had a place.
+    ended_claims: Arc<AtomicU64>,
     commits: Arc<Semaphore>,
 }
 
 impl PacedPositions {
     pub(super) fn new(positions: Arc<dyn Positions>, clock: Arc<dyn Clock>) -> Self {
         let (claims, commits) = (Arc::new(Semaphore::new(MAX_CLAIMS)), Arc::new(Semaphore::new(MAX_COMMITS)));
-        Self { positions, clock, claims, commits }
+        Self { positions, clock, claims, ended_claims: Arc::default(), commits }
     }
 }
 
@@ -45,11 +49,16 @@ impl Positions for PacedPositions {
     ) -> BoxFuture<'static, Result<Option<Position>, PositionError>> {
         let (positions, log) = (Arc::clone(&self.positions), log.clone());
         let (claims, clock) = (Arc::clone(&self.claims), Arc::clone(&self.clock));
+        let ended = Arc::clone(&self.ended_claims);
         Box::pin(async move {
             let permit = claims.acquire().await;
             let mut claim = pin!(positions.claim(&log, id, generation));
-            if let Ok(claimed) = clock.timeout(SLOW_CLAIM, &mut claim).await {
-                return claimed;
+            let mut seen = None;
+            while seen.replace(ended.load(Ordering::Relaxed)) != seen {
+                if let Ok(claimed) = clock.timeout(STALL, &mut claim).await {
+                    ended.fetch_add(1, Ordering::Relaxed);
+                    return claimed;
+                }
             }
             drop(permit);
             claim.await

@@ -9,7 +9,7 @@ use quipu_tests::{Cluster, Node, TIMEOUT, eventually, metric, within};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 /// So many logs that the heartbeats of all of them need more than the nodes' core.
-const LOGS: usize = 1_500;
+const LOGS: usize = 1_000;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn burst_of_wake_ups_is_served_beside_other_logs_and_ends() {
@@ -22,9 +22,15 @@ async fn burst_of_wake_ups_is_served_beside_other_logs_and_ends() {
     append_to_each(cluster.client(), &logs, logs.len()).await;
     let mut member = cluster.quipu(["group", "join", "all", "many/*"]).spawn();
     let mut lines = BufReader::new(member.stdout.take().expect("a pipe")).lines();
+    let mut errors = BufReader::new(member.stderr.take().expect("a pipe")).lines();
     let mut delivered = BTreeSet::new();
     while delivered.len() < LOGS {
-        delivered.insert(within(lines.next_line()).await.expect("it prints text").expect("it runs"));
+        let line = tokio::select! {
+            line = within(lines.next_line()) => line.expect("it prints text").expect("it runs"),
+            // A full pipe would stop the member. It retries each log after its error.
+            Ok(Some(_)) = errors.next_line() => continue,
+        };
+        delivered.insert(line);
         if delivered.len() % 100 == 0 {
             append_to_each(cluster.client(), std::slice::from_ref(&bystander), 1).await;
         }

@@ -9,10 +9,15 @@
 //! Each lane has at most one request at the door, so that lanes take turns: a client that needs
 //! 10,000 logs delays another client by one wake-up. The permit lasts until the log has a leader.
 //!
+//! The number of permits follows the cluster's speed. Each wake-up that outlasts the shortest election
+//! timeout removes one, and each other one restores one. Otherwise a node with little CPU time would
+//! run so many elections at once that their votes came too late.
+//!
 //! A wake-up by a peer's message does not wait, because its sender has a permit or leads. Only the
 //! number of such starts is limited. Beyond it the message is refused, and its sender repeats it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quipu_protocol::point;
@@ -29,6 +34,9 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Largest number of replicas that are being started for messages of peers.
 const MAX_STARTS_BY_MESSAGE: usize = 64;
 
+/// Number of permits that remain however slow wake-ups are. One may be for a log without a majority.
+const MIN_PERMITS: usize = 2;
+
 /// Queue of one client's requests for sleeping logs. Queues take turns. Clones are the same queue.
 #[derive(Clone, Debug, Default)]
 pub struct WakeLane(Arc<Mutex<()>>);
@@ -41,6 +49,9 @@ pub(in crate::node) struct WakeAdmission {
     common_lane: WakeLane,
     door: Mutex<()>,
     requests: Arc<Semaphore>,
+    /// Permits that were removed from `requests`. Invariant: `withheld <= max_withheld`.
+    withheld: AtomicUsize,
+    max_withheld: usize,
     messages: Arc<Semaphore>,
 }
 
@@ -50,8 +61,26 @@ impl WakeAdmission {
             common_lane: WakeLane::default(),
             door: Mutex::default(),
             requests: Arc::new(Semaphore::new(config.concurrent_wake_ups)),
+            withheld: AtomicUsize::new(0),
+            max_withheld: config.concurrent_wake_ups.saturating_sub(MIN_PERMITS),
             messages: Arc::new(Semaphore::new(MAX_STARTS_BY_MESSAGE)),
         }
+    }
+
+    /// Ends a wake-up that took too long, and allows one less from now on.
+    pub(super) fn end_slow(&self, permit: OwnedSemaphorePermit) {
+        let one_more = |withheld| (withheld < self.max_withheld).then_some(withheld + 1);
+        if self.withheld.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).is_ok() {
+            permit.forget();
+        }
+    }
+
+    /// Ends a wake-up in time, and allows one more up to the configured number.
+    pub(super) fn end_in_time(&self, permit: OwnedSemaphorePermit) {
+        if self.withheld.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1)).is_ok() {
+            self.requests.add_permits(1);
+        }
+        drop(permit);
     }
 
     /// Permit to start a replica for a message; `None` at the limit.
@@ -60,13 +89,14 @@ impl WakeAdmission {
     }
 
     pub(in crate::node) fn gauges(&self, config: &NodeConfig) -> [Gauge; 2] {
+        let allowed = config.concurrent_wake_ups - self.withheld.load(Ordering::Relaxed);
         let gauge = |name, permits: &Semaphore, bound: usize| Gauge {
             name,
-            value: (bound - permits.available_permits()) as u64,
+            value: bound.saturating_sub(permits.available_permits()) as u64,
             bound: bound as u64,
         };
         [
-            gauge("wake-ups-by-request", &self.requests, config.concurrent_wake_ups),
+            gauge("wake-ups-by-request", &self.requests, allowed),
             gauge("wake-ups-by-message", &self.messages, MAX_STARTS_BY_MESSAGE),
         ]
     }
@@ -112,5 +142,24 @@ impl Inner {
     async fn wait_for_place(&self) {
         let place = self.logs.wait_for_fewer_active(self.config.max_awake_logs);
         let _ = self.environment.clock.timeout(self.config.group.heartbeat, place).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_protocol::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn permits_shrink_with_slow_wake_ups_and_return_with_fast_ones() {
+        let admission = WakeAdmission::new(&NodeConfig::new(NodeId::new(1), "node:1"));
+        let after = |count: usize, end: fn(&WakeAdmission, OwnedSemaphorePermit)| {
+            let permit = || Arc::clone(&admission.requests).try_acquire_owned().expect("some remain");
+            (0..count).for_each(|_| end(&admission, permit()));
+            admission.requests.available_permits()
+        };
+        assert_eq!([after(4, WakeAdmission::end_slow), after(100, WakeAdmission::end_slow)], [12, MIN_PERMITS]);
+        assert_eq!([after(3, WakeAdmission::end_in_time), after(100, WakeAdmission::end_in_time)], [5, 16]);
     }
 }

@@ -61,10 +61,13 @@ impl Inner {
             Cause::NeverSleeps => (None, None, None),
         };
         let hold_until_elected = async {
-            if let Some(_permit) = election_permit {
-                // A log without a majority must not keep the others asleep.
-                let limit = self.config.group.election_max;
-                let _ = self.environment.clock.timeout(limit, replica.group().leader_known()).await;
+            let Some(permit) = election_permit else { return };
+            let (clock, timing) = (&self.environment.clock, &self.config.group);
+            // A log without a majority must not keep the others asleep.
+            let _ = clock.timeout(timing.election_max, replica.group().leader_known()).await;
+            match clock.monotonic().saturating_sub(replica.activity().started()) < timing.election_min {
+                true => self.wake_admission.end_in_time(permit),
+                false => self.wake_admission.end_slow(permit),
             }
         };
         tokio::select! {
