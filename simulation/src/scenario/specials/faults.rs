@@ -138,8 +138,9 @@ impl Scenario {
     pub(in crate::scenario) fn with_a_recovered_copy(mut self) -> Self {
         let mut chance = StdRng::seed_from_u64(self.seed ^ OF_COPIES);
         let everywhere = [Kind::Suspend, Kind::CertificatesExpire, Kind::KeysRevoked, Kind::AuthorityRotated];
-        if self.faults.iter().any(|fault| everywhere.contains(&fault.kind)) || chance.random_range(0..ONE_IN_COPIED) > 0
-        {
+        // A second process is judged without any other fault.
+        let is_excluded = self.has_second_processes() || self.faults.iter().any(|it| everywhere.contains(&it.kind));
+        if is_excluded || chance.random_range(0..ONE_IN_COPIED) > 0 {
             return self;
         }
         let (number, at_ms) = (self.next_fault(), chance.random_range(0..self.timing.chaos_ms));
