@@ -9,7 +9,7 @@ use quipu_protocol::{Offset, ReplicaId, v1};
 use quipu_raft::group::StopReason;
 use quipu_raft::node::ReplicaDescription;
 use quipu_storage::journal::ReplicaKey;
-use quipu_storage::{Disk, MemoryDisk};
+use quipu_storage::{Disk, Kv as _, MemoryDisk, Space};
 
 use crate::cluster::{Cluster, address, log_name};
 
@@ -280,11 +280,17 @@ async fn replaced_replica_is_removed_even_if_its_node_crashes_before() {
     let (leader, _) = cluster.leader("orders").await;
     let follower = leader % 3 + 1;
     let old = described(&cluster, follower).await.replica;
-    let is_left = |cluster: &Cluster| cluster.node(follower).journal().replicas().iter().any(|key| key.replica == old);
+    let log = cluster.node(follower).log_id(&log_name("orders")).expect("it knows the log");
+    let is_left = |cluster: &Cluster| {
+        let key = |replica: u64| [log.get().to_be_bytes(), replica.to_be_bytes()].concat();
+        let states = cluster.image(follower).1.scan(Space::State, &key(old.get()), &key(old.get() + 1), 1);
+        !states.expect("readable").is_empty()
+            || cluster.node(follower).journal().replicas().iter().any(|key| key.replica == old)
+    };
     cluster.keep_removed_states(follower, true);
     rot_header(&cluster.image(follower).0, 6);
     replaced(&cluster, follower, old).await;
-    assert!(is_left(&cluster), "it got no further than to its rows");
+    assert!(is_left(&cluster), "its rows cannot be removed");
     cluster.kill(follower);
     cluster.keep_removed_states(follower, false);
     cluster.start(follower).await;

@@ -60,23 +60,22 @@ async fn hold_that_fills_the_disk_is_named_in_errors_and_in_the_status() {
     cluster.quipu(["cursor", "hold", "events", "nightly-report", "--for", "30days"]).succeeds().await;
     let (mut portions, mut others) = (0, 0);
     // The appends of another log are rejected too, once the journal has freed what it can.
-    let append = loop {
+    let (append, status) = loop {
         while takes(&cluster, "events", portions).await {
             portions += 1;
             assert!(portions < DISK_BYTES >> 20, "more was accepted than the disk can hold");
         }
         let append = cluster.quipu(["append", "orders", "--timeout", "3"]).input("one\n").run().await;
-        if append.code() != Some(0) {
-            break append;
+        let status = cluster.quipu(["status"]).succeeds().await;
+        // The journal may have freed another segment since the refusal.
+        if append.code() != Some(0) && status.text().contains("node 1 is too full for appends") {
+            break (append, status);
         }
         others += 1;
         assert!(others < 50, "a full disk accepts the records of another log");
     };
     append.complains_of(" MB of events are kept for nightly-report until ");
-    let status = cluster.quipu(["status"]).succeeds().await;
-    for part in ["node 1 is too full for appends", " MB of events are kept for nightly-report until "] {
-        assert!(status.text().contains(part), "{status}");
-    }
+    assert!(status.text().contains(" MB of events are kept for nightly-report until "), "{status}");
 }
 
 /// Appends a portion to `log`. Returns false if there is no space.

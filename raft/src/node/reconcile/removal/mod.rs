@@ -8,7 +8,7 @@
 //! These are replicas of deleted logs, and replicas that were replaced by a newer one on the
 //! same disk. A node may have been down when a log was deleted, or may have crashed halfway.
 //! Therefore its journal is checked as well. Its rows are checked once after a start, because a
-//! crash may restore rows that had been removed.
+//! crash may restore rows that had been removed, and a replica is retired even if its rows cannot be.
 //!
 //! # Invariants
 //! - A replica is removed only if the local copy of the catalog shows that it is obsolete. A
