@@ -28,7 +28,7 @@ pub(super) struct PacedPositions {
     positions: Arc<dyn Positions>,
     clock: Arc<dyn Clock>,
     claims: Arc<Semaphore>,
-    /// Number of claims that have ended while they had a place.
+    /// Number of claims that have ended.
     ended_claims: Arc<AtomicU64>,
     commits: Arc<Semaphore>,
 }
@@ -61,7 +61,9 @@ impl Positions for PacedPositions {
                 }
             }
             drop(permit);
-            claim.await
+            let claimed = claim.await;
+            ended.fetch_add(1, Ordering::Relaxed);
+            claimed
         })
     }
 
