@@ -365,6 +365,12 @@ impl Journal {
         self.shared.has_room(lengths, urgency)
     }
 
+    /// Bytes of entries that a replica may have on their way to journals, or one entry of any size.
+    /// They arrive although space has become low, so the prepared segments allow for them.
+    pub fn window_bytes(&self) -> u64 {
+        self.shared.config.segment_bytes / 8
+    }
+
     /// Disk space of the journal. Reads the disk.
     ///
     /// # Errors

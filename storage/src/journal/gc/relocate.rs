@@ -37,6 +37,7 @@ use crate::journal::frame::{self, Frame};
 use crate::journal::index::{self, FrameRef, LiveBytes, StateBytes};
 use crate::journal::manifest::{Manifest, Segment};
 use crate::journal::segment::path;
+use crate::journal::write::space::Need;
 
 /// Number of index rows, or of replicas, that are processed at once.
 const ROWS: usize = 1024;
@@ -94,6 +95,8 @@ enum Step {
     Nothing,
     /// The pass is complete.
     Finished,
+    /// The journal has not accepted the portion.
+    Refused,
     /// The pass cannot continue now.
     Aborted,
 }
@@ -202,8 +205,6 @@ impl Shared {
         loop {
             let Some(mut pass) = self.background().gc.pass else { return };
             let step = match pass.stage {
-                // An emergency pass must not use up the last space.
-                _ if pass.is_emergency && self.limit_writes().is_err() => Step::Aborted,
                 Stage::State { after } => self.relocate_state(&mut pass, after),
                 Stage::Entries { .. } if pass.is_state_only => {
                     pass.skipped = true;
@@ -211,11 +212,15 @@ impl Shared {
                 }
                 Stage::Entries { at } => self.relocate_entries(&mut pass, at),
             };
+            let may_grow = matches!(step, Step::Refused) && pass.is_emergency && self.lock().is_writing();
+            if may_grow && self.prepare_for(Need::Now) {
+                continue;
+            }
             let mut background = self.background();
             match step {
                 Step::Staged | Step::Nothing => background.gc.pass = Some(pass),
                 Step::Finished => background.gc.pass = None,
-                Step::Aborted => background.gc.abort_pass(),
+                Step::Refused | Step::Aborted => background.gc.abort_pass(),
             }
             if matches!(step, Step::Finished) && !pass.skipped {
                 background.gc.relocated_through = pass.segment.id;
@@ -227,7 +232,7 @@ impl Shared {
                 Step::Finished if pass.is_emergency && self.next_of_round(pass.segment.id) => {}
                 Step::Finished if pass.is_emergency || pass.skipped => return,
                 Step::Finished if self.begin_pass() => {}
-                Step::Finished | Step::Aborted => return,
+                Step::Finished | Step::Refused | Step::Aborted => return,
             }
         }
     }
@@ -286,7 +291,7 @@ impl Shared {
         if frames.is_empty() {
             return Step::Nothing;
         }
-        if state.try_stage(frames, self.next_portion(Vec::new())) { Step::Staged } else { Step::Aborted }
+        if state.try_stage(frames, self.next_portion(Vec::new())) { Step::Staged } else { Step::Refused }
     }
 
     /// The next replicas after `after` with hard state or a snapshot in a segment through
@@ -375,7 +380,7 @@ impl Shared {
             return Step::Nothing;
         }
         if !state.try_stage(frames, self.next_portion(moved)) {
-            return Step::Aborted;
+            return Step::Refused;
         }
         state.counters.relocated_bytes += bytes;
         point!("entry-relocated");

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use super::Reindexed;
 use crate::journal::Shared;
 use crate::journal::error::OpenError;
+use crate::journal::write::space::Need;
 use crate::kv::{Batch, Kv, KvError, Space};
 
 /// The key-value store as the index uses it.
@@ -127,7 +128,7 @@ impl Shared {
     /// for it.
     fn prepare_if_waiting(self: &Arc<Self>) {
         if self.lock().preparing {
-            self.prepare_spare();
+            self.prepare_for(Need::Ahead);
         }
     }
 

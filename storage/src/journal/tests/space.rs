@@ -411,3 +411,43 @@ fn deletion_frees_space_although_another_program_has_left_no_byte() {
         assert_eq!(journal.read_all(key(2)).unwrap(), entries(1, 0..60, ENTRY_BYTES));
     }
 }
+
+#[test]
+fn collection_outlasts_another_program_that_takes_the_free_space_at_any_moment() {
+    for steps in 0..40 {
+        let memory = Memory::new(3);
+        let (journal, _) = memory.open(config());
+        for (log, count) in [(2, 80), (1, 160)] {
+            (0..count).for_each(|index| journal.append(key(log), vec![entry(1, index, ENTRY_BYTES)]).wait().unwrap());
+        }
+        memory.disk.limit_bytes(Some(memory.disk.size() + LOW_SPACE_BYTES + SHARED_BYTES - 1));
+        journal.0.check_space().unwrap();
+        journal.retire(key(1)).wait().unwrap();
+        memory.disk.hold();
+        journal.0.check_space().unwrap();
+        for _ in 0..steps {
+            let _ = memory.disk.step(Lane::Commit) || memory.disk.step(Lane::Background);
+        }
+        memory.disk.limit_bytes(Some(memory.disk.size() + 1_000));
+        memory.disk.release();
+        look(&memory, &journal);
+        memory.disk.limit_bytes(None);
+        look(&memory, &journal);
+        let voted = journal.save_vote(key(2), vote(2, 8)).wait();
+        assert!(voted.is_ok(), "after {steps} steps: {voted:?}");
+        assert_eq!(journal.read_all(key(2)).unwrap(), entries(1, 0..80, ENTRY_BYTES));
+    }
+}
+
+#[test]
+fn accepted_writes_take_the_last_quarter_of_the_reserve_rather_than_stop_the_journal() {
+    let memory = Memory::new(1);
+    let (journal, _) = memory.open(JournalConfig { low_space_bytes: LOW_SPACE_BYTES, ..tiny(SEGMENT_BYTES) });
+    memory.disk.hold();
+    let accepted: Vec<_> = (0..3).map(|index| journal.append(key(1), vec![entry(1, index, 20_000)])).collect();
+    memory.disk.limit_bytes(Some(memory.disk.size() + SEGMENT_BYTES + 10_000));
+    memory.disk.release();
+    accepted.iter().for_each(|write| write.wait().unwrap());
+    let refused = journal.append(key(1), vec![entry(1, 3, 20_000)]).wait();
+    assert!(matches!(refused, Err(JournalError::NoSpace { .. })), "{refused:?}");
+}

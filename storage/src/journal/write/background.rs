@@ -14,6 +14,7 @@ use std::sync::Arc;
 use quipu_protocol::point;
 
 use super::committer::Event;
+use super::space::Need;
 use super::state::JournalState;
 use crate::disk::{Lane, Operation, Outcome};
 use crate::journal::Shared;
@@ -57,16 +58,27 @@ impl Shared {
         lacks_room || state.committer.spares() < self.config.spare_segments
     }
 
-    pub(in crate::journal) fn prepare_spare(self: &Arc<Self>) {
+    pub(in crate::journal) fn submit_preparation(self: &Arc<Self>) {
+        let prepare = |shared: &Arc<Self>| _ = shared.prepare_for(Need::Ahead);
+        self.submit_task(prepare, |shared, error| shared.no_spare(&error, Need::Promised));
+    }
+
+    /// Prepares a segment if `need` or the committer asks for one. Returns true if it did.
+    pub(in crate::journal) fn prepare_for(self: &Arc<Self>, need: Need) -> bool {
         let state = self.lock();
         let (lacks_spare, starved) = (self.lacks_spare(&state), state.committer.is_starved());
+        let need = match starved {
+            true if state.committer.is_blocked() => Need::Promised,
+            true => Need::Now,
+            false => need,
+        };
         // An entry, or data from an older configuration, may need a longer one.
         let least = if starved { state.committer.least_segment() } else { 0 };
         drop(state);
         let bytes = self.config.segment_bytes.max(least);
         // A reclaimed segment may have become a spare meanwhile.
-        let wanted = starved || lacks_spare;
-        let prepared = if wanted { self.may_prepare_segment(starved, bytes) } else { Ok(false) };
+        let wanted = need != Need::Ahead || lacks_spare;
+        let prepared = if wanted { self.may_prepare_segment(need, bytes) } else { Ok(false) };
         match prepared.and_then(|has_space| has_space.then(|| self.prepare_segment(bytes)).transpose()) {
             Ok(Some(file)) => {
                 self.note_low_space();
@@ -79,6 +91,7 @@ impl Shared {
                 if low && let Err(error) = self.limit_writes() {
                     tracing::warn!(%error, "cannot determine the free space of the disk");
                 }
+                return true;
             }
             // A spare exists, or the space is kept for when nothing can continue without
             // one.
@@ -92,8 +105,9 @@ impl Shared {
                     self.report_space();
                 }
             }
-            Err(error) => self.no_spare(&error),
+            Err(error) => self.no_spare(&error, need),
         }
+        false
     }
 
     /// Adds a segment that can be written to from now on.
@@ -154,7 +168,8 @@ impl Shared {
         }
     }
 
-    pub(in crate::journal) fn no_spare(self: &Arc<Self>, error: &io::Error) {
+    /// Records that no segment was prepared for `need`.
+    pub(in crate::journal) fn no_spare(self: &Arc<Self>, error: &io::Error, need: Need) {
         point!("no-space");
         let reason: Arc<str> = error.to_string().into();
         let mut state = self.lock();
@@ -163,7 +178,10 @@ impl Shared {
             tracing::error!(%error, "no journal segment can be prepared");
         }
         state.no_space = Some(reason.clone());
-        state.step(Event::NoSpare { reason });
+        // Writes that began to wait during the attempt get one of their own.
+        if need == Need::Promised || !state.committer.is_blocked() {
+            state.step(Event::NoSpare { reason });
+        }
         drop(state);
         self.drive();
     }
@@ -176,7 +194,7 @@ impl Shared {
         }
         state.preparing = true;
         drop(state);
-        self.submit_task(Self::prepare_spare, |shared, error| shared.no_spare(&error));
+        self.submit_preparation();
     }
 
     /// Adds sealed segments to the index, oldest first. One that fails stays first: it is

@@ -174,7 +174,7 @@ impl Committer {
                 self.spares.push_back((segment, bytes));
             }
             Event::NoSpare { reason } => {
-                if self.is_starved() && self.must_write() {
+                if self.is_blocked() {
                     return self.stop(format!("no segment can be prepared: {reason}").into(), commands);
                 }
                 // A mark alone can wait until it is wanted again.
@@ -281,6 +281,11 @@ impl Committer {
     pub(in crate::journal) fn is_starved(&self) -> bool {
         let mark = self.is_unmarked() && self.mark_wanted;
         self.phase == Phase::Idle && self.next_spare().is_none() && (self.must_write() || mark) && !self.fits()
+    }
+
+    /// Returns whether accepted frames wait for a segment. The committer stops if it gets none.
+    pub(in crate::journal) fn is_blocked(&self) -> bool {
+        self.is_starved() && self.must_write()
     }
 
     /// Length of the shortest segment that holds what is written next, bytes.

@@ -52,7 +52,7 @@ impl Shared {
             } else if self.wants_spare(&state) {
                 state.preparing = true;
                 drop(state);
-                self.submit_task(Self::prepare_spare, |shared, error| shared.no_spare(&error));
+                self.submit_preparation();
                 state = self.lock();
             } else {
                 break;

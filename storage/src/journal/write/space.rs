@@ -4,7 +4,8 @@
 //! program. The journal stops growing before that: below the low-space mark no segment is
 //! prepared ahead, and appends are refused. Accepted writes and garbage collection continue
 //! in the prepared segments. They may use three quarters of the space below the mark, a
-//! segment at a time, if nothing can continue without it.
+//! segment at a time, if nothing can continue without it. Only writes that were accepted
+//! before the space vanished may use the last quarter: without it, the journal would stop.
 //!
 //! Records from leaders on other nodes have to leave the room that garbage collection needs.
 //! Otherwise no trim could free any space.
@@ -35,6 +36,17 @@ pub enum Urgency {
     CanWait,
     /// No trim can follow without them. They have to leave only the room for small writes.
     BlocksTrims,
+}
+
+/// How much a further segment is needed. That decides which space it may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::journal) enum Need {
+    /// For later writes: only space above the mark.
+    Ahead,
+    /// For a mark or for garbage collection: three quarters of the reserve.
+    Now,
+    /// For writes that were accepted: any space.
+    Promised,
 }
 
 /// Disk space of a journal.
@@ -141,9 +153,8 @@ impl Shared {
         self.config.low_space_bytes.saturating_add(self.config.segment_bytes)
     }
 
-    /// Returns whether a segment of `bytes` may be prepared. It may use the reserve only
-    /// if nothing can continue without it.
-    pub(in crate::journal) fn may_prepare_segment(&self, starved: bool, bytes: u64) -> io::Result<bool> {
+    /// Returns whether a segment of `bytes` may be prepared.
+    pub(in crate::journal) fn may_prepare_segment(&self, need: Need, bytes: u64) -> io::Result<bool> {
         // The part of a segment beyond the usual size does not count as free.
         let more = bytes.saturating_sub(self.config.segment_bytes);
         let (free, bound) = (self.disk.free_bytes()?.saturating_sub(more), self.space_bound());
@@ -155,12 +166,14 @@ impl Shared {
         if self.lock().low_space.replace(low).is_none() {
             report_low_space(low);
         }
-        self.check_reserve(free)?;
-        if starved {
+        if need != Need::Promised || free < self.config.segment_bytes {
+            self.check_reserve(free)?;
+        }
+        if need != Need::Ahead {
             point!("reserve-used");
             tracing::warn!(free, bound, "a journal segment uses space that low_space_bytes reserves");
         }
-        Ok(starved)
+        Ok(need != Need::Ahead)
     }
 
     /// Checks that a segment could be prepared from the reserve.
