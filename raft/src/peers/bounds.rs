@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use openraft::{EntryPayload, RaftTypeConfig};
+
+use crate::types::TypeConfig;
+
 /// Largest part of a request or reply that travels in one message, in bytes.
 pub(crate) const PIECE_BYTES: usize = 256 << 10;
 
@@ -34,6 +38,14 @@ pub(crate) const MAX_LANES: usize = 16_384;
 pub(crate) const MAX_APPENDS_IN_FLIGHT: usize = 64;
 /// Largest total size of these appends, in bytes. A single larger append is sent by itself.
 pub(crate) const MAX_APPEND_BYTES_IN_FLIGHT: usize = 8 << 20;
+
+/// Size of an entry for [`MAX_APPEND_BYTES_IN_FLIGHT`], in bytes.
+pub(crate) fn payload_bytes(entry: &<TypeConfig as RaftTypeConfig>::Entry) -> usize {
+    match &entry.payload {
+        EntryPayload::Normal(command) => command.length(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    }
+}
 
 /// Largest number of pieces that are passed to a connection at once.
 pub(crate) const MAX_BUNDLE_PIECES: usize = 1024;

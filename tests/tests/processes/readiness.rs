@@ -126,8 +126,8 @@ async fn node_whose_new_disk_is_too_small_is_not_up_and_names_the_log() {
         not_tested("no file system can be mounted here (that takes root and /dev/fuse)");
         return;
     }
-    // The reserve has to exceed the entries that a leader has in flight.
-    let shape = Cluster::of(3).with_http().setting("storage.low_space_bytes", 20 << 20);
+    // The reserve is smaller than the entries that a leader sends ahead.
+    let shape = Cluster::of(3).with_http().setting("storage.low_space_bytes", 4 << 20);
     let cluster = shape.setting("journal.segment_bytes", 2 << 20).start().await;
     cluster.create("large").await;
     let lines = format!("{}\n", "x".repeat(9_999)).repeat(2_400);

@@ -292,15 +292,15 @@ impl AppendQueue {
         }
     }
 
-    /// Removes the batches for the next entry from the queue. Returns none if no caller waits any
-    /// more.
-    fn take(&self) -> Vec<QueuedAppend> {
+    /// Removes the batches for the next entry from the queue: at most `most_bytes`, or one. Returns
+    /// none if no caller waits any more.
+    fn take(&self, most_bytes: u64) -> Vec<QueuedAppend> {
         let mut queue = self.lock();
         let mut bytes = 0;
         let mut taken = Vec::with_capacity(queue.waiting.len().min(USUAL_BATCHES));
         while let Some(next) = queue.waiting.front() {
             let size = next.bytes();
-            if !taken.is_empty() && bytes + size > self.options.entry_bytes {
+            if !taken.is_empty() && bytes + size > most_bytes.min(self.options.entry_bytes) {
                 break;
             }
             let waiting = queue.pop();
@@ -356,22 +356,24 @@ pub(super) async fn propose(
 ) {
     let AppendQueue { options, .. } = &*queue;
     let mut in_flight = FuturesUnordered::new();
+    let (window, mut bytes_in_flight) = (journal.window_bytes(), 0);
     let mut stopped = std::pin::pin!(group.stopped());
     let mut patience = clock.sleep(options.patience);
     // Time from which on an entry may be proposed for commands alone.
     let mut turn = clock.monotonic();
     loop {
         queue.in_flight.store(in_flight.len(), Ordering::Relaxed);
-        let full = in_flight.len() >= options.entries_in_flight;
+        let full = in_flight.len() >= options.entries_in_flight || bytes_in_flight >= window;
         tokio::select! {
             biased;
-            Some(()) = in_flight.next() => {}
+            Some(bytes) = in_flight.next() => bytes_in_flight -= bytes,
             reason = &mut stopped => {
                 queue.close(reason);
                 break;
             }
             round = queue.next_round(&*clock, turn), if !full => {
-                let taken = queue.take();
+                let taken = queue.take(window);
+                let bytes: u64 = taken.iter().map(QueuedAppend::bytes).sum();
                 let asked = || taken.iter().filter_map(|waiting| Some((waiting.trace?, waiting.since)));
                 let traced = traces.as_ref().and_then(|traces| traces.proposed(asked()));
                 let conditions = conditions_of(&taken);
@@ -400,14 +402,18 @@ pub(super) async fn propose(
                 let append = stored::AppendBatches { batches, conditions, commands, cursor_expiry_ms: expiry };
                 let trace = traced.as_ref().map(Proposal::carried).unwrap_or_default();
                 match group.submit(encoder.at(stamp, Command::Append(append), trace)).await {
-                    Ok(reply) => in_flight.push(async move {
-                        let reply = reply.await;
-                        drop(round);
-                        if let Some(traced) = traced {
-                            traced.answered(reply.as_ref().err().map(ToString::to_string));
-                        }
-                        answer(answers, command_answers, reply);
-                    }),
+                    Ok(reply) => {
+                        bytes_in_flight += bytes;
+                        in_flight.push(async move {
+                            let reply = reply.await;
+                            drop(round);
+                            if let Some(traced) = traced {
+                                traced.answered(reply.as_ref().err().map(ToString::to_string));
+                            }
+                            answer(answers, command_answers, reply);
+                            bytes
+                        });
+                    }
                     Err(error) => answer(answers, command_answers, Err(error)),
                 }
             }

@@ -27,7 +27,7 @@ fn push(queue: &AppendQueue, bytes: usize) -> Outcome {
 
 /// The sizes of the batches in the next entry.
 fn take(queue: &AppendQueue) -> Vec<usize> {
-    queue.take().iter().map(|waiting| waiting.batch.len()).collect()
+    queue.take(u64::MAX).iter().map(|waiting| waiting.batch.len()).collect()
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn conditions_stay_with_their_batch_and_take_no_space_if_absent() {
     let _outcomes = [push(&queue, 1), queue.try_push(batch(2), conditions, None, NOW).unwrap(), push(&queue, 3)];
     let expected =
         stored::AppendConditions { ordinal: 1, writer_epoch: Some(3), expected_end: Some(7), cursors: Vec::new() };
-    assert_eq!(conditions_of(&queue.take()), [expected]);
+    assert_eq!(conditions_of(&queue.take(u64::MAX)), [expected]);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Serves the streams that peers open to this node: requests arrive, and local replicas answer.
 
+mod appends;
 pub(super) mod load;
 pub(super) mod registry;
 pub(crate) mod session;

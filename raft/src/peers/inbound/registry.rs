@@ -13,8 +13,7 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use openraft::ChangeMembers;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use quipu_protocol::environment::{BoxFuture, Clock};
 use quipu_protocol::peer::{Heartbeat, Refusal, Retained, Sleep, refusal as refused};
@@ -22,12 +21,12 @@ use quipu_protocol::{LogId, ReplicaId, Term};
 use quipu_storage::journal::{LowSpace, ReplicaKey};
 use tokio::sync::watch;
 
+use super::appends;
 use crate::group::{ElectionState, Group, GroupStatus, MembershipChange};
 use crate::machine::Machine;
 use crate::peers::bounds::UNKNOWN_GROUP_WAIT;
 use crate::peers::framing::convert::RaftSnapshot;
 use crate::peers::{POISONED, refusal};
-use crate::runtime::scope;
 use crate::types::{Member, TypeConfig, Vote};
 
 /// Interface of a local replica for its peers, whatever its state machine.
@@ -83,31 +82,6 @@ fn refused_as_malformed<T: Send + 'static>(why: String) -> ReplyFuture<T> {
     Box::pin(std::future::ready(Err(why)))
 }
 
-/// Handles appends on a nearly full disk. They do not overlap, so that each one finds the space that
-/// the others have left. Ends once the disk has enough space for a pipeline again.
-fn append_while_space_lasts<M: Machine>(
-    group: &Group<M>,
-    requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
-) -> BoxStream<'static, Result<AppendEntriesResponse<TypeConfig>, String>> {
-    let (raft, gate) = (group.raft().clone(), Arc::clone(group.space_gate()));
-    let environment = group.environment().clone();
-    let answers = futures_util::stream::unfold(Some(requests), move |requests| {
-        let (raft, gate) = (raft.clone(), Arc::clone(&gate));
-        scope(&environment, async move {
-            let mut requests = requests?;
-            let request = requests.next().await?;
-            let answer = match gate.check::<M>(&request) {
-                Ok(()) => raft.append_entries(request).await.map_err(|error| error.to_string()),
-                Err(why) => Err(why),
-            };
-            let goes_on =
-                answer.as_ref().is_ok_and(AppendEntriesResponse::is_success) && gate.journal().low_space().is_some();
-            Some((answer, goes_on.then_some(requests)))
-        })
-    });
-    answers.boxed()
-}
-
 impl<M: Machine> Endpoint for Group<M> {
     fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> ReplyFuture<AppendEntriesResponse<TypeConfig>> {
         if let Err(why) = self.admission().check_append(&request) {
@@ -124,7 +98,7 @@ impl<M: Machine> Endpoint for Group<M> {
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
     ) -> BoxStream<'static, Result<AppendEntriesResponse<TypeConfig>, String>> {
-        let (raft, admission) = (self.raft().clone(), self.admission().clone());
+        let admission = self.admission().clone();
         // The stream ends here, and the sender begins another session.
         let requests = requests.take_while(move |request| {
             let admitted = admission.check_append(request);
@@ -133,19 +107,7 @@ impl<M: Machine> Endpoint for Group<M> {
             }
             std::future::ready(admitted.is_ok())
         });
-        if self.low_space().is_some() {
-            return append_while_space_lasts(self, requests.boxed());
-        }
-        let journal = self.space_gate().journal().clone();
-        let requests = requests.take_while(move |_| std::future::ready(journal.low_space().is_none()));
-        let answers = self.scope(async move { raft.stream_append(requests).boxed() });
-        let answer = |answer| match answer {
-            Ok(Ok(_)) => Ok(AppendEntriesResponse::Success),
-            Ok(Err(StreamAppendError::Conflict(_))) => Ok(AppendEntriesResponse::Conflict),
-            Ok(Err(StreamAppendError::HigherVote(vote))) => Ok(AppendEntriesResponse::HigherVote(vote)),
-            Err(fatal) => Err(openraft::errors::Fatal::to_string(&fatal)),
-        };
-        futures_util::stream::once(answers).flatten().map(answer).boxed()
+        appends::handle(self, requests.boxed())
     }
 
     fn vote(&self, request: VoteRequest<TypeConfig>) -> ReplyFuture<VoteResponse<TypeConfig>> {

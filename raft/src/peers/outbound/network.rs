@@ -17,7 +17,6 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{EntryPayload, RaftTypeConfig};
 use prost::Message;
 use quipu_protocol::peer::{self, Reply, Request, reply, request};
 use quipu_protocol::{LogId, NodeId, ReplicaId};
@@ -26,7 +25,9 @@ use super::commit_notices::{Combined, CommitNotices};
 use super::link::CallError;
 use super::matched::{AppendReply, Contradiction, Matched};
 use crate::peers::Peers;
-use crate::peers::bounds::{FIRST_BACKOFF, MAX_APPEND_BYTES_IN_FLIGHT, MAX_APPENDS_IN_FLIGHT, MAX_BACKOFF};
+use crate::peers::bounds::{
+    FIRST_BACKOFF, MAX_APPEND_BYTES_IN_FLIGHT, MAX_APPENDS_IN_FLIGHT, MAX_BACKOFF, payload_bytes,
+};
 use crate::peers::framing::StreamKind;
 use crate::peers::framing::chunks::Chunks;
 use crate::peers::framing::convert::{self, RaftSnapshot};
@@ -458,12 +459,5 @@ async fn next_of<S: Stream + Unpin>(input: &mut Option<S>) -> Option<S::Item> {
     match input {
         Some(input) => input.next().await,
         None => None,
-    }
-}
-
-fn payload_bytes(entry: &<TypeConfig as RaftTypeConfig>::Entry) -> usize {
-    match &entry.payload {
-        EntryPayload::Normal(command) => command.length(),
-        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     }
 }
