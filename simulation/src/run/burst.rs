@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quipu_protocol::LogId;
+use quipu_raft::Role;
 
 use super::judge::{JudgeResult, JudgeTask};
 use super::{Run, STAYING_TIMEOUTS};
@@ -32,12 +33,24 @@ impl Run<'_> {
             Some(_) => {}
             None => return self.violated("a-burst-is-served", format!("{plan:?} not within {BURST_LIMIT:?}")),
         }
+        if !plan.by_member {
+            self.restart_beside_awake_logs();
+        }
         if !self.comes_to_rest() {
             self.violated("idle-logs-sleep", format!("not within {REST_LIMIT:?} after {plan:?}"));
         }
         let now = self.always.leaders().remove(&LogId::CATALOG);
         if now != catalog_leader {
             self.violated("a-leader-stays", format!("{catalog_leader:?} led the catalog, and after {plan:?} {now:?}"));
+        }
+    }
+
+    /// Restarts a follower of the catalog. The leaders of all awake logs then wake its replicas at once.
+    fn restart_beside_awake_logs(&mut self) {
+        let catalog = self.always.groups().find(|(group, _)| *group == LogId::CATALOG);
+        let follower = catalog.and_then(|(_, replicas)| replicas.values().find(|it| it.status.role != Role::Leader));
+        if let Some(node) = follower.map(|replica| replica.node) {
+            self.restart(node);
         }
     }
 

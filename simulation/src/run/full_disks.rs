@@ -70,6 +70,7 @@ impl Run<'_> {
         if self.has_full_disk() {
             self.recorder.mark(self.now(), "disks-filled");
         }
+        self.does(Task::Upload)?;
         plan.restarts.iter().filter(|node| **node <= nodes).for_each(|node| self.restart(*node));
         self.does(Task::Free(plan.remedy))?;
         if plan.remedy == Remedy::Delete {

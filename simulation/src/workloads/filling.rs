@@ -13,9 +13,11 @@ pub(crate) const FILLING: &str = "filling";
 pub(crate) const BYSTANDER: &str = "bystander";
 /// Size of a record, in bytes.
 const RECORD_BYTES: usize = 50_000;
-/// Number of appends that are in flight together: a tenth of a segment. A full follower that has to
-/// accept them takes their space from the room for garbage collection, which allows for a quarter.
-const IN_FLIGHT: u64 = 4;
+/// Number of appends that are in flight together: more than a full follower can accept without its
+/// room for garbage collection.
+const IN_FLIGHT: u64 = 16;
+/// Maximum size of a batch, in bytes.
+const BATCH_BYTES: usize = 2 * RECORD_BYTES;
 /// Time after which a failed task is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -26,6 +28,8 @@ pub(crate) enum Task {
     Create(u32),
     /// Append about so many bytes to a log. Stop at the first failure.
     Fill(&'static str, u64),
+    /// Try once to store a checkpoint of the bystander.
+    Upload,
     /// Free the space of the filling log.
     Free(Remedy),
     /// Append to a log until it accepts a record.
@@ -45,7 +49,11 @@ pub(crate) async fn execute(context: &Context, task: Task) {
 
 async fn attempt(context: &Context, task: Task) -> Option<()> {
     let (client, filling) = (&context.client, name(FILLING));
-    let config = ProducerConfig { delivery_timeout: Duration::from_secs(5), ..ProducerConfig::default() };
+    let config = ProducerConfig {
+        batch_bytes: BATCH_BYTES,
+        delivery_timeout: Duration::from_secs(5),
+        ..ProducerConfig::default()
+    };
     let producer = |log| client.producer(&name(log), config.clone()).expect("a good configuration");
     match task {
         Task::Create(replicas) => {
@@ -65,6 +73,7 @@ async fn attempt(context: &Context, task: Task) -> Option<()> {
                 }
             }
         }
+        Task::Upload => drop(client.checkpoints(&name(BYSTANDER)).put(Offset::new(0), &[0xC5; RECORD_BYTES]).await),
         Task::Free(Remedy::Trim(kept_percent)) => {
             let end = client.offsets(&filling, Consistency::Linearizable).await.ok()?.end().get();
             client.trim(&filling, Offset::new(end - end * kept_percent / 100)).await.ok()?;
