@@ -96,9 +96,9 @@ pub enum Fatal {
         /// The reason.
         reason: String,
     },
-    /// The data directory is an old copy of itself, or another one has replaced it. It is left
+    /// The data directory is an old copy of itself, or another one has replaced it. Its data is left
     /// unchanged.
-    #[error("{reason}. Nothing in the data directory was changed or removed")]
+    #[error("{reason}. No data in the directory was changed or removed")]
     OldDisk {
         /// The node that noticed.
         by: NodeId,

@@ -55,6 +55,7 @@ impl Inner {
     }
 
     async fn run(self: &Arc<Self>) -> Result<(), Fatal> {
+        bootstrap::check_not_refused(self)?;
         bootstrap::find_cluster(self).await?;
         bootstrap::check_peer_clusters(self).await?;
         self.check_disk().await?;
@@ -94,14 +95,14 @@ impl Inner {
         let refused = self.peers.disk_refused();
         if let Some((by, reason)) = refused.now_or_never() {
             quipu_protocol::point!("old-disk-refused");
-            return Err(Fatal::OldDisk { by, reason });
+            return Err(bootstrap::keep_refusal(self, by, reason));
         }
         let node = Arc::clone(self);
         self.spawn("silent-peers", async move { bootstrap::ask_silent_peers(&node, silent).await });
         let node = Arc::clone(self);
         self.spawn("disk-refused", async move {
             let (by, reason) = node.peers.disk_refused().await;
-            node.fail(Fatal::OldDisk { by, reason });
+            node.fail(bootstrap::keep_refusal(&node, by, reason));
         });
         Ok(())
     }

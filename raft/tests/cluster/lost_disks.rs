@@ -554,3 +554,17 @@ async fn wiped_node_waits_for_the_cluster_it_cannot_reach() {
         })
         .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refused_disk_stays_refused_however_often_it_starts_and_without_its_witness() {
+    let mut cluster = Cluster::founded(3).await;
+    restore_from_a_snapshot(&mut cluster).await;
+    for start in 0..20 {
+        if start == 19 {
+            cluster.kill(1);
+        }
+        cluster.start(2).await;
+        ends_as_an_old_disk(&cluster, 2).await;
+        cluster.kill(2);
+    }
+}

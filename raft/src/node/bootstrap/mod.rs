@@ -35,7 +35,9 @@ use crate::node::{Fatal, Inner};
 
 use cluster_check::MERGE;
 pub(crate) use cluster_check::{check_caller, check_peer_clusters, wait_for_peer};
-pub(crate) use old_disk::{ask_peers, ask_silent_peers, find_original};
+pub(crate) use old_disk::{
+    ask_peers, ask_silent_peers, check_not_refused, find_original, forget_refusal, keep_refusal,
+};
 
 /// Pause before the peers are asked again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);

@@ -9,13 +9,21 @@
 //! The journal cannot detect this, because an old copy is complete. But the peers have recorded
 //! its last commit (`peers/disk_history`). Their answers set
 //! [`Peers::disk_refused`](crate::peers::Peers), as later refusals do.
+//!
+//! A refusal is kept in the directory. The evidence is in the node's last starts, so a supervisor
+//! that repeats the start would otherwise erase it.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::time::Duration;
 
 use quipu_protocol::NodeId;
+use quipu_storage::disk::{read_whole_file, write_whole_file};
 
-use crate::node::Inner;
+use crate::node::{Fatal, Inner};
+
+/// File with the reason for which a peer has refused the directory.
+const REFUSAL_FILE: &str = "REFUSED";
 
 /// Longest time for which a start waits for the answers of peers.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -24,6 +32,31 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 /// See [`FIRST_PAUSE`].
 const MAX_PAUSE: Duration = Duration::from_secs(30);
+
+/// Makes a peer's refusal of this disk permanent. Returns it.
+pub(crate) fn keep_refusal(node: &Inner, by: NodeId, reason: String) -> Fatal {
+    if let Err(error) = write_whole_file(&*node.disk, REFUSAL_FILE, format!("{reason}\n").as_bytes()) {
+        tracing::warn!(%error, "cannot record that this data directory is refused");
+    }
+    Fatal::OldDisk { by, reason }
+}
+
+/// Fails if a peer has refused this disk at an earlier start.
+pub(crate) fn check_not_refused(node: &Inner) -> Result<(), Fatal> {
+    let read = read_whole_file(&*node.disk, REFUSAL_FILE);
+    let Some(content) = read.map_err(|error| Fatal::Storage { reason: error.to_string() })? else { return Ok(()) };
+    let text = String::from_utf8_lossy(&content);
+    let reason = format!("a peer has refused this data directory before: {}", text.trim_end_matches(['\0', '\n']));
+    Err(Fatal::OldDisk { by: node.config.node, reason })
+}
+
+/// Removes the refusal from a directory that has left its cluster.
+pub(crate) fn forget_refusal(node: &Inner) -> io::Result<()> {
+    match node.disk.remove(REFUSAL_FILE) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| node.disk.sync_directory("")),
+    }
+}
 
 /// Asks every peer once. Returns those that did not answer.
 pub(crate) async fn ask_peers(node: &Inner) -> Vec<NodeId> {

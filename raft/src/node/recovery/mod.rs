@@ -46,7 +46,7 @@ use quipu_storage::journal::{EntryId, ReplicaKey, Vote};
 use quipu_storage::{Disk, Kv, KvError, identity};
 
 use super::replica_start::prepare_start;
-use super::{Inner, NodeConfig, NodeStartError};
+use super::{Inner, NodeConfig, NodeStartError, bootstrap};
 use crate::catalog::{Catalog, GroupKind, Origin};
 use crate::coordinator::GroupCoordinator;
 use crate::entry::Membership;
@@ -141,9 +141,7 @@ pub async fn recover(
     mode: RecoveryMode,
 ) -> Result<Recovered, RecoveryError> {
     let identity = identity::read(&*disk).map_err(NodeStartError::from)?;
-    if identity.is_none_or(|identity| identity.cluster_id == 0) {
-        return Err(RecoveryError::NoCluster);
-    }
+    let identity = identity.filter(|identity| identity.cluster_id != 0).ok_or(RecoveryError::NoCluster)?;
     let node = Inner::open(config, environment, disk, kv)?;
     let running = if mode == RecoveryMode::DryRun { None } else { node.running_peer().await };
     let recovered = match running {
@@ -151,6 +149,10 @@ pub async fn recover(
         None => node.recover(mode).await,
     };
     node.shutdown().await;
+    if mode == RecoveryMode::DryRun {
+        // No peer knows of this start. Counted, it would displace those by which peers recognize an old copy.
+        identity::write(&*node.disk, &identity).map_err(NodeStartError::from)?;
+    }
     recovered
 }
 
@@ -215,6 +217,7 @@ impl Inner {
         self.recover_coordinators(&catalog, &origin).await?;
         self.bootstrap_unused(&catalog).await?;
         self.recover_logs(&catalog, &origin, &logs).await?;
+        bootstrap::forget_refusal(self)?;
         self.remember_cluster(|identity| identity.is_recovering = false).map_err(io::Error::other)?;
         Ok(Recovered { from, cluster: Some(cluster), logs })
     }
