@@ -135,6 +135,13 @@ impl Finished {
         self
     }
 
+    /// Asserts that standard output contains `part`.
+    #[track_caller]
+    pub fn shows(self, part: &str) -> Self {
+        assert!(self.text().contains(part), "{part:?} is missing in {self}");
+        self
+    }
+
     /// Exit code. `None` if a signal ended the process.
     pub fn code(&self) -> Option<i32> {
         self.code

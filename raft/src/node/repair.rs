@@ -17,6 +17,7 @@
 //! - The catalog's replica is repaired before it starts. While it runs, it purges damaged
 //!   entries, because it may purge everything that it has applied.
 
+use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -180,7 +181,9 @@ impl Inner {
         self.stop_damaged(key, damage).await?;
         let peers = self.view(|catalog| {
             let log = catalog.logs().get(&key.group)?;
-            Some(log.wanted.iter().map(|place| place.node).collect::<Vec<NodeId>>())
+            // A node that has not joined since a recovery has no entries, and may wait for this replica.
+            let has_disk = |node: &NodeId| !catalog.nodes().get(node).is_some_and(catalog::CatalogNode::lacks_disk);
+            Some(log.wanted.iter().map(|place| place.node).filter(has_disk).collect::<Vec<NodeId>>())
         });
         let peers =
             peers.flatten().unwrap_or_default().into_iter().filter(|node| !self.is_me(*node)).collect::<Vec<_>>();
@@ -246,6 +249,15 @@ impl Inner {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(RepairFailure::Temporary(error.to_string())),
             Err(_) => Err(dropped()),
+        }
+    }
+
+    /// Reads all entries of a replica, and returns true if one is damaged.
+    pub(super) async fn has_corrupt_entries(&self, key: ReplicaKey) -> io::Result<bool> {
+        match self.survey(key).await {
+            Ok(corrupt_ranges) => Ok(!corrupt_ranges.is_empty()),
+            Err(RepairFailure::Permanent(_)) => Ok(true),
+            Err(RepairFailure::Temporary(why)) => Err(io::Error::other(why)),
         }
     }
 

@@ -61,6 +61,9 @@ pub(crate) async fn run(arguments: RecoverArguments) -> Result<(), Failure> {
     let Some(directory) = config.data_directory() else {
         return Err(refused(ConfigError::Missing { key: "data_dir", flag: "--data-dir" }));
     };
+    if !directory.is_dir() {
+        return Err(Failure::Refused(format!("the data directory {} does not exist", directory.display())));
+    }
     let outside = system::environment(directory).map_err(|error| Failure::Refused(with_causes(&error)))?;
     let recovery =
         quipu_server::recover(&config, outside, mode).map_err(|error| Failure::Refused(error.to_string()))?;

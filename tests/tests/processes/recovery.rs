@@ -326,3 +326,50 @@ async fn backup_without_the_chunks_of_a_checkpoint_is_incomplete() {
     fs::remove_dir_all(node.data_directory().join("chunks")).expect("they can be removed");
     recover_with(node, &["--accept-data-loss"]).await.exits_with(1).mentions("checkpoint incomplete");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_with_a_damaged_record_is_incomplete_and_keeps_no_node_out() {
+    let cluster =
+        Cluster::of(3).setting("journal.segment_bytes", 2 << 20).setting("log.max_batch_bytes", 1 << 20).start().await;
+    let node = cluster.node(1);
+    create_orders(&cluster).await;
+    append(&cluster, "a record that rots\n").await;
+    append(&cluster, "b\n").await;
+    cluster.create("filler").await;
+    cluster.quipu(["append", "filler"]).input(format!("{}\n", "x".repeat(999)).repeat(7_000)).succeeds().await;
+    cluster.each_replica_reads("filler").await;
+    node.terminates().await;
+    cluster.kill_all();
+    let flip = |entry: fs::DirEntry| {
+        let mut content = fs::read(entry.path()).ok()?;
+        let at = content.windows(9).position(|bytes| bytes == b"that rots")?;
+        content[at] ^= 1;
+        fs::write(entry.path(), content).ok()
+    };
+    assert!(
+        fs::read_dir(node.data_directory().join("journal")).expect("it exists").flatten().filter_map(flip).count() > 0
+    );
+
+    let identity = || fs::read(node.data_directory().join("IDENTITY")).expect("it exists");
+    let before = identity();
+    recover_with(node, &["--dry-run"]).await.exits_with(0).shows("damaged");
+    assert!(identity() == before, "the dry run counts as a start");
+    recover_with(node, &["--accept-data-loss"]).await.exits_with(1).mentions("damaged");
+    let _ = recover_with(node, &["--accept-data-loss", "--accept-incomplete"]).await.exits_with(0);
+    for other in [2, 3] {
+        cluster.node(other).erase_data();
+    }
+    cluster.start_all().await;
+    // The cluster's own client is bound to the former id.
+    eventually("every node has the intact log", async || {
+        for node in cluster.nodes() {
+            let read = at(node, ["read", "filler", "--replica", &node.id().to_string(), "--timeout", "2"]).run().await;
+            let lines = read.text().lines().count();
+            if lines != 7_000 {
+                return Err(format!("node {} has {lines} records", node.id()));
+            }
+        }
+        Ok(())
+    })
+    .await;
+}

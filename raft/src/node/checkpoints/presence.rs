@@ -1,5 +1,6 @@
 //! Checks that the chunks of checkpoints are on this node's disk, without the help of peers.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use quipu_protocol::chunk_list::{ChunkList, ChunkRef, Level};
@@ -10,7 +11,7 @@ use super::Chunks;
 use crate::log::Checkpoints;
 
 impl Chunks {
-    /// Returns true if every chunk of the checkpoints in `state` has a file. Reads only the lists.
+    /// Returns true if every chunk of the checkpoints in `state` is intact. Reads all of them.
     pub(in crate::node) async fn has_all_of(&self, log: LogId, state: &Checkpoints) -> io::Result<bool> {
         let kept = state.kept().to_vec();
         if kept.is_empty() {
@@ -21,7 +22,7 @@ impl Chunks {
 }
 
 fn has_all(store: &mut ChunkStore, log: LogId, checkpoints: &[Checkpoint]) -> io::Result<bool> {
-    let stored = store.list(log)?;
+    let mut chunks = BTreeSet::new();
     let mut entries = |list: ChunkRef, level| -> io::Result<Option<Vec<ChunkRef>>> {
         let chunk = store.read(log, list.hash)?;
         Ok(chunk.and_then(|chunk| ChunkList::decode(&chunk, level, list.bytes).ok()).map(|list| list.entries))
@@ -30,10 +31,13 @@ fn has_all(store: &mut ChunkStore, log: LogId, checkpoints: &[Checkpoint]) -> io
         let root = ChunkRef { hash: checkpoint.root, bytes: checkpoint.bytes };
         let Some(lists) = entries(root, Level::Root)? else { return Ok(false) };
         for list in lists {
-            let is_stored = |chunk: &ChunkRef| stored.binary_search(&chunk.hash).is_ok();
-            if !entries(list, Level::List)?.is_some_and(|chunks| chunks.iter().all(is_stored)) {
-                return Ok(false);
-            }
+            let Some(listed) = entries(list, Level::List)? else { return Ok(false) };
+            chunks.extend(listed.iter().map(|chunk| chunk.hash));
+        }
+    }
+    for hash in chunks {
+        if store.read(log, hash)?.is_none() {
+            return Ok(false);
         }
     }
     Ok(true)

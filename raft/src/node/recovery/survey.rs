@@ -1,4 +1,4 @@
-//! Finds out how much of each log a data directory has. Writes nothing.
+//! Finds out how much of each log a data directory has. Reads every entry and every chunk.
 //!
 //! A directory cannot know the entries that it missed while its node was down or cut off. Only a
 //! comparison with other directories shows them.
@@ -78,7 +78,7 @@ impl Inner {
         };
         let Some(replica) = log.replica_on(self.config.node) else { return Ok(copy(Completeness::NoReplica, None)) };
         let key = ReplicaKey { group: id, replica };
-        if self.journal.damage(key).is_some() {
+        if self.journal.damage(key).is_some() || (self.is_intact(key) && self.has_corrupt_entries(key).await?) {
             return Ok(copy(Completeness::Damaged, None));
         }
         if !self.is_intact(key) {
