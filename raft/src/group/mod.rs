@@ -27,6 +27,7 @@ mod staleness;
 mod status;
 mod succession;
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -89,6 +90,8 @@ struct Inner<M: Machine> {
     /// Notified after each heartbeat that reports the progress of a leader.
     heartbeats: Notify,
     missed_beats: pacing::MissedBeats,
+    /// Highest commit index in the heartbeats of leaders.
+    reported_commit: AtomicU64,
     beats_until_election: u64,
     /// Kept, because each heartbeat reads them.
     metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
@@ -168,6 +171,7 @@ impl<M: Machine> Group<M> {
             staleness,
             heartbeats: Notify::new(),
             missed_beats: pacing::MissedBeats::at_start(&options),
+            reported_commit: AtomicU64::new(0),
             beats_until_election: options.beats_until_election(),
             acks,
             leader_wait: Mutex::default(),
@@ -258,6 +262,13 @@ impl<M: Machine> Group<M> {
         Staleness { as_of: reported.as_of.max(led), ..reported }
     }
 
+    /// Highest index that this replica knows to be committed. Unlike [`staleness`](Self::staleness), it
+    /// covers entries without records too.
+    pub(crate) fn known_commit(&self) -> u64 {
+        let own = self.status().committed.map_or(0, |id| id.index.get());
+        self.inner.reported_commit.load(Ordering::Relaxed).max(own)
+    }
+
     /// Waits until the age of the state is known.
     pub(crate) async fn wait_for_age(&self) {
         let (mut applied, mut acks) = (self.applied(), self.inner.acks.changes());
@@ -282,8 +293,9 @@ impl<M: Machine> Group<M> {
         self.inner.staleness.lock().expect(POISONED).stamp(now)
     }
 
-    /// Processes the progress that the leader reports.
-    pub(crate) fn on_heartbeat(&self, heartbeat: Heartbeat) {
+    /// Processes the progress that the leader reports, and its commit index.
+    pub(crate) fn on_heartbeat(&self, heartbeat: Heartbeat, commit: u64) {
+        self.inner.reported_commit.fetch_max(commit, Ordering::Relaxed);
         let reach = self.view(M::reach);
         self.inner.staleness.lock().expect(POISONED).on_heartbeat(heartbeat, reach);
         self.inner.heartbeats.notify_waiters();

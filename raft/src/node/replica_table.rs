@@ -121,6 +121,8 @@ pub(crate) struct Sleeper {
     pub(crate) is_behind: bool,
     /// True if a trim is due, and another replica was given time to propose it.
     pub(crate) is_trim_overdue: bool,
+    /// True once a check has found that its saved state covers all its entries.
+    pub(crate) is_applied: bool,
     /// See [`LogView::record_bytes`]. Known after the first check.
     pub(crate) record_bytes: u64,
     /// Time of the next check.

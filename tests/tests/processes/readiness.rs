@@ -5,6 +5,8 @@ use quipu_sdk::{Consistency, LogConfig, LogName, ProducerConfig, Record, Replica
 use quipu_tests::{Cluster, LossyDisk, Node, eventually, http_get, metric, not_tested};
 use serde_json::Value;
 
+use crate::checkpoints;
+
 const LOGS: usize = 24;
 
 /// Three nodes whose logs sleep soon, and are woken for a resync one at a time.
@@ -118,6 +120,20 @@ async fn restarted_node_is_ready_only_after_it_has_fetched_what_it_missed() {
         };
         assert!(eventually("the replica is described", has).await.durable_index >= missed, "{log} lacks entries");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restarted_node_is_ready_only_with_the_checkpoint_that_it_missed() {
+    let cluster = Cluster::of(3).with_http().start().await;
+    cluster.appends("orders", 10).await;
+    cluster.each_replica_reads("orders").await;
+    let (log, restarted) = (cluster.describe("orders").await.log.id, cluster.node(3).kill());
+    let put = cluster.quipu(["checkpoint", "put", "orders", "--offset", "10"]);
+    put.input(checkpoints::state(1, 20 << 20)).succeeds().await;
+
+    is_ready_in_any_way(&cluster, restarted.start()).await;
+    restarted.kill();
+    assert_eq!(checkpoints::chunks(restarted, log), checkpoints::chunks(cluster.node(1), log));
 }
 
 #[tokio::test(flavor = "multi_thread")]

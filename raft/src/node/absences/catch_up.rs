@@ -3,6 +3,9 @@
 //! It has if its leader has recently confirmed its age, or if the other replicas have no newer
 //! entries. The second way wakes no log. Fetching the entries is the work of
 //! [`sleep`](crate::node::sleep).
+//!
+//! Both ways say little about cursors, fences and checkpoints. So the replica also has to apply the
+//! entries that it knows of at that moment, and to fetch the chunks of its checkpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,6 +15,7 @@ use quipu_protocol::peer::LastEntry;
 use quipu_protocol::{LogId, NodeId};
 use quipu_storage::journal::ReplicaKey;
 
+use crate::group::GroupStatus;
 use crate::node::{Inner, LogState};
 use crate::peers::convert;
 
@@ -21,8 +25,12 @@ const PAGE: usize = 4_096;
 /// Longest wait for an answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Index of the entry that each running replica has to apply.
+type Targets = BTreeMap<LogId, u64>;
+
 /// Checks the returning replicas until the node ends: on average one page for each heartbeat.
 pub(super) async fn run(node: &Inner) {
+    let mut targets = Targets::new();
     loop {
         let is_full = node.journal.low_space().is_some();
         let returning: Vec<LogId> = {
@@ -36,8 +44,9 @@ pub(super) async fn run(node: &Inner) {
             }
             logs.returning.difference(&logs.joining).copied().collect()
         };
+        targets.retain(|group, _| returning.binary_search(group).is_ok());
         for page in returning.chunks(PAGE) {
-            node.check_returning(page).await;
+            node.check_returning(page, &mut targets).await;
         }
         let pages = u32::try_from(returning.len() / PAGE + 1).unwrap_or(u32::MAX);
         node.environment.clock.sleep(node.config.group.heartbeat * pages).await;
@@ -45,7 +54,7 @@ pub(super) async fn run(node: &Inner) {
 }
 
 impl Inner {
-    async fn check_returning(&self, groups: &[LogId]) {
+    async fn check_returning(&self, groups: &[LogId], targets: &mut Targets) {
         let mut questions: BTreeMap<NodeId, Vec<LastEntry>> = BTreeMap::new();
         let mut asked: Vec<(ReplicaKey, Vec<NodeId>)> = Vec::new();
         for group in groups.iter().copied() {
@@ -60,7 +69,7 @@ impl Inner {
                 continue;
             }
             if self.had_majority_within(group, self.config.group.election_max) {
-                self.note_caught_up(key);
+                self.note_caught_up(key, targets, 0);
                 continue;
             }
             let last = LastEntry { group: group.get(), last: self.last_entry(key).map(convert::send_entry_id) };
@@ -76,12 +85,35 @@ impl Inner {
         for (key, others) in asked {
             let answer = |node: &NodeId| newer.get(node).map(|groups| groups.contains(&key.group.get()));
             if has_caught_up(&others.iter().map(answer).collect::<Vec<_>>()) {
-                self.note_caught_up(key);
+                self.note_caught_up(key, targets, self.last_entry(key).map_or(0, |last| last.index.get()));
             }
         }
     }
 
-    fn note_caught_up(&self, key: ReplicaKey) {
+    /// Returns true if the replica has applied its target. A new target is at least `least`.
+    fn has_applied(&self, key: ReplicaKey, targets: &mut Targets, least: u64) -> bool {
+        let mut reaches = |known: u64, status: GroupStatus| {
+            let target = targets.entry(key.group).or_insert(u64::MAX);
+            // An uncommitted entry may have been replaced.
+            *target = known.max(least).min(*target);
+            status.applied.map_or(0, |id| id.index.get()) >= *target
+        };
+        let state = self.logs.state(key);
+        match state {
+            Some(LogState::Running(replica)) => {
+                let has_applied = reaches(replica.group().known_commit(), replica.group().status());
+                self.chunks.follow(&replica);
+                has_applied
+            }
+            Some(LogState::Coordinator(replica)) => reaches(replica.group().known_commit(), replica.group().status()),
+            _ => self.logs.lock().sleeper(key.group).is_some_and(|sleeper| sleeper.is_applied),
+        }
+    }
+
+    fn note_caught_up(&self, key: ReplicaKey, targets: &mut Targets, least: u64) {
+        if !self.has_applied(key, targets, least) || !self.chunks.has_checked_all(key.group) {
+            return;
+        }
         let has_space = self.journal.low_space().is_none();
         let mut logs = self.logs.lock();
         let state = logs.state(key);

@@ -132,6 +132,12 @@ impl Chunks {
         self.schedule().logs.get(&log).is_some_and(|tracked| checkpoints.iter().all(|id| is_checked(tracked, id)))
     }
 
+    /// Same as [`has_checked`](Self::has_checked) for all checkpoints that were [followed](Self::follow).
+    pub(in crate::node) fn has_checked_all(&self, log: LogId) -> bool {
+        let is_checked = |it: &Tracked| it.state.kept().iter().all(|checkpoint| it.checked.contains(&checkpoint.id));
+        self.schedule().logs.get(&log).is_none_or(is_checked)
+    }
+
     pub(super) fn begin_pin(&self, log: LogId, upload: CheckpointId) -> Pinning<'_> {
         Pinning { chunks: self, log, upload }
     }

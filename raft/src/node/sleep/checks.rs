@@ -64,6 +64,8 @@ impl Inner {
         let reports_cursors = self.last_leader(key, &log).is_some_and(|place| place.replica == key.replica)
             && view.as_ref().is_some_and(|view| view.local_cursors(|cursors| cursors.totals().count > 0));
         let (lacks_majority, is_clock_untrusted) = (self.lacks_majority(key.group), self.peers.clock().is_untrusted());
+        let last = self.last_entry(key);
+        let is_applied = last.is_none() || view.as_ref().is_some_and(|view| view.applied() == last);
         let votes = view.is_some_and(|view| view.membership().is_settled_voter(key.replica));
         // The last leader trims. The others follow one by one if it does not.
         let before = self.candidates(key).into_iter().take_while(|place| place.replica != key.replica);
@@ -85,7 +87,7 @@ impl Inner {
         let retry_delay = self.config.group.election_max + RETRY_DELAY_PER_REPLICA * sleeping;
         let Some(sleeper) = logs.sleeper(key.group) else { return };
         let rested_at = sleeper.since.map(|since| since + self.config.group.election_max).unwrap_or_default();
-        sleeper.record_bytes = record_bytes;
+        (sleeper.record_bytes, sleeper.is_applied) = (record_bytes, is_applied);
         let waits_for_space = is_full && sleeper.since.is_some_and(|since| now < since + MIN_SLEEP_WITHOUT_SPACE);
         let should_lead = match work {
             _ if waits_for_space && (sleeper.is_behind || matches!(work, Work::Replicate)) => {

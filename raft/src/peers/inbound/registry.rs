@@ -45,8 +45,8 @@ pub(crate) trait Endpoint: Send + Sync {
     fn transfer(&self, request: TransferLeaderRequest<TypeConfig>) -> ReplyFuture<Option<String>>;
     /// Progress that this replica reports to a follower whose last stamp was `echo`.
     fn heartbeat(&self, echo: u64) -> Option<Heartbeat>;
-    /// Processes the progress that the leader reports.
-    fn on_heartbeat(&self, heartbeat: Heartbeat);
+    /// Processes the progress that the leader reports, and its commit index.
+    fn on_heartbeat(&self, heartbeat: Heartbeat, commit: u64);
     /// Waits until the replica accepts commands, or knows another leader that is not lost.
     fn leader_known(&self) -> BoxFuture<'_, ()>;
     /// The shortage of the replica's disk, if that is nearly full.
@@ -152,8 +152,8 @@ impl<M: Machine> Endpoint for Group<M> {
         Self::heartbeat(self, echo)
     }
 
-    fn on_heartbeat(&self, heartbeat: Heartbeat) {
-        Self::on_heartbeat(self, heartbeat);
+    fn on_heartbeat(&self, heartbeat: Heartbeat, commit: u64) {
+        Self::on_heartbeat(self, heartbeat, commit);
     }
 
     fn leader_known(&self) -> BoxFuture<'_, ()> {

@@ -531,9 +531,11 @@ async fn try_answer(endpoint: &dyn Endpoint, kind: request::Kind) -> Result<repl
     Ok(match kind {
         request::Kind::Append(mut append) => {
             let (heartbeat, retained) = (append.heartbeat, append.retained.take());
+            // The converted request names no entry that this replica lacks.
+            let commit = append.commit.map_or(0, |id| id.index);
             let answer = endpoint.append(convert::receive_append(append).map_err(malformed)?).await.map_err(stopped)?;
             if let Some(heartbeat) = heartbeat {
-                endpoint.on_heartbeat(heartbeat);
+                endpoint.on_heartbeat(heartbeat, commit);
             }
             if let Some(retained) = retained.filter(|_| answer.is_success()) {
                 endpoint.on_retained(retained);
