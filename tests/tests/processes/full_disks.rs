@@ -176,6 +176,18 @@ async fn nodes_start_and_heal_on_disks_that_another_program_has_filled_to_the_la
     keeps(&cluster, "invoices", 0..4).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_whose_hold_has_filled_the_disks_frees_them_with_a_commit() {
+    let Some(shape) = on_disks([SMALL; 3]) else { return };
+    let cluster = shape.start().await;
+    cluster.quipu(["log", "create", "events", "--retention-bytes", "1000000"]).succeeds().await;
+    cluster.quipu(["cursor", "hold", "events", "slow", "--for", "1h"]).succeeds().await;
+    fills(&cluster, "events").await;
+    let end = cluster.describe("events").await.range.end().to_string();
+    cluster.quipu(["cursor", "commit", "events", "slow", &end]).succeeds().await;
+    heals(&cluster, &["events"]).await;
+}
+
 /// Bytes in which no chunk repeats.
 fn state(megabytes: u64) -> Vec<u8> {
     (0..megabytes << 17).flat_map(|word: u64| word.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes()).collect()

@@ -372,7 +372,12 @@ pub(super) async fn propose(
                 break;
             }
             round = queue.next_round(&*clock, turn), if !full => {
-                let taken = queue.take(window);
+                let mut taken = queue.take(window);
+                if let Some(error) = refused_for(&group, &journal, options) {
+                    refuse(taken.drain(..).map(|waiting| waiting.answer), &error);
+                    let lacks_space = matches!(error, CommandError::NoSpace { .. });
+                    queue.refuse_commands(&error, |command| lacks_space && waiting::advances_hold(&group, command));
+                }
                 let bytes: u64 = taken.iter().map(QueuedAppend::bytes).sum();
                 let asked = || taken.iter().filter_map(|waiting| Some((waiting.trace?, waiting.since)));
                 let traced = traces.as_ref().and_then(|traces| traces.proposed(asked()));
@@ -381,11 +386,6 @@ pub(super) async fn propose(
                     taken.into_iter().map(|waiting| (waiting.batch, waiting.answer)).unzip();
                 // The callers of all batches may have gone.
                 let has_batches = !batches.is_empty();
-                if let Some(error) = refused_for(&group, &journal, options) {
-                    refuse(answers, &error);
-                    refuse(queue.take_commands().into_iter().map(|waiting| waiting.answer), &error);
-                    continue;
-                }
                 let now = clock.monotonic();
                 let are_due = queue.lock().commands_at(turn).is_some_and(|at| at <= now);
                 let waiting = if has_batches || are_due { queue.take_commands() } else { Vec::new() };

@@ -97,6 +97,21 @@ impl AppendQueue {
         taken
     }
 
+    /// Answers the waiting commands with `error`, apart from those that `is_kept` accepts.
+    pub(in crate::log) fn refuse_commands(
+        &self,
+        error: &CommandError,
+        is_kept: impl Fn(&stored::WaitingCommand) -> bool,
+    ) {
+        let waiting = std::mem::take(&mut self.lock().commands);
+        let (mut kept, refused): (VecDeque<_>, VecDeque<_>) = waiting.into_iter().partition(|it| is_kept(&it.command));
+        super::refuse(refused.into_iter().map(|waiting| waiting.answer), error);
+        let mut queue = self.lock();
+        kept.append(&mut queue.commands);
+        queue.commands_due = kept.iter().fold(None, |due, waiting| earlier(due, waiting.due));
+        queue.commands = kept;
+    }
+
     /// Stamp of the next entry, and the expiry of cursors for it in ms. The expiry is 0 if no
     /// cursor would expire, or if the clock may be wrong.
     pub(in crate::log) fn cursor_expiry(&self, group: &Group<LogMachine>, clock: &NodeClock) -> (Stamp, u64) {
@@ -114,6 +129,18 @@ impl Queue {
         let is_one = !self.commands.is_empty();
         is_one.then(|| self.commands_due.map_or(turn, |due| due.min(turn)))
     }
+}
+
+/// Returns true for a commit that moves a hold forward. It frees space, so a full disk does not refuse it.
+pub(super) fn advances_hold(group: &Group<LogMachine>, command: &stored::WaitingCommand) -> bool {
+    use stored::cursor_command::Action;
+    let Some(Command::Cursor(stored::CursorCommand { cursor, action: Some(Action::Commit(commit)) })) =
+        &command.command
+    else {
+        return false;
+    };
+    let is_ahead = |log: &LogMachine, held: u64| held < commit.position && commit.position <= log.range().end().get();
+    group.view(|log| log.cursors().hold_of(cursor).is_some_and(|hold| is_ahead(log, hold.offset.get())))
 }
 
 fn earlier(one: Option<Duration>, other: Option<Duration>) -> Option<Duration> {
