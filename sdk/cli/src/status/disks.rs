@@ -14,7 +14,8 @@ pub(super) fn shortage(node: &NodeStatus) -> Option<String> {
     };
     let why =
         format!("its disk has {} free and needs {} (storage.low_space_bytes)", ByteCount(free), ByteCount(needed));
-    Some(format!("node {} is too full for {what}: {why}", node.id))
+    let inodes = if free == 0 { "; or it has no free inodes (df -i)" } else { "" };
+    Some(format!("node {} is too full for {what}: {why}{inodes}", node.id))
 }
 
 /// Returns indented lines with the use of the node's file system, and with its largest logs.

@@ -16,6 +16,7 @@ mod lanes;
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Read, Seek, Write};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
@@ -136,20 +137,27 @@ impl SystemDisk {
     }
 }
 
+/// Number of free inodes below which a file system counts as full.
+const MIN_FREE_INODES: u64 = 16;
+
 /// Free and total bytes of the file system with `root`. `None` if it reports no size, as some
-/// network and FUSE file systems do.
+/// network and FUSE file systems do. Without inodes for new files, no byte counts as free.
 fn space_of(root: &Path) -> io::Result<Option<(u64, u64)>> {
     let space = rustix::fs::statvfs(root).map_err(|error| failed("measure the free space of", "", error.into()))?;
     // `f_bavail` counts the blocks for unprivileged processes, in units of the fragment size.
     let [free, total] = [space.f_bavail, space.f_blocks].map(|blocks| blocks.saturating_mul(space.f_frsize));
-    Ok((total > 0).then_some((free, total)))
+    let lacks_inodes = space.f_files > 0 && space.f_favail < MIN_FREE_INODES;
+    Ok((total > 0).then_some((if lacks_inodes { 0 } else { free }, total)))
 }
 
 /// See [`Disk::bytes_below`]. Files may be removed meanwhile.
 fn bytes_below(path: &Path) -> io::Result<u64> {
     let measured = fs::symlink_metadata(path).and_then(|metadata| match metadata.is_dir() {
         true => fs::read_dir(path)?.map(|entry| bytes_below(&entry?.path())).sum(),
-        false => Ok(metadata.len()),
+        // RocksDB allocates megabytes beyond the ends of its files.
+        false => {
+            Ok(Some(metadata.blocks() * 512).filter(|all| *all > metadata.len() + (1 << 20)).unwrap_or(metadata.len()))
+        }
     });
     measured.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(0) } else { Err(error) })
 }
