@@ -30,6 +30,7 @@ mod writer_session;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quipu_protocol::access::KeyId;
 use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::v1;
 use quipu_protocol::v1::cluster_client::ClusterClient;
@@ -60,6 +61,8 @@ pub(crate) struct Cluster {
     pub(crate) config: ClientConfig,
     binding: Binding,
     channels: Channels,
+    /// Key of the certificate that the client had when it was created.
+    first_key: Option<KeyId>,
     directory: Mutex<Directory>,
     discovery: watch::Sender<Discovery>,
     discovering: Mutex<Option<Task>>,
@@ -91,6 +94,10 @@ impl Drop for DiscoveryEnd {
     }
 }
 
+fn own_key(environment: &Environment) -> Option<KeyId> {
+    Some(environment.tls.as_ref()?.own()?.certificate.key)
+}
+
 impl Cluster {
     pub(crate) fn new(config: ClientConfig, environment: Environment) -> Result<Arc<Self>, ConfigError> {
         config.validate()?;
@@ -107,6 +114,7 @@ impl Cluster {
         let (discovery, discovering) = (watch::Sender::default(), Mutex::default());
         let (searches, silence) = (Semaphore::new(new_leader::MAX_SEARCHES), Arc::default());
         Ok(Arc::new(Self {
+            first_key: own_key(&environment),
             environment,
             config,
             binding,
@@ -244,6 +252,15 @@ impl Cluster {
         if matches!(failure.class, error_class::ErrorClass::OtherCluster(_)) {
             self.channels.discard_all(address);
         }
+    }
+
+    /// Returns true if the client's certificate has been renewed, so that a connection may have
+    /// presented a former one. Reads the certificates again.
+    fn has_renewed_key(&self) -> bool {
+        let (Some(tls), Some(_)) = (&self.environment.tls, self.first_key) else { return false };
+        // If the files are invalid, the former certificates stay in use.
+        let _ = tls.reload();
+        own_key(&self.environment) != self.first_key
     }
 
     /// Returns the time of the monotonic clock.

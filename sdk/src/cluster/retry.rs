@@ -1,12 +1,13 @@
 //! Retries of one operation: selects the next node, waits between rounds, and stops at a time
 //! limit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_protocol::environment::BoxFuture;
+use quipu_protocol::v1::error::Kind;
 
 use super::backoff::Backoff;
 use super::contact::Contact;
@@ -37,6 +38,8 @@ pub(crate) struct RetryLoop {
     named: Option<(String, String)>,
     /// Addresses whose last attempt has got no connection, and the reasons.
     unreachable: BTreeMap<String, Arc<dyn Error + Send + Sync>>,
+    /// Addresses that have refused the login, and have got a new connection for that reason.
+    reconnected: BTreeSet<String>,
     is_first_round: bool,
     unknown_log: Option<Refusal>,
     other_cluster: Option<ClusterMismatch>,
@@ -61,6 +64,7 @@ impl RetryLoop {
             last: None,
             named: None,
             unreachable: BTreeMap::new(),
+            reconnected: BTreeSet::new(),
             is_first_round: true,
             unknown_log: None,
             other_cluster: None,
@@ -153,6 +157,10 @@ impl RetryLoop {
         self.cluster.silence.on_failure(&attempt);
         self.cluster.discard_if_foreign(address, &failure);
         self.last = Some(attempt);
+        if self.reconnect_with_renewed_key(address, &failure) {
+            self.round.end();
+            return Ok(());
+        }
         let mut directory = self.cluster.directory();
         if !matches!(failure.class, ErrorClass::Later(_)) {
             directory.remove_leader(&self.target, address);
@@ -190,6 +198,19 @@ impl RetryLoop {
             }
         }
         Ok(())
+    }
+
+    /// Discards the connections to `address` if it has refused a key that the client may have replaced since
+    /// their handshakes began. Returns true then, once for each address.
+    fn reconnect_with_renewed_key(&mut self, address: &str, failure: &Failure) -> bool {
+        let ErrorClass::Permanent(refusal) = &failure.class else { return false };
+        let reconnects = matches!(refusal.error.kind, Some(Kind::Unauthenticated(_)))
+            && self.cluster.has_renewed_key()
+            && self.reconnected.insert(address.to_owned());
+        if reconnects {
+            self.cluster.channels.discard_all(address);
+        }
+        reconnects
     }
 
     /// Returns the failure to report. An unreachable leader is the cause of all others.
@@ -271,6 +292,7 @@ impl RetryLoop {
         self.last = None;
         self.named = None;
         self.unreachable.clear();
+        self.reconnected.clear();
         self.is_first_round = true;
         self.unknown_log = None;
         self.other_cluster = None;

@@ -5,7 +5,7 @@
 //! connections cannot keep it out.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -24,6 +24,8 @@ const MAX_PENDING: u64 = 1_024;
 
 /// Connections that only nodes and the built-in administrator can use, but at most an eighth of all.
 const RESERVED: u64 = 512;
+/// Stands for the address of a connection that this node has opened.
+const OUTBOUND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// The open connections.
 pub(crate) struct Connections {
@@ -207,7 +209,7 @@ impl Connections {
 
     /// Adds a connection that this node has opened.
     pub(super) fn register_outbound(self: &Arc<Self>) -> Registration {
-        self.add(&mut lock(&self.open), ([0, 0, 0, 0], 0).into(), Port::Grpc)
+        self.add(&mut lock(&self.open), OUTBOUND, Port::Grpc)
     }
 
     fn add(self: &Arc<Self>, open: &mut Open, from: SocketAddr, port: Port) -> Registration {
@@ -309,7 +311,8 @@ impl Connections {
             match checked {
                 Ok(end) => next_end = next_end.into_iter().chain(end).min(),
                 Err(reason) => {
-                    tracing::info!(principal = ?login.principal, from = %session.from, reason, "closing a connection");
+                    let from = (session.from != OUTBOUND).then(|| tracing::field::display(session.from));
+                    tracing::info!(of = %login.principal, from, reason, "closing a connection");
                     point!("login-ended");
                     ended.push(session.number);
                 }

@@ -91,6 +91,16 @@ impl Principal {
     }
 }
 
+impl std::fmt::Display for Principal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Plaintext => f.write_str("a client without TLS"),
+            Self::Node(node) => write!(f, "node {node}"),
+            Self::User(user) => write!(f, "user {user}"),
+        }
+    }
+}
+
 /// Events since the node started.
 #[derive(Default)]
 pub(crate) struct Counters {

@@ -36,6 +36,23 @@ async fn certificates_are_renewed_and_old_keys_revoked_under_load() {
     story.ends().await;
 }
 
+/// New connections read the files at most once a second, and a handshake keeps the key that it began with.
+#[tokio::test(flavor = "multi_thread")]
+async fn key_may_be_revoked_as_soon_as_the_client_has_the_files_of_its_next_one() {
+    let story = Story::start().await;
+    let cluster = &story.cluster;
+    for _ in 0..3 {
+        let old = copy(cluster, "shop");
+        story.shop.is_accepted(cluster).await;
+        cluster.issue_user("shop", "shop").await;
+        cluster.succeeds(cluster.quipu(["certs", "revoke", &old])).await;
+        Identity::by_certificate(&old).is_refused(cluster, "revoked").await;
+        story.continues().await;
+        fs::remove_dir_all(old).expect("the copy exists");
+    }
+    story.ends().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn ca_is_replaced_under_load() {
     let story = Story::start().await;
