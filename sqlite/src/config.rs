@@ -11,10 +11,13 @@ pub struct Config {
     /// Addresses, login and timeouts. Its `session_timeout` is the time after which a silent primary
     /// is replaced. Default: 500 ms.
     pub client: ClientConfig,
-    /// Log of the database. A missing one is created, with exclusive writers and `trim_to_checkpoint`.
+    /// Log of the database.
     pub log: LogName,
+    /// Creates a missing log, with exclusive writers and `trim_to_checkpoint`. Default: false, so that a wrong
+    /// address or name does not yield an empty database.
+    pub creates_log: bool,
     /// Directory of this copy, created if it is missing. It is a cache: each start rebuilds the files
-    /// `quipu-cache.*` in it.
+    /// `quipu-cache.*` in it, once it has found the log.
     pub directory: PathBuf,
     /// Name that operators see: 1 to 242 bytes that no other copy has. Default: a random one.
     pub name: Option<String>,
@@ -36,6 +39,7 @@ impl Config {
         Self {
             client: ClientConfig { session_timeout: Duration::from_millis(500), ..ClientConfig::new(bootstrap) },
             log,
+            creates_log: false,
             directory: directory.into(),
             name: None,
             is_candidate: true,

@@ -1,27 +1,29 @@
 //! The handle of one copy of a database.
 
-use std::fs;
 use std::io::{BufWriter, Write as _};
 use std::ops::ControlFlow;
 use std::panic::resume_unwind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, thread};
 
 use quipu_sdk::environment::Task;
 use quipu_sdk::{
-    Checkpoint, Client, Environment, LogConfig, Offset, ProducerConfig, Progress, Replica, ReplicaError, View, Writers,
+    Checkpoint, Client, Consistency, CreateLogError, Environment, LogConfig, LogError, LogName, Offset, ProducerConfig,
+    Progress, Replica, ReplicaError, View, Writers,
 };
 use rusqlite::Connection;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 
-use crate::blocking;
 use crate::config::Config;
 use crate::error::Error;
 use crate::file::{Content, DatabaseFile, private_file};
 use crate::limits::QUEUED_TRANSACTIONS;
 use crate::machine::Machine;
 use crate::primary::{Candidate, Role, Transaction};
+use crate::reads::Reads;
 use crate::sandbox::Sandbox;
+use crate::{blocking, import};
 
 /// SQLite 3.51. Earlier versions take `wal_checkpoint(NOOP)` for a real checkpoint, which would write
 /// unacknowledged pages to the database file.
@@ -39,6 +41,7 @@ struct Inner {
     environment: Environment,
     replica: Replica<Machine>,
     file: Arc<DatabaseFile>,
+    reads: Arc<Reads>,
     queue: mpsc::Sender<Transaction>,
     role: watch::Receiver<Role>,
     candidate: Mutex<Option<Task>>,
@@ -47,16 +50,21 @@ struct Inner {
 impl Database {
     /// Starts a copy. It restores the newest checkpoint and catches up in the background, and then
     /// campaigns. `environment` is usually [`quipu_sdk::system::environment`].
+    ///
+    /// # Errors
+    /// The directory is unchanged if the cluster does not answer, after [`Error::NoLog`], and after
+    /// [`Error::OtherDatabase`].
     pub async fn open(config: Config, environment: Environment) -> Result<Self, Error> {
         check_library(rusqlite::version_number(), rusqlite::version())?;
-        let Config { client, log, directory, name, is_candidate, checkpoints, compression } = config;
+        let Config { client, log, creates_log, directory, name, is_candidate, checkpoints, compression } = config;
         let client = Client::new(client, environment.clone()).map_err(ReplicaError::from)?;
         let name = name.unwrap_or_else(|| format!("sqlite-{:012x}", environment.random.next() >> 16));
+        find_log(&client, &log, creates_log, &directory, &environment).await?;
+        let reads = Arc::new(Reads::new(Arc::clone(&environment.clock)));
         let file = Arc::new(blocking::run(&environment, move || DatabaseFile::create(&directory)).await?);
         let replica = client
             .replica(&log, Machine::new(Arc::clone(&file)))
             .name(&name)
-            .create_log(LogConfig { writers: Writers::Exclusive, trim_to_checkpoint: true, ..LogConfig::default() })
             .checkpoints(checkpoints)
             // Copies run no SQL to follow the log, so that they have nothing to disagree about.
             .compare_every(None)
@@ -71,12 +79,15 @@ impl Database {
                 name,
                 replica: replica.clone(),
                 file: Arc::clone(&file),
+                reads: Arc::clone(&reads),
                 queue: Arc::new(Mutex::new(transactions)),
                 role: roles,
             };
             environment.tasks.spawn("sqlite-candidate", Box::pin(candidate.run()))
         });
-        Ok(Self { inner: Arc::new(Inner { environment, replica, file, queue, role, candidate: candidate.into() }) })
+        Ok(Self {
+            inner: Arc::new(Inner { environment, replica, file, reads, queue, role, candidate: candidate.into() }),
+        })
     }
 
     /// Waits until this copy is the primary. It may be deposed at any time afterwards.
@@ -119,8 +130,38 @@ impl Database {
         &self,
         work: impl FnOnce(&Connection) -> Result<T, E> + Send + 'static,
     ) -> Result<Result<T, E>, Error> {
+        self.commit(move |sandbox| sandbox.transaction(work)).await
+    }
+
+    /// Same as [`transaction`](Self::transaction), for changes of the schema. Foreign keys are checked only at the
+    /// end, and their actions do not run. So `work` can [rebuild a table](https://sqlite.org/lang_altertable.html#otheralter)
+    /// that others refer to: in a transaction, its `DROP TABLE` would cascade.
+    pub async fn migrate<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        Ok(self.commit(move |sandbox| sandbox.migration(work)).await??)
+    }
+
+    /// Replaces an empty database by the ordinary SQLite file at `path`, in one transaction of up to 1 GiB.
+    /// Runs on the primary, and does not change that file.
+    ///
+    /// # Errors
+    /// [`Error::NotEmpty`] if the database has a table, and those of [`transaction`](Self::transaction).
+    pub async fn import(&self, path: impl Into<PathBuf>) -> Result<(), Error> {
+        let extension = format!("import-{:x}", self.inner.environment.random.next());
+        let (path, scratch) = (path.into(), self.inner.file.path().with_extension(extension));
+        let source = blocking::run(&self.inner.environment, move || import::open(&path, &scratch)).await?;
+        if self.commit(move |sandbox| Ok(sandbox.import(&source))).await?? { Ok(()) } else { Err(Error::NotEmpty) }
+    }
+
+    /// Runs `work` on the primary's connection. Returns its output once its group is acknowledged.
+    async fn commit<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Sandbox) -> thread::Result<T> + Send + 'static,
+    ) -> Result<T, Error> {
         let ((sender, mut output), (reply, outcome)) = (oneshot::channel(), oneshot::channel());
-        let run = Box::new(move |sandbox: &Sandbox| drop(sender.send(sandbox.transaction(work))));
+        let run = Box::new(move |sandbox: &mut Sandbox| drop(sender.send(work(sandbox))));
         self.inner.queue.send(Transaction { run, reply }).await.map_err(|_| self.retirement())?;
         match (outcome.await, output.try_recv()) {
             (Ok(Ok(())), Ok(output)) => Ok(output.unwrap_or_else(|panic| resume_unwind(panic))),
@@ -134,7 +175,7 @@ impl Database {
     /// one round trip, which concurrent reads share.
     ///
     /// All statements of `look` see the same state. Reads run in parallel, but this copy applies no commit
-    /// meanwhile: run long ones on a standby.
+    /// meanwhile: run long ones on a standby. That one takes part in no election until they end.
     pub async fn read<T: Send + 'static>(
         &self,
         look: impl FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static,
@@ -149,14 +190,24 @@ impl Database {
         &self,
         look: impl FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
-        self.with_file(move |file, content| Ok(file.read(content, look)??)).await
+        let reads = Arc::clone(&self.inner.reads);
+        self.with_file(move |file, content| {
+            let _running = reads.begin();
+            Ok(file.read(content, look)??)
+        })
+        .await
     }
 
     /// Writes the state that [`read`](Self::read) would see to a new, ordinary SQLite file, and syncs it.
     /// Commits continue meanwhile. The file has the mode 0600, and is removed after a failure.
     pub async fn export(&self, path: impl Into<PathBuf>) -> Result<(), Error> {
-        let path = path.into();
         self.inner.replica.read(|_| ()).await?;
+        self.export_local(path).await
+    }
+
+    /// Same as [`export`](Self::export), for the state of [`read_local`](Self::read_local). Needs no cluster.
+    pub async fn export_local(&self, path: impl Into<PathBuf>) -> Result<(), Error> {
+        let path = path.into();
         let snapshot = self.with_file(|_, content| Ok(content.snapshot())).await?;
         blocking::run(&self.inner.environment, move || {
             let file = private_file().create_new(true).open(&path).map_err(|error| Error::of_file(&path, error))?;
@@ -222,6 +273,38 @@ impl Database {
             Role::Retired(Error::Replica(ReplicaError::Closed)) | Role::Standby | Role::Primary => Error::Closed,
             Role::Retired(reason) => reason.clone(),
         }
+    }
+}
+
+/// Fails unless `log` can have the database that was last in `directory`.
+async fn find_log(
+    client: &Client,
+    log: &LogName,
+    creates: bool,
+    directory: &Path,
+    environment: &Environment,
+) -> Result<(), Error> {
+    let end = match client.offsets(log, Consistency::Linearizable).await {
+        Ok(range) => Some(range.end()),
+        Err(LogError::UnknownLog { .. }) => None,
+        Err(error) => return Err(ReplicaError::from(error).into()),
+    };
+    if end.is_none_or(|end| end == Offset::ZERO) {
+        let directory = directory.to_owned();
+        if let Some(path) = blocking::run(environment, move || Ok(DatabaseFile::left_in(&directory))).await? {
+            return Err(Error::OtherDatabase { path, log: log.clone() });
+        }
+    }
+    match end {
+        Some(_) => Ok(()),
+        None if creates => {
+            let config = LogConfig { writers: Writers::Exclusive, trim_to_checkpoint: true, ..LogConfig::default() };
+            match client.create_log(log, config).await {
+                Ok(_) | Err(CreateLogError::Exists { .. }) => Ok(()),
+                Err(error) => Err(ReplicaError::Create(error.into()).into()),
+            }
+        }
+        None => Err(Error::NoLog(log.clone())),
     }
 }
 

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quipu_sdk::{AppendError, ProposeError, ReplicaError};
+use quipu_sdk::{AppendError, LogName, ProposeError, ReplicaError};
 
 /// Error of a [`Database`](crate::Database). A failed transaction has no effect, unless the error is
 /// [`OutcomeUnknown`](Self::OutcomeUnknown).
@@ -38,6 +38,22 @@ pub enum Error {
     /// Another copy uses the directory.
     #[error("another copy uses the directory {0}: give each copy its own")]
     DirectoryInUse(PathBuf),
+    /// The log does not exist.
+    #[error("the cluster has no log {0}: check the addresses and the name, or set Config::creates_log")]
+    NoLog(LogName),
+    /// The directory has a database that the log lacks, and would be overwritten.
+    #[error(
+        "{path} has a database, but the log {log} is missing or empty: check the addresses, or move that file away"
+    )]
+    OtherDatabase {
+        /// The file.
+        path: PathBuf,
+        /// The log.
+        log: LogName,
+    },
+    /// An import would replace tables.
+    #[error("the database has tables: import into a new one")]
+    NotEmpty,
     /// A local file cannot be read or written.
     #[error("cannot use the file {path}")]
     File {

@@ -18,6 +18,8 @@ use crate::limits::{IDLE_READERS, PAGE_BYTES};
 use crate::record::Record;
 use crate::sandbox::Sandbox;
 
+const FILE_NAME: &str = "quipu-cache.db";
+
 /// See the module.
 pub(crate) struct DatabaseFile {
     path: PathBuf,
@@ -36,9 +38,14 @@ pub(crate) struct Content {
 }
 
 impl DatabaseFile {
+    /// Returns the file in `directory` if it has more than an empty database.
+    pub(crate) fn left_in(directory: &Path) -> Option<PathBuf> {
+        Some(directory.join(FILE_NAME)).filter(|path| fs::metadata(path).is_ok_and(|it| it.len() > size_of_pages(1)))
+    }
+
     /// Locks `directory`, and creates an empty database in it.
     pub(crate) fn create(directory: &Path) -> Result<Self, Error> {
-        let path = std::path::absolute(directory.join("quipu-cache.db")).map_err(|e| Error::of_file(directory, e))?;
+        let path = std::path::absolute(directory.join(FILE_NAME)).map_err(|e| Error::of_file(directory, e))?;
         let failed = |error| Error::of_file(&path, error);
         DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
         let directory_lock = private_file().create(true).open(path.with_extension("lock")).map_err(failed)?;

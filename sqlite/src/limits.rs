@@ -14,6 +14,8 @@ pub(crate) const MAX_GROUP_RECORDS: usize = MAX_GROUP_PAGES / RECORD_PAGES;
 pub(crate) const QUEUED_TRANSACTIONS: usize = 4_096;
 /// Time after which a group accepts no further transaction.
 pub(crate) const GROUP_TIME: Duration = Duration::from_millis(20);
+/// Time after which a running read keeps its copy from becoming the primary.
+pub(crate) const LONG_READ: Duration = Duration::from_millis(250);
 /// Number of frames at which the `-wal` file is replaced by an empty one: 16 MiB.
 pub(crate) const WAL_FRAMES: u32 = 4_096;
 /// Largest number of idle connections for reads.

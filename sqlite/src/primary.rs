@@ -22,13 +22,14 @@ use crate::error::Error;
 use crate::file::DatabaseFile;
 use crate::limits::GROUP_TIME;
 use crate::machine::Machine;
+use crate::reads::Reads;
 use crate::record::Changes;
 use crate::sandbox::Sandbox;
 use crate::writer::Writer;
 
 /// A transaction that waits for the primary.
 pub(crate) struct Transaction {
-    pub(crate) run: Box<dyn FnOnce(&Sandbox) + Send>,
+    pub(crate) run: Box<dyn FnOnce(&mut Sandbox) + Send>,
     pub(crate) reply: Reply,
 }
 
@@ -56,6 +57,7 @@ pub(crate) struct Candidate {
     pub(crate) name: String,
     pub(crate) replica: Replica<Machine>,
     pub(crate) file: Arc<DatabaseFile>,
+    pub(crate) reads: Arc<Reads>,
     /// Locked by this task or by its blocking job, in turns.
     pub(crate) queue: Arc<Mutex<mpsc::Receiver<Transaction>>>,
     pub(crate) role: watch::Sender<Role>,
@@ -88,12 +90,33 @@ impl Candidate {
 
     /// Rejects transactions until this copy is elected.
     async fn stand_by(&self) -> Result<Leadership<Machine>, Error> {
-        let (mut campaign, mut queue) = (pin!(self.replica.campaign(&self.name)), self.queue.lock().await);
+        let (mut campaign, mut queue) = (pin!(self.campaign()), self.queue.lock().await);
         loop {
             tokio::select! {
                 biased;
-                leadership = &mut campaign => return Ok(leadership?),
+                leadership = &mut campaign => return leadership,
                 Some(transaction) = queue.recv() => drop(transaction.reply.send(Err(Error::NotPrimary))),
+            }
+        }
+    }
+
+    /// Waits until this copy is elected, and can commit. During a long read it leaves the election to the others.
+    async fn campaign(&self) -> Result<Leadership<Machine>, Error> {
+        loop {
+            let elected = async {
+                let leadership = self.replica.campaign(&self.name).await?;
+                self.reads.ended().await;
+                Ok(leadership)
+            };
+            tokio::select! {
+                biased;
+                () = self.reads.long() => {}
+                leadership = elected => return leadership,
+            }
+            tokio::select! {
+                biased;
+                reason = self.replica.stopped() => return Err(reason.into()),
+                () = self.reads.ended() => {}
             }
         }
     }

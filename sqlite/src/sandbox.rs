@@ -11,9 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use rusqlite::backup::{Backup, StepResult};
 use rusqlite::config::DbConfig;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
-use rusqlite::{Connection, OpenFlags, ffi};
+use rusqlite::{Connection, OpenFlags, OptionalExtension as _, ffi};
 
 /// Pragmas that only inspect, or whose effect belongs to the transaction.
 const PRAGMAS: [&str; 14] = [
@@ -110,6 +111,41 @@ impl Sandbox {
             let _ = self.trusted(|connection| connection.execute_batch("ROLLBACK"));
         }
         outcome
+    }
+
+    /// Same as [`transaction`](Self::transaction), but foreign keys have no actions, and are checked at the end.
+    pub(crate) fn migration<T>(
+        &self,
+        work: impl FnOnce(&Connection) -> rusqlite::Result<T>,
+    ) -> thread::Result<rusqlite::Result<T>> {
+        let enforce = |is_on| self.connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_on);
+        let outcome = self.transaction(|connection| {
+            enforce(false)?;
+            let output = work(connection)?;
+            let violation = connection.query_row("PRAGMA foreign_key_check", [], |row| {
+                let (table, parent): (String, String) = (row.get(0)?, row.get(2)?);
+                Ok(format!("a row of {table} refers to a missing row of {parent}"))
+            });
+            match violation.optional()? {
+                None => Ok(output),
+                message => {
+                    Err(rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_CONSTRAINT_FOREIGNKEY), message))
+                }
+            }
+        });
+        enforce(true).expect("SQLite knows this setting");
+        outcome
+    }
+
+    /// Replaces a database without tables by `source`, in one transaction. Returns false if it has tables.
+    pub(crate) fn import(&mut self, source: &Connection) -> rusqlite::Result<bool> {
+        if self.connection.query_one("SELECT EXISTS (SELECT 1 FROM sqlite_schema)", [], |row| row.get(0))? {
+            return Ok(false);
+        }
+        match Backup::new(source, &mut self.connection)?.step(-1)? {
+            StepResult::Done => Ok(true),
+            _ => Err(rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_BUSY), None)),
+        }
     }
 
     /// Returns the number of committed frames in the `-wal` file. Fails inside a transaction.

@@ -35,8 +35,8 @@ impl Writer {
         Ok(Self { sandbox, wal, cursor: WalCursor::default() })
     }
 
-    pub(crate) const fn sandbox(&self) -> &Sandbox {
-        &self.sandbox
+    pub(crate) const fn sandbox(&mut self) -> &mut Sandbox {
+        &mut self.sandbox
     }
 
     /// True if the WAL is large enough to be replaced.
@@ -83,7 +83,7 @@ mod tests {
             primary
         }
 
-        fn run(&self, sql: &str) -> rusqlite::Result<()> {
+        fn run(&mut self, sql: &str) -> rusqlite::Result<()> {
             self.writer.sandbox().transaction(|connection| connection.execute_batch(sql)).unwrap()
         }
 
@@ -168,6 +168,49 @@ mod tests {
         primary.run(&format!("{SPILL}; SELECT unknown")).unwrap_err();
         primary.acknowledge();
         assert_eq!(primary.rows(), "1,6");
+    }
+
+    #[test]
+    fn migration_rebuilds_a_parent_without_cascades_and_checks_the_keys() {
+        let mut primary = Primary::new();
+        primary.run("CREATE TABLE u (x REFERENCES t (x) ON DELETE CASCADE); INSERT INTO t VALUES (1), (2)").unwrap();
+        primary.run("INSERT INTO u VALUES (1), (2)").unwrap();
+        let mut migrate = |filter: &str| {
+            let recipe = format!(
+                "CREATE TABLE n (x UNIQUE, y); INSERT INTO n SELECT x, 0 FROM t {filter}; DROP TABLE t; ALTER TABLE n RENAME TO t"
+            );
+            primary.writer.sandbox().migration(|connection| connection.execute_batch(&recipe)).unwrap()
+        };
+        let error = migrate("WHERE x = 1").unwrap_err().to_string();
+        assert!(error.contains("a row of u refers to a missing row of t"), "{error}");
+        migrate("").unwrap();
+        primary.run("DELETE FROM t WHERE x = 1").unwrap();
+        primary.acknowledge();
+        assert_eq!(primary.read("SELECT group_concat(x) FROM u"), "2");
+    }
+
+    #[test]
+    fn import_accepts_any_page_size_and_journal_and_replaces_no_table() {
+        for pragmas in ["PRAGMA page_size = 1024", "PRAGMA page_size = 8192; PRAGMA journal_mode = WAL"] {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("source");
+            let source = Connection::open(&path).unwrap();
+            source
+                .execute_batch(&format!(
+                    "{pragmas}; CREATE TABLE t (x); INSERT INTO t VALUES (7); PRAGMA user_version = 3"
+                ))
+                .unwrap();
+            let copy = crate::import::open(&path, &directory.path().join("scratch")).unwrap();
+            let mut primary = Primary::new();
+            assert!(!primary.writer.sandbox().import(&copy).unwrap());
+            primary.run("DROP TABLE t").unwrap();
+            assert!(primary.writer.sandbox().import(&copy).unwrap());
+            primary.acknowledge();
+            primary.writer = Writer::open(&primary.file).unwrap();
+            primary.run("INSERT INTO t SELECT user_version FROM pragma_user_version").unwrap();
+            primary.acknowledge();
+            assert_eq!(primary.rows(), "7,3", "{pragmas}");
+        }
     }
 
     #[test]

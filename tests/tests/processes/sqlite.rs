@@ -268,8 +268,66 @@ async fn ledger_example_continues_after_a_kill_of_its_primary() -> Result<(), Bo
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_with_a_long_query_leaves_the_election_to_another() -> Result<(), BoxError> {
+    let cluster = Cluster::start(1).await;
+    let old = primary(&cluster, "old").await;
+    let busy = open(&cluster, "busy", |_| {}).await;
+    let ((began, has_begun), (end, is_ended)) = (oneshot::channel(), std::sync::mpsc::channel::<()>());
+    let query = busy.read(move |_| Ok((began.send(()), is_ended.recv())));
+    let failover = async {
+        within(has_begun).await?;
+        execute(&old, "INSERT INTO t VALUES (1)").await?;
+        old.close().await;
+        let other = open(&cluster, "other", |_| {}).await;
+        within(other.primary()).await?;
+        execute(&other, "INSERT INTO t VALUES (2)").await?;
+        other.close().await;
+        drop(end);
+        Ok::<_, BoxError>(())
+    };
+    let (queried, failed_over) = join(query, failover).await;
+    failed_over.and(Ok(queried.map(drop)?))?;
+    within(busy.primary()).await?;
+    assert_eq!(number(&busy, "SELECT sum(x) FROM t").await, 3);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_cluster_and_wrong_address_keep_the_local_database_which_another_cluster_imports() -> Result<(), BoxError>
+{
+    let (lost, other) = (Cluster::start(1).await, Cluster::start(1).await);
+    let (directory, exported) = (lost.directory().join("copy"), lost.directory().join("exported"));
+    let database = primary(&lost, "copy").await;
+    execute(&database, "INSERT INTO t VALUES (7)").await?;
+    lost.kill_all();
+    within(database.export_local(&exported)).await?;
+    within(database.close()).await;
+    drop(database);
+
+    let before = fs::read(directory.join("quipu-cache.db"))?;
+    let refusal = async |config| within(Database::open(config, system::environment())).await.err();
+    let mut unreachable = config(&lost.bootstrap(), &directory);
+    unreachable.client.retry_timeout = Duration::from_millis(100);
+    assert!(matches!(refusal(unreachable).await, Some(Error::Replica(_))));
+    assert!(matches!(refusal(config(&other.bootstrap(), &directory)).await, Some(Error::OtherDatabase { .. })));
+    let by_default = Config::new([other.bootstrap()], LOG.parse()?, other.directory().join("new"));
+    assert!(matches!(refusal(by_default).await, Some(Error::NoLog(_))));
+    assert!(fs::read(directory.join("quipu-cache.db"))? == before);
+
+    let (new, standby) =
+        (open(&other, "new", |_| {}).await, open(&other, "standby", |it| it.is_candidate = false).await);
+    within(new.primary()).await?;
+    within(new.import(&exported)).await?;
+    assert!(matches!(within(new.import(&exported)).await, Err(Error::NotEmpty)));
+    within(new.migrate(|sql| sql.execute_batch("ALTER TABLE t ADD y DEFAULT 1"))).await?;
+    assert_eq!(number(&standby, "SELECT x + y FROM t").await, 8);
+    assert!(content(&other, &standby).await == content(&other, &new).await);
+    Ok(())
+}
+
 fn config(nodes: &str, directory: impl Into<std::path::PathBuf>) -> Config {
-    Config::new(nodes.split(','), LOG.parse().expect("a valid name"), directory)
+    Config { creates_log: true, ..Config::new(nodes.split(','), LOG.parse().expect("a valid name"), directory) }
 }
 
 /// Opens a copy in this process.

@@ -1,0 +1,27 @@
+//! Opens an ordinary SQLite file as the source of an import.
+
+use std::fs;
+use std::path::Path;
+
+use rusqlite::{Connection, OpenFlags};
+
+use crate::error::Error;
+use crate::file::private_file;
+use crate::limits::PAGE_BYTES;
+
+/// Returns a connection to a copy of the database at `path`, with this crate's page size. The copy is written to
+/// `scratch`, and has no name afterwards.
+pub(crate) fn open(path: &Path, scratch: &Path) -> Result<Connection, Error> {
+    private_file().create(true).truncate(true).open(scratch).map_err(|error| Error::of_file(scratch, error))?;
+    let copy = || -> rusqlite::Result<Connection> {
+        let source = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        source.execute_batch(&format!("PRAGMA page_size = {PAGE_BYTES}"))?;
+        source.execute("VACUUM INTO ?1", [scratch.to_string_lossy()])?;
+        let copy = Connection::open_with_flags(scratch, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        // SQLite opens the file with its first statement.
+        copy.query_one("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
+        Ok(copy)
+    };
+    let copy = copy().map_err(|error| Error::of_file(path, error));
+    fs::remove_file(scratch).map_err(|error| Error::of_file(scratch, error)).and(copy)
+}

@@ -1,0 +1,59 @@
+//! The running reads of a copy. It can apply no commit during one, and so would be a useless primary.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use quipu_sdk::environment::Clock;
+use tokio::sync::watch;
+
+use crate::limits::LONG_READ;
+
+/// See the module.
+pub(crate) struct Reads {
+    clock: Arc<dyn Clock>,
+    next: AtomicU64,
+    /// Start of each read, by its number.
+    running: watch::Sender<BTreeMap<u64, Duration>>,
+}
+
+/// A read that runs until this is dropped.
+pub(crate) struct Read<'a>(&'a Reads, u64);
+
+impl Reads {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock, next: AtomicU64::new(0), running: watch::Sender::default() }
+    }
+
+    pub(crate) fn begin(&self) -> Read<'_> {
+        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        self.running.send_modify(|running| _ = running.insert(number, self.clock.monotonic()));
+        Read(self, number)
+    }
+
+    /// Completes once a read has run for [`LONG_READ`].
+    pub(crate) async fn long(&self) {
+        let mut running = self.running.subscribe();
+        loop {
+            let oldest = running.wait_for(|it| !it.is_empty()).await.ok().and_then(|it| it.values().next().copied());
+            let left = (oldest.unwrap_or_default() + LONG_READ).saturating_sub(self.clock.monotonic());
+            if left.is_zero() {
+                return;
+            }
+            self.clock.sleep(left).await;
+        }
+    }
+
+    /// Completes once the reads that run now have ended.
+    pub(crate) async fn ended(&self) {
+        let later = self.next.load(Ordering::Relaxed);
+        drop(self.running.subscribe().wait_for(|running| running.range(..later).next().is_none()).await);
+    }
+}
+
+impl Drop for Read<'_> {
+    fn drop(&mut self) {
+        self.0.running.send_modify(|running| _ = running.remove(&self.1));
+    }
+}
