@@ -14,7 +14,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::log::{AtEnd, Description, WalLog, WalLogError};
-use crate::wal::{History, Lsn, Position, TimelineId};
+use crate::wal::{History, Lsn, PAGE_BYTES, Position, RecordEnds, TimelineId};
 
 /// Outcome of [`fetch`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,17 +82,29 @@ async fn write_segment(
         return Ok((Fetched::Absent, None));
     }
     let mut reader = log.read(history, timeline, start, AtEnd::Stop)?;
-    let mut written = start;
+    let (mut written, mut ends) = (start, RecordEnds::new(start, *segment_size));
+    // The last page waits until it is known whether its last record is whole.
+    let (last_page, mut held) = (Lsn::new(end.get() - PAGE_BYTES as u64), Vec::new());
     while written < end
         && let Some(piece) = reader.next().await?
     {
         let bytes = &piece.bytes[..end.since_at_most(written, piece.bytes.len())];
-        output.write_all(bytes).await?;
+        let (now, later) = bytes.split_at(last_page.since_at_most(written, bytes.len()));
+        output.write_all(now).await?;
+        held.extend_from_slice(later);
+        ends.push(bytes);
         written = written.advance(bytes.len());
     }
     if written == start {
         return Ok((Fetched::Absent, None));
     }
+    // A standby would wait for the next file with the rest of that record, even after a new timeline has abandoned
+    // it. At an invalid page it starts the record again.
+    if written == end && ends.complete() < end && reader.next().await?.is_none() {
+        written = ends.complete().max(last_page);
+        held.truncate(written.since_at_most(last_page, PAGE_BYTES));
+    }
+    output.write_all(&held).await?;
     tokio::io::copy(&mut tokio::io::repeat(0).take(end.since(written)), output).await?;
     // WAL beyond the end of a timeline is abandoned, unlike WAL beyond the end of the log.
     let has_log_end = written < end && reader.timeline_end().is_none_or(|switch| written < switch.lsn);

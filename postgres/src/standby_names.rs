@@ -2,6 +2,20 @@
 //!
 //! Its forms are `a, b`, `2 (a, b)`, `FIRST 2 (a, b)` and `ANY 2 (a, b)`. Names ignore case, even in quotes.
 
+use crate::client::SlotName;
+
+/// Returns an SQL expression: the number of other WAL senders that have the name of the receiver with `slot`.
+/// PostgreSQL accepts the acknowledgement of any of them.
+///
+/// A receiver that waits for the slot connects for a moment, and does not count. Only privileged roles see its state.
+pub fn namesakes_query(slot: &SlotName) -> String {
+    format!(
+        "(SELECT count(*) FROM pg_stat_replication WHERE lower(application_name) = '{slot}' \
+         AND pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE slot_name = '{slot}' AND active) \
+         AND coalesce(state <> 'startup', backend_start < now() - interval '5 s', true))"
+    )
+}
+
 /// Role of a standby in the acknowledgement of commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Synchrony {

@@ -122,8 +122,8 @@ pub use quipu_protocol::environment::{self, Environment};
 pub use quipu_protocol::trace::{TraceContext, TraceContextError};
 pub use quipu_protocol::v1::DiskAccount;
 pub use quipu_protocol::{
-    ByteCount, Checkpoint, CheckpointId, ClusterId, CursorName, Digest, DiskHold, DiskUsage, Generation, LOG_SETTINGS,
-    LogAlteration, LogConfig, LogId, LogName, LogPattern, LogSetting, LogUnit, MemberId, NameError, NodeId, Offset,
-    OffsetRange, Position, ProducerEpoch, ProducerId, ReaderGroupName, RetentionDelay, Sequence, SessionName, TimeSpan,
-    Timestamp, UserName, WriterEpoch, Writers,
+    ByteCount, Checkpoint, CheckpointId, ClusterId, CursorName, Digest, DiskHold, DiskUsage, Generation,
+    KEPT_CHECKPOINTS, LOG_SETTINGS, LogAlteration, LogConfig, LogId, LogName, LogPattern, LogSetting, LogUnit,
+    MemberId, NameError, NodeId, Offset, OffsetRange, Position, ProducerEpoch, ProducerId, ReaderGroupName,
+    RetentionDelay, Sequence, SessionName, TimeSpan, Timestamp, UserName, WriterEpoch, Writers,
 };

@@ -1,9 +1,10 @@
 //! The stored backups of a log: listing, opening and deleting them, and trimming the WAL before them.
 
-use quipu_sdk::{Checkpoint, CheckpointError, CheckpointId, Checkpoints, OffsetRange};
+use quipu_sdk::{Checkpoint, CheckpointError, CheckpointId, Checkpoints, CursorName, OffsetRange, Timestamp};
 
 use super::error::BackupError;
 use super::format::{BackupReader, read_summary};
+use super::holds;
 use super::info::BackupInfo;
 use crate::log::WalLog;
 
@@ -30,14 +31,47 @@ pub async fn delete(log: &WalLog, id: CheckpointId) -> Result<(), BackupError> {
         Err(error) if !is_unreadable(&error) => return Err(error),
         Ok(Some(_)) | Err(_) => {}
     }
+    holds::check_unused(log, id).await?;
     all.delete(id).await?;
     Ok(())
 }
 
-/// Deletes the WAL that no backup needs. Returns the backup that needs the oldest WAL, and the remaining offsets.
-pub async fn trim(log: &WalLog) -> Result<(BackupInfo, OffsetRange), BackupError> {
+/// Deletes the backups that no restore to `time` or later needs. Returns their ids.
+pub async fn delete_before(log: &WalLog, time: Timestamp) -> Result<Vec<CheckpointId>, BackupError> {
+    let (backups, (_, description)) = (list(log).await?, log.describe().await?);
+    let reaches = |it: &BackupInfo| it.finished_at.is_some_and(|at| at <= time) && it.is_on(&description.history);
+    let Some(needed) = backups.iter().rposition(reaches) else {
+        tracing::warn!("no backup is that old yet; a new one also deletes those beyond the log's keep_checkpoints");
+        return Ok(Vec::new());
+    };
+    let mut deleted = Vec::new();
+    for backup in &backups[..needed] {
+        match delete(log, backup.id).await {
+            Err(error @ BackupError::InUse(_)) => tracing::warn!("{error}"),
+            outcome => deleted.push(outcome.map(|()| backup.id)?),
+        }
+    }
+    Ok(deleted)
+}
+
+/// Outcome of [`trim`].
+#[derive(Clone, Debug)]
+pub struct Trimmed {
+    /// The backup that needs the oldest WAL.
+    pub oldest: BackupInfo,
+    /// The hold that keeps older WAL, if there is one.
+    pub held_by: Option<CursorName>,
+    /// The remaining offsets.
+    pub range: OffsetRange,
+}
+
+/// Deletes the WAL that neither a backup nor a hold needs.
+pub async fn trim(log: &WalLog) -> Result<Trimmed, BackupError> {
     let (checkpoint, oldest) = stored(log).await?.into_iter().next().ok_or(BackupError::NoBackup)?;
-    Ok((oldest, log.client().trim(log.reference(), checkpoint.offset).await?))
+    let holds = holds::active(log, "").await?.into_iter().filter_map(|cursor| Some((cursor.position?, cursor.name)));
+    let (held, held_by) = holds.filter(|(position, _)| *position < checkpoint.offset).min().unzip();
+    let range = log.client().trim(log.reference(), held.unwrap_or(checkpoint.offset)).await?;
+    Ok(Trimmed { oldest, held_by, range })
 }
 
 async fn stored(log: &WalLog) -> Result<Vec<(Checkpoint, BackupInfo)>, BackupError> {

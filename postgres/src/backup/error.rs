@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quipu_sdk::{CheckpointError, CheckpointId, TrimError};
+use quipu_sdk::{CheckpointError, CheckpointId, CursorError, TrimError};
 
 use crate::client::SessionError;
 use crate::log::WalLogError;
@@ -20,6 +20,12 @@ pub enum BackupError {
     /// The log cannot be trimmed.
     #[error(transparent)]
     Trim(#[from] TrimError),
+    /// A hold cannot be read or changed.
+    #[error(transparent)]
+    Hold(#[from] CursorError),
+    /// A restore needs the backup that would be deleted.
+    #[error("a restore downloads backup {0}, which this would delete: repeat it afterwards")]
+    InUse(CheckpointId),
     /// The server failed.
     #[error(transparent)]
     Session(#[from] SessionError),
@@ -41,7 +47,10 @@ pub enum BackupError {
         server: Position,
     },
     /// The log does not grow.
-    #[error("the backup needs the WAL up to {needed}, but the log has ended at {end} for {waited:?}: start `receive`")]
+    #[error(
+        "the backup needs the WAL up to {needed}, but the log has ended at {end} for {waited:?}: start `receive`. \
+         If it runs, its output says what it waits for, such as a full disk of Quipu"
+    )]
     NoReceiver {
         /// Position that the backup needs.
         needed: Position,
@@ -85,6 +94,8 @@ impl BackupError {
             Self::Checkpoint(error) => error.is_retryable(),
             Self::Trim(error) => error.is_retryable(),
             Self::Session(error) => error.is_retryable(),
+            Self::Hold(error) => error.is_retryable(),
+            Self::InUse(_) => true,
             _ => false,
         }
     }

@@ -13,6 +13,8 @@
 //!
 //! The summary is last because it contains the backup's end. A listing downloads only the last chunks.
 
+use std::collections::BTreeMap;
+
 use bytes::{Buf as _, Bytes, BytesMut};
 use quipu_sdk::{Checkpoint, CheckpointDownload, CheckpointError, CheckpointUpload, Checkpoints, Timestamp};
 
@@ -40,6 +42,7 @@ struct Summary {
     started_at_ms: i64,
     finished_at_ms: Option<i64>,
     tablespaces: Vec<Tablespace>,
+    settings: BTreeMap<String, String>,
 }
 
 /// Appends one piece to a backup.
@@ -64,6 +67,7 @@ pub(super) async fn write_summary(upload: &mut CheckpointUpload, info: &BackupIn
         started_at_ms: info.started_at.get(),
         finished_at_ms: info.finished_at.map(Timestamp::get),
         tablespaces: info.tablespaces.clone(),
+        settings: info.settings.clone(),
     };
     let body = serde_json::to_vec(&summary).expect("numbers and strings are valid JSON");
     let length = write_frame(upload, b's', &body).await?;
@@ -110,6 +114,7 @@ pub(super) async fn read_summary(all: &Checkpoints, checkpoint: Checkpoint) -> R
         finished_at: summary.finished_at_ms.map(Timestamp::new),
         bytes: checkpoint.bytes,
         tablespaces: summary.tablespaces,
+        settings: summary.settings,
     }))
 }
 

@@ -1,9 +1,11 @@
 //! The description of a base backup, and the pieces of its content.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use quipu_sdk::{CheckpointId, Timestamp};
 
-use crate::wal::{History, Lsn, Position, SystemId};
+use crate::wal::{History, LIMITS, Lsn, Position, SystemId};
 
 /// A stored base backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,9 +30,24 @@ pub struct BackupInfo {
     pub bytes: u64,
     /// Its tablespaces besides the data directory, in the server's order.
     pub tablespaces: Vec<Tablespace>,
+    /// The server's values of [`recorded_settings`](Self::recorded_settings).
+    pub settings: BTreeMap<String, String>,
 }
 
 impl BackupInfo {
+    /// Names of the settings that a restore needs if the configuration files are not in the data directory.
+    pub fn recorded_settings() -> impl Iterator<Item = &'static str> {
+        let others = [
+            "max_replication_slots",
+            "port",
+            "synchronous_standby_names",
+            "track_commit_timestamp",
+            "wal_level",
+            "wal_log_hints",
+        ];
+        LIMITS.into_iter().chain(others)
+    }
+
     /// Returns true if `history` contains the backup's end. Only then can it recover along `history`.
     pub fn is_on(&self, history: &History) -> bool {
         ends_on(self.end, history)

@@ -11,12 +11,14 @@
 mod catalog;
 mod error;
 mod format;
+mod holds;
 mod info;
 mod source;
 mod take;
 
-pub use catalog::{delete, list, open, trim};
+pub use catalog::{Trimmed, delete, delete_before, list, open, trim};
 pub use error::BackupError;
 pub use format::BackupReader;
+pub use holds::{Download, recovery_hold, release};
 pub use info::{BackupInfo, BackupPiece, Tablespace};
 pub use take::take;

@@ -1,11 +1,13 @@
 //! Taking a backup: from the server into an upload, which is committed once the log has the backup's WAL.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quipu_sdk::{CheckpointUpload, Environment, ReadFrom, ReaderConfig};
 
 use super::error::BackupError;
 use super::format::{write_piece, write_summary};
+use super::holds::await_downloads;
 use super::info::{BackupInfo, ends_on};
 use super::source::{Source, Step};
 use crate::client::{Conninfo, Mode, Session, SessionError};
@@ -35,6 +37,11 @@ pub async fn take(
     let identity = in_time(environment, session.identify_system()).await?;
     let history = in_time(environment, session.history(identity.flushed.timeline)).await?;
     let server_version = in_time(environment, session.query_row("SHOW server_version_num")).await?.get(0)?;
+    let mut settings = BTreeMap::new();
+    for name in BackupInfo::recorded_settings() {
+        settings
+            .insert(name.to_owned(), in_time(environment, session.query_row(&format!("SHOW {name}"))).await?.get(0)?);
+    }
     let attempt = Attempt { log, environment, system: identity.system, history };
     let (log_end, description) = log.describe().await?;
     attempt.check(&log_end, &description, identity.flushed)?;
@@ -60,10 +67,12 @@ pub async fn take(
             finished_at: Some(environment.clock.wall()),
             bytes: 0,
             tablespaces: source.archives.iter().flatten().cloned().collect(),
+            settings,
         };
         source.close().await;
         attempt.verify(server, &description, &info).await?;
         write_summary(&mut upload, &info).await?;
+        await_downloads(log, environment).await?;
         Ok(info)
     };
     match stored.await {

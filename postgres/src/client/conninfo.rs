@@ -104,7 +104,7 @@ pub struct Conninfo {
     pub password: Option<String>,
     /// Default: `~/.pgpass`.
     pub passfile: Option<PathBuf>,
-    /// Name in `synchronous_standby_names` and `pg_stat_replication`. Default: `quipu`.
+    /// Name in `pg_stat_activity`. A receiver streams under the name of its slot instead. Default: `quipu-postgres`.
     pub application_name: String,
     /// Command-line options for the server process.
     pub options: Option<String>,
@@ -153,7 +153,7 @@ impl Conninfo {
             dbname: or("dbname", "postgres"),
             password: get("password"),
             passfile: get("passfile").map(PathBuf::from).or_else(|| in_home(".pgpass")),
-            application_name: or("application_name", "quipu"),
+            application_name: or("application_name", "quipu-postgres"),
             options: get("options"),
             connect_timeout: Duration::from_secs(if seconds == 0 { 10 } else { seconds.into() }),
             sslmode: match or("sslmode", "prefer").as_str() {

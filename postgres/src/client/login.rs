@@ -31,6 +31,8 @@ const SASL_FINAL: u32 = 12;
 pub enum Mode {
     /// SQL, in the database `dbname`.
     Sql,
+    /// SQL through a WAL sender. It needs `REPLICATION`, and works while waiting commits use up `max_connections`.
+    SenderSql,
     /// Commands of physical replication, and `SHOW`.
     Replication,
 }
@@ -107,6 +109,13 @@ impl Login<'_> {
         let mut parameters = vec![["user", &info.user], ["application_name", &info.application_name]];
         match self.mode {
             Mode::Sql => parameters.extend([["database", &info.dbname], ["client_encoding", "UTF8"]]),
+            Mode::SenderSql => {
+                parameters.extend([
+                    ["database", &info.dbname],
+                    ["client_encoding", "UTF8"],
+                    ["replication", "database"],
+                ]);
+            }
             Mode::Replication => parameters.push(["replication", "true"]),
         }
         parameters.extend(info.options.as_deref().map(|options| ["options", options]));

@@ -18,8 +18,7 @@ pub struct LogArgument {
 pub struct SourceArgument {
     /// PostgreSQL server: "host=HOST port=PORT user=USER …" or postgresql://USER@HOST:PORT.
     ///
-    /// PGHOST, PGPASSWORD, PGSSLMODE, ~/.pgpass and the like supply defaults, as for psql. The default
-    /// application_name is quipu.
+    /// PGHOST, PGPASSWORD, PGSSLMODE, ~/.pgpass and the like supply defaults, as for psql.
     #[arg(long, value_name = "CONNINFO", env = "QUIPU_POSTGRES_SOURCE", hide_env_values = true)]
     source: String,
 }

@@ -1,14 +1,15 @@
-//! The command `backup`, with `list`, `delete` and `trim`.
+//! The command `backup`, with `list`, `delete`, `trim` and `release`.
 
 use std::io::{self, Write as _};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quipu_sdk::{CheckpointId, Client, Environment, Timestamp};
+use quipu_sdk::{CheckpointId, Client, CursorName, Environment, Timestamp};
 use serde_json::{Value, json};
 
 use super::arguments::{LogArgument, SourceArgument};
 use super::exit::{Exit, Failure};
-use crate::backup::{self, BackupError, BackupInfo};
+use crate::backup::{self, BackupError, BackupInfo, Trimmed};
 use crate::log::WalLog;
 use crate::restore::TargetTime;
 
@@ -44,10 +45,21 @@ enum Action {
         /// Id of the backup.
         id: u64,
     },
-    /// Delete the WAL before the oldest backup. A standby that is further behind needs a new restore.
+    /// Delete the WAL before the oldest backup, unless a restore holds it. A standby that is further behind
+    /// needs a new restore.
     Trim {
         #[command(flatten)]
         log: LogArgument,
+        /// First delete the backups that no restore to a time within this period needs, such as 7d.
+        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        keep: Option<Duration>,
+    },
+    /// End the hold of a restore on its WAL. A restored server runs this at the end of its recovery.
+    Release {
+        #[command(flatten)]
+        log: LogArgument,
+        /// Name of the hold.
+        hold: CursorName,
     },
 }
 
@@ -62,11 +74,8 @@ impl BackupArguments {
             (Some(Action::Delete { log, id }), _) => {
                 Ok(backup::delete(&open(log).await?, CheckpointId::new(id)).await?)
             }
-            (Some(Action::Trim { log }), _) => {
-                let (oldest, range) = backup::trim(&open(log).await?).await?;
-                tracing::info!("the log begins at offset {}, with the WAL of backup {}", range.start(), oldest.id);
-                Ok(())
-            }
+            (Some(Action::Trim { log, keep }), _) => trim(&open(log).await?, keep, environment).await,
+            (Some(Action::Release { log, hold }), _) => Ok(backup::release(&open(log).await?, &hold).await?),
             (None, Some((log, source))) => {
                 let source = source.conninfo()?;
                 let backup = backup::take(&open(log).await?, environment, &source, &self.label).await?;
@@ -76,6 +85,23 @@ impl BackupArguments {
             (None, None) => Err(Failure { exit: Exit::Usage, message: "pass --log and --source".to_owned() }),
         }
     }
+}
+
+async fn trim(log: &WalLog, keep: Option<Duration>, environment: &Environment) -> Result<(), Failure> {
+    if let Some(keep) = keep {
+        let millis = i64::try_from(keep.as_millis()).unwrap_or(i64::MAX);
+        for id in
+            backup::delete_before(log, Timestamp::new(environment.clock.wall().get().saturating_sub(millis))).await?
+        {
+            tracing::info!("deleted backup {id}");
+        }
+    }
+    let Trimmed { oldest, held_by, range } = backup::trim(log).await?;
+    match held_by {
+        Some(hold) => tracing::info!("the log begins at offset {}, which {hold} holds", range.start()),
+        None => tracing::info!("the log begins at offset {}, with the WAL of backup {}", range.start(), oldest.id),
+    }
+    Ok(())
 }
 
 fn table(backups: &[BackupInfo]) -> String {

@@ -15,7 +15,7 @@ use super::exit::{Exit, Failure};
 use crate::fetch::{FetchError, Fetched, fetch_with_end};
 use crate::log::{WalLog, WalLogError};
 use crate::report::with_sources;
-use crate::wal::Lsn;
+use crate::wal::{Lsn, TimelineId};
 
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -24,6 +24,9 @@ const BUFFER_BYTES: usize = 1 << 20;
 pub struct FetchArguments {
     #[command(flatten)]
     log: LogArgument,
+    /// Use the log as it was before the timelines after this one, with the WAL that they have abandoned.
+    #[arg(long, value_name = "NUMBER")]
+    timeline: Option<TimelineId>,
     /// Name of a WAL segment or a history file: %f.
     #[arg(value_name = "FILE")]
     file_name: String,
@@ -51,7 +54,12 @@ impl FetchArguments {
 
     /// Writes to a temporary file, so that the destination is complete or unchanged.
     async fn write(&self, client: &Client) -> Result<Fetched, FetchError> {
-        let log = WalLog::open(client, &self.log.log_name).await?;
+        let mut log = WalLog::open(client, &self.log.log_name).await?;
+        // Later history files stay visible, so that a promotion chooses an unused number.
+        let file_timeline = TimelineId::of_history_file(&self.file_name);
+        if let Some(timeline) = self.timeline.filter(|timeline| file_timeline <= Some(*timeline)) {
+            log = log.until(timeline).await?;
+        }
         let mut temporary = self.destination.clone().into_os_string();
         temporary.push(".quipu");
         let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary).await?;

@@ -45,7 +45,8 @@ pub enum PostgresCommand {
     Backup(backup::BackupArguments),
     /// Unpack a base backup, and write the settings that recover it from the log. Run it as the server's user.
     ///
-    /// It neither starts the server nor fences the old primary. If that may still run, use --standby and then
+    /// It checks the target against the WAL, and disables settings that point at the original. It neither starts
+    /// the server nor fences the old primary. If that may still run, use --standby and then
     /// `takeover`. After recovery to a target, run `receive` with a new log, or with --force. PostgreSQL does not
     /// start from a restore that has failed: empty the directories, and repeat it.
     Restore(restore::RestoreArguments),
@@ -81,7 +82,7 @@ impl PostgresCommand {
             Self::Receive(arguments) => arguments.run(client, environment).await.map(|()| Exit::Success),
             Self::Fetch(arguments) => arguments.run(client).await,
             Self::Backup(arguments) => arguments.run(client, environment).await.map(|()| Exit::Success),
-            Self::Restore(arguments) => arguments.run(client).await.map(|()| Exit::Success),
+            Self::Restore(arguments) => arguments.run(client, environment).await.map(|()| Exit::Success),
             Self::Serve(arguments) => arguments.run(client, environment).await.map(|()| Exit::Success),
             Self::Takeover(arguments) => arguments.run(client, environment).await.map(|()| Exit::Success),
             Self::Status(arguments) => arguments.run(client, environment).await,

@@ -12,7 +12,7 @@ use super::exit::{Exit, Failure};
 use super::signals::until_stopped;
 use crate::client::SlotName;
 use crate::receive::{Progress, ReceiveConfig, ReceiveError, receive};
-use crate::status::serve_metrics;
+use crate::status::{serve_metrics, warn_before_expiry};
 
 /// Arguments of `receive`.
 #[derive(Debug, Args)]
@@ -22,10 +22,13 @@ pub struct ReceiveArguments {
     /// Replace an active receiver of this server. Default: wait until it ends.
     #[arg(long)]
     take_over: bool,
-    /// Accept a server that was promoted before the log's end, as after point-in-time recovery. This
+    /// Accept a server that was promoted without a fence, as after point-in-time recovery. This
     /// abandons all commits after that point. It never overrides a fence.
     #[arg(long)]
     force: bool,
+    /// Start an empty log with a slot that exists. Make sure that no receiver of another log uses it.
+    #[arg(long)]
+    adopt_slot: bool,
 }
 
 /// Flags of all commands that run a receiver.
@@ -35,7 +38,7 @@ pub(super) struct ReceiverArguments {
     log: LogArgument,
     #[command(flatten)]
     source: SourceArgument,
-    /// Replication slot on the server. It is created if it is missing.
+    /// Replication slot on the server, and the name for synchronous_standby_names. It is created if it is missing.
     #[arg(long, value_name = "NAME", default_value = "quipu")]
     slot: SlotName,
     /// Name of this receiver, shown as the log's writer. Default: the server's address.
@@ -60,7 +63,8 @@ fn in_flight() -> RangedU64ValueParser<usize> {
 
 impl ReceiveArguments {
     pub(super) async fn run(self, client: &Client, environment: &Environment) -> Result<(), Failure> {
-        let config = ReceiveConfig { take_over: self.take_over, force: self.force, ..self.receiver.config()? };
+        let Self { take_over, force, adopt_slot, .. } = self;
+        let config = ReceiveConfig { take_over, force, adopt_slot, ..self.receiver.config()? };
         run(client, environment, config, self.receiver.listen(environment).await?).await
     }
 }
@@ -106,6 +110,7 @@ pub(super) async fn run(
             biased;
             Err(error) = receive(client, environment, config.clone(), &progress) => Err(error.into()),
             Some(never) = OptionFuture::from(metrics) => match never {},
+            never = warn_before_expiry(environment) => match never {},
         }
     })
     .await

@@ -66,16 +66,23 @@ impl StatusArguments {
         let Some(server) = &status.server else { return Ok(()) };
         let role = if server.in_recovery { "standby" } else { "primary" };
         line("server", format!("{role}, at {} on timeline {}", server.flushed_lsn, server.timeline))?;
-        let commits =
-            if server.synchronous { "wait for the receiver" } else { "need not wait for the receiver: run `init`" };
-        line("commits", commits.to_owned())?;
+        let commits = match server.namesakes {
+            0 if server.synchronous => "wait for the receiver".to_owned(),
+            0 => "need not wait for the receiver: run `init`".to_owned(),
+            count => format!("need not wait for the receiver: other senders have its name ({count}); run `init`"),
+        };
+        line("commits", commits)?;
         match status.lag_bytes.zip(status.lag_seconds) {
             Some((bytes, seconds)) => line("lag", format!("{bytes} bytes, {seconds:.1} s"))?,
             None if server.system == log.system => line("lag", "unknown: the server's timeline is fenced".to_owned())?,
             None => line("lag", format!("unknown: the server has system identifier {}", server.system))?,
         }
         let Some(slot) = &server.slot else { return line("slot", format!("{} is missing", self.slot)) };
-        let activity = if slot.active { "active" } else { "inactive" };
+        let activity = match (slot.active, server.in_recovery) {
+            (true, _) => "active",
+            (false, false) => "inactive",
+            (false, true) => "left over on a standby (drop it)",
+        };
         let (retained, state) = (slot.retained_bytes.unwrap_or(0), slot.wal_status.as_deref().unwrap_or("none"));
         let safe = slot.safe_bytes.map(|bytes| format!(", lost after {bytes} more bytes")).unwrap_or_default();
         line("slot", format!("{}, {activity}, retains {retained} bytes, wal_status {state}{safe}", self.slot))

@@ -58,6 +58,7 @@ impl From<TakeoverError> for Failure {
             TakeoverError::NoPrivilege(_) | TakeoverError::ReplayLimited(_) | TakeoverError::Paused => Exit::Failed,
             TakeoverError::Receive(_)
             | TakeoverError::NotFollowing { .. }
+            | TakeoverError::Blocked { .. }
             | TakeoverError::Stalled { .. }
             | TakeoverError::StillInRecovery(_) => Exit::Unavailable,
         };

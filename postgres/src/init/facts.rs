@@ -6,6 +6,7 @@ use std::time::Duration;
 use quipu_sdk::Environment;
 
 use crate::client::{Conninfo, Mode, Session, SessionError, SlotName};
+use crate::standby_names::namesakes_query;
 
 const SERVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Omits values of this role or database, which are not those of the server.
@@ -30,6 +31,9 @@ pub struct Facts {
     /// WAL senders and slots that others than the receiver use.
     pub(super) other_senders: u32,
     pub(super) other_slots: u32,
+    /// Other WAL senders with the receiver's name.
+    pub(super) namesakes: u32,
+    pub(super) is_standby: bool,
     pub(super) slot: Option<SlotFacts>,
     pub(super) overrides: Vec<CommitOverride>,
 }
@@ -70,8 +74,9 @@ impl Facts {
              has_function_privilege('pg_promote(boolean, integer)', 'EXECUTE'), inet_client_addr()::text, \
              (SELECT count(*) FROM pg_stat_replication WHERE pid IS DISTINCT FROM active_pid), \
              (SELECT count(*) FROM pg_replication_slots WHERE slot_name <> '{slot}'), \
-             active, slot_type = 'physical' AND wal_status IS DISTINCT FROM 'lost' \
-             FROM pg_roles LEFT JOIN pg_replication_slots ON slot_name = '{slot}' WHERE rolname = session_user"
+             active, slot_type = 'physical' AND wal_status IS DISTINCT FROM 'lost', {}, pg_is_in_recovery() \
+             FROM pg_roles LEFT JOIN pg_replication_slots ON slot_name = '{slot}' WHERE rolname = session_user",
+            namesakes_query(slot)
         );
         let row = session.query_row(&query).await?;
         let mut facts = Self {
@@ -81,6 +86,8 @@ impl Facts {
             client_address: row.optional(3)?,
             other_senders: row.get(4)?,
             other_slots: row.get(5)?,
+            namesakes: row.get(8)?,
+            is_standby: row.flag(9)?,
             ..Self::default()
         };
         if row.bytes(6).is_some() {

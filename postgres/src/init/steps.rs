@@ -12,8 +12,8 @@ use crate::standby_names::{StandbyNames, Synchrony};
 /// First minor releases in which commits wait for a synchronous standby right after a start. Their release
 /// notes say: "Fix race condition in handling of synchronous_standby_names immediately after startup".
 const FIXED_RELEASES: [(u32, u32); 5] = [(13, 21), (14, 18), (15, 13), (16, 9), (17, 5)];
-/// WAL senders for the receiver, a base backup and a status query.
-const OWN_SENDERS: u32 = 3;
+/// WAL senders for the receiver, a base backup and the two connections of a status query.
+const OWN_SENDERS: u32 = 4;
 const RELOAD: &str = "SELECT pg_reload_conf();";
 const RESTART: &str = "-- Then restart the server.";
 
@@ -52,7 +52,7 @@ pub fn steps(facts: &Facts, source: &Conninfo, slot: &SlotName, receive: &str) -
     steps.settings(facts);
     steps.access(facts, source);
     steps.synchronous_commit(facts);
-    steps.receiver(facts, source, slot, receive);
+    steps.receiver(facts, slot, receive);
     steps.0
 }
 
@@ -175,27 +175,39 @@ impl Steps {
         }
     }
 
-    fn receiver(&mut self, facts: &Facts, source: &Conninfo, slot: &SlotName, receive: &str) {
-        let create = format!("SELECT pg_create_physical_replication_slot('{slot}', true);");
+    fn receiver(&mut self, facts: &Facts, slot: &SlotName, receive: &str) {
+        let drop = format!("SELECT pg_drop_replication_slot('{slot}');");
         match facts.slot {
-            None => self.add(Need::Required, format!("the slot {slot} is missing."), &[&create]),
-            Some(it) if !it.is_usable => {
-                let reason = format!("the slot {slot} is logical, or has lost WAL. Use another --slot, or replace it.");
-                self.add(Need::Required, reason, &[&format!("SELECT pg_drop_replication_slot('{slot}');"), &create]);
+            Some(it) if facts.is_standby && !it.is_active => {
+                let reason = format!("this standby has the slot {slot}, which keeps WAL without a limit.");
+                self.add(Need::Required, reason, &[&drop]);
             }
-            Some(_) => {}
+            Some(it) if !it.is_usable => {
+                let reason = format!("the slot {slot} is logical, or has lost WAL. Use another --slot, or drop it.");
+                self.add(Need::Required, reason, &[&drop]);
+            }
+            _ => {}
         }
-        let (name, value) = (&source.application_name, facts.setting("synchronous_standby_names"));
+        if facts.namesakes > 0 {
+            let reason = format!(
+                "other WAL senders are called {slot} ({}), and acknowledge commits in the receiver's place. Give their \
+                 clients another application_name.",
+                facts.namesakes
+            );
+            let list =
+                format!("SELECT pid, client_addr FROM pg_stat_replication WHERE lower(application_name) = '{slot}';");
+            self.add(Need::Required, reason, &[&list]);
+        }
+        let (name, value) = (&slot.to_string(), facts.setting("synchronous_standby_names"));
         let names = StandbyNames::parse(value);
         let flaw = match names.synchrony(name) {
             Synchrony::Required => None,
             Synchrony::Replaceable => Some("lets other standbys acknowledge commits in place of"),
             Synchrony::Absent => Some("does not name"),
         };
-        if !facts.slot.is_some_and(|slot| slot.is_active) {
-            let need = if flaw.is_some() { Need::Required } else { Need::Optional };
+        if !facts.is_standby && !facts.slot.is_some_and(|slot| slot.is_active) {
             let reason = "start the receiver. Once synchronous_standby_names names it, commits wait for it.";
-            self.add(need, reason, &[&format!("--   {receive}")]);
+            self.add(Need::Required, reason, &[&format!("--   {receive}")]);
         }
         if let Some(flaw) = flaw {
             let reason = format!("synchronous_standby_names = '{value}' {flaw} {name}. Change it on all standbys too.");
@@ -260,7 +272,16 @@ mod tests {
         let settings = [("synchronous_standby_names", ""), ("wal_level", "minimal"), ("max_wal_senders", "0")];
         let facts = Facts { slot: None, may_replicate: false, rejection: Some("too many".into()), ..ready(&settings) };
         let names = "synchronous_standby_names = '\"quipu\"'";
-        check(&facts, &["'replica'", "max_wal_senders = '10'", "ann REPLICATION", "pg_create_", "RECEIVE", names]);
+        check(&facts, &["'replica'", "max_wal_senders = '10'", "ann REPLICATION", "RECEIVE", names]);
+    }
+
+    #[test]
+    fn missing_receiver_namesake_and_slot_of_a_standby_are_reported() {
+        let slot = Some(SlotFacts { is_active: false, is_usable: true });
+        check(&Facts { slot, ..ready(&[]) }, &["RECEIVE"]);
+        check(&Facts { namesakes: 1, ..ready(&[]) }, &["in the receiver's place"]);
+        check(&Facts { slot, is_standby: true, ..ready(&[]) }, &["pg_drop_replication_slot"]);
+        check(&Facts { slot: None, is_standby: true, ..ready(&[]) }, &[]);
     }
 
     #[test]

@@ -56,6 +56,9 @@ pub enum WalLogError {
         /// The next position that the log has.
         next: Position,
     },
+    /// No record has WAL of the timeline.
+    #[error("the log has no WAL of timeline {0}: see `status`")]
+    NoSuchTimeline(TimelineId),
     /// The timeline is not in the log's history.
     #[error("timeline {timeline} is neither the log's timeline {newest} nor one of its ancestors")]
     UnknownTimeline {

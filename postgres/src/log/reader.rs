@@ -64,8 +64,13 @@ impl WalReader {
             let records = match &mut self.records {
                 Some(records) => records,
                 vacant => {
-                    let from = ReadFrom::Offset(self.log.seek(wanted).await?);
-                    let config = ReaderConfig { from, follow: self.at_end == AtEnd::Follow, ..ReaderConfig::default() };
+                    let offset = self.log.seek(wanted).await?;
+                    let (follow, max_records) = (self.at_end == AtEnd::Follow, self.log.records_from(offset));
+                    if max_records == Some(0) {
+                        break;
+                    }
+                    let config =
+                        ReaderConfig { from: ReadFrom::Offset(offset), follow, max_records, ..ReaderConfig::default() };
                     vacant.insert(self.log.client().reader(self.log.reference(), config)?)
                 }
             };

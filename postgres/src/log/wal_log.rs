@@ -16,6 +16,8 @@ pub struct WalLog {
     client: Client,
     name: LogName,
     id: LogId,
+    /// Offset from which on records are hidden; see [`until`](Self::until).
+    limit: Option<Offset>,
 }
 
 /// The end of a log that has records.
@@ -44,7 +46,7 @@ impl WalLog {
         if log.config.writers != Writers::Exclusive {
             return Err(WalLogError::NotExclusive(log.name));
         }
-        Ok(Self { client: client.clone(), name: log.name, id: log.id })
+        Ok(Self { client: client.clone(), name: log.name, id: log.id, limit: None })
     }
 
     /// Opens a log. Creates it if it is missing, with exclusive writers and otherwise default settings.
@@ -57,6 +59,29 @@ impl WalLog {
             Ok(_) | Err(CreateLogError::Exists { .. }) => Self::open(client, name).await,
             Err(error) => Err(WalLogError::Create(Box::new(error))),
         }
+    }
+
+    /// Returns the log as it was before the timelines after `timeline`, with the WAL that they have abandoned.
+    pub async fn until(&self, timeline: TimelineId) -> Result<Self, WalLogError> {
+        let (limit, _) = self.search(|record| record.key.start.timeline > timeline).await?;
+        let earlier = Self { limit: Some(limit), ..self.clone() };
+        match earlier.end().await {
+            Ok(Some(end)) if end.position.timeline == timeline => Ok(earlier),
+            Ok(_) | Err(WalLogError::FullyTrimmed(_)) => Err(WalLogError::NoSuchTimeline(timeline)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the log's end at `time`, by its receivers' clocks; `None` if that was trimmed.
+    pub async fn end_at(&self, time: Timestamp) -> Result<Option<LogEnd>, WalLogError> {
+        let (end, _) = self.search(|record| record.timestamp > time).await?;
+        let start = self.offsets().await?.start();
+        if start < end { self.end_of(OffsetRange::new(start, end)).await } else { Ok(None) }
+    }
+
+    /// Returns the number of visible records from `offset` on; `None` for all.
+    pub(super) fn records_from(&self, offset: Offset) -> Option<u64> {
+        self.limit.map(|limit| limit.since(offset.min(limit)))
     }
 
     /// The client, for other operations on [`reference`](Self::reference).
@@ -126,24 +151,27 @@ impl WalLog {
     /// # Errors
     /// [`WalLogError::Missing`] if the byte was trimmed, or is older than the log.
     pub async fn seek(&self, position: Position) -> Result<Offset, WalLogError> {
+        match self.search(|Stored { key, .. }| key.start >= position || key.end() > position).await? {
+            (_, Some(key)) if key.start > position => Err(WalLogError::Missing { wanted: position, next: key.start }),
+            (offset, _) => Ok(offset),
+        }
+    }
+
+    /// Returns the offset and the key of the first record that `is_reached`, or else the log's end.
+    async fn search(&self, is_reached: impl Fn(&Stored) -> bool) -> Result<(Offset, Option<Key>), WalLogError> {
         let range = self.offsets().await?;
-        // Records below `low` are before the position. `found` is the key at `high`, which is not.
-        let (mut low, mut high, mut found) = (range.start(), range.end(), None::<Key>);
+        // Records below `low` are not reached. `found` is the key at `high`, which is.
+        let (mut low, mut high, mut found) = (range.start(), range.end(), None);
         while low < high {
             let middle = low.advance(high.since(low) / 2);
             match self.record(middle).await {
-                Ok(Stored { key, .. }) if key.start >= position || key.end() > position => {
-                    (high, found) = (middle, Some(key));
-                }
+                Ok(record) if is_reached(&record) => (high, found) = (middle, Some(record.key)),
                 Ok(_) => low = middle.next(),
                 Err(WalLogError::Read(ReadError::BelowStart { start, .. })) => low = start.max(middle.next()),
                 Err(error) => return Err(error),
             }
         }
-        match found {
-            Some(key) if key.start > position => Err(WalLogError::Missing { wanted: position, next: key.start }),
-            _ => Ok(high),
-        }
+        Ok((high, found))
     }
 
     /// Returns the offset from which the log suffices to recover from `lsn` on, along the history of
@@ -153,7 +181,8 @@ impl WalLog {
     }
 
     async fn offsets(&self) -> Result<OffsetRange, WalLogError> {
-        Ok(self.client.offsets(self.reference(), Consistency::Linearizable).await?)
+        let all = self.client.offsets(self.reference(), Consistency::Linearizable).await?;
+        Ok(self.limit.map_or(all, |limit| OffsetRange::new(all.start(), limit.clamp(all.start(), all.end()))))
     }
 
     async fn record(&self, offset: Offset) -> Result<Stored, WalLogError> {

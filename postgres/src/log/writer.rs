@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
-use quipu_sdk::{Append, AppendError, Producer, ProducerConfig, Record, WriterEpoch};
+use quipu_sdk::{Append, AppendError, FailedAttempt, Producer, ProducerConfig, Record, WriterEpoch};
 use zstd::bulk::Compressor;
 
 use super::error::WalLogError;
@@ -52,6 +52,11 @@ impl WalWriter {
     /// Position of the next byte.
     pub const fn position(&self) -> Position {
         self.next
+    }
+
+    /// See [`Producer::last_failure`].
+    pub fn last_failure(&self) -> Option<FailedAttempt> {
+        self.producer.last_failure()
     }
 
     /// Removes one piece from the front of `wal`, and appends it as one batch. The first call also

@@ -12,15 +12,18 @@ use crate::wal::{Lsn, TimelineId};
 pub struct ReceiveConfig {
     /// The log. It is created if it is missing.
     pub log: LogName,
-    /// The server. Its `application_name` is the name for `synchronous_standby_names`.
+    /// The server.
     pub source: Conninfo,
-    /// The replication slot. It is created if it is missing. Default: `quipu`.
+    /// The replication slot. It is created if it is missing. It is also the name for `synchronous_standby_names`:
+    /// a slot admits one connection, so no two receivers can acknowledge under one name. Default: `quipu`.
     pub slot: SlotName,
+    /// Starts an empty log with a slot that exists, although that may belong to another log. Default: false.
+    pub adopt_slot: bool,
     /// Name of this receiver in the log's writer description. Cut to 128 bytes. Default: `receive`.
     pub name: String,
     /// Replaces an active receiver instead of waiting for its end. Applies once. Default: false.
     pub take_over: bool,
-    /// Accepts a server that was promoted before the log's end, and abandons the WAL after that point.
+    /// Accepts a server that was promoted without a fence, and abandons the log's WAL after that point.
     /// Applies once. Never overrides a fence. Default: false.
     pub force: bool,
     /// Reports flushed WAL as applied too, for `synchronous_commit = remote_apply`. Default: false.
@@ -44,6 +47,7 @@ impl ReceiveConfig {
             log,
             source,
             slot: SlotName::default(),
+            adopt_slot: false,
             name: "receive".to_owned(),
             take_over: false,
             force: false,

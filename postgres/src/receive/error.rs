@@ -48,6 +48,17 @@ pub enum Refusal {
         /// End of the log.
         log: Position,
     },
+    /// The server was promoted at the log's end, but nobody has decided that it replaces the primary.
+    #[error(
+        "the server is on timeline {server}, and the primary of timeline {log} was not fenced: if it replaces that \
+         primary, run `takeover`; if it is a copy, use a new log"
+    )]
+    NotFenced {
+        /// The server's timeline.
+        server: TimelineId,
+        /// The timeline of the log's last writer.
+        log: TimelineId,
+    },
     /// The server's history or WAL contradicts the log's.
     #[error("the server's WAL differs from the log's before {log}: restore the server from the log, or use a new log")]
     Diverged {
@@ -91,6 +102,12 @@ pub enum ReceiveError {
     /// Another receiver is active. Retryable.
     #[error("another receiver uses the slot {0}: waiting for it to end; --take-over replaces it")]
     SlotInUse(SlotName),
+    /// The log is empty, and the slot may belong to another log's receiver. Retryable.
+    #[error(
+        "the log is empty, but the slot {0} exists, and may belong to another log: waiting; pass another --slot, \
+         drop it, or pass --adopt-slot"
+    )]
+    SlotExists(SlotName),
     /// The last receiver of this timeline has used another slot, and may be active. Retryable.
     #[error("the log's writer is {0:?}: waiting; use its slot, or pass --take-over to replace it")]
     OtherSlot(String),
@@ -125,10 +142,15 @@ impl ReceiveError {
         }
     }
 
+    /// Returns true if the receiver waits for another one, or for a promotion.
+    pub(super) const fn is_waiting(&self) -> bool {
+        matches!(self, Self::SlotInUse(_) | Self::SlotExists(_) | Self::OtherSlot(_) | Self::InRecovery)
+    }
+
     /// Returns true if a receiver starts again after this error.
     pub fn is_retryable(&self) -> bool {
         match self {
-            Self::SlotInUse(_) | Self::OtherSlot(_) | Self::InRecovery => true,
+            Self::SlotInUse(_) | Self::SlotExists(_) | Self::OtherSlot(_) | Self::InRecovery => true,
             Self::Session(error) => error.is_retryable(),
             Self::Log(error) => error.is_retryable(),
             Self::Fenced { .. }

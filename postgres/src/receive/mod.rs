@@ -27,7 +27,7 @@ use tokio::sync::watch;
 pub use config::{Phase, Progress, ReceiveConfig};
 pub use error::{ReceiveError, Refusal};
 
-use crate::client::{Identity, Mode, Session, SessionError, Slot, major_version};
+use crate::client::{Conninfo, Identity, Mode, Session, SessionError, Slot, major_version};
 use crate::log::{Description, LogEnd, Overlap, WalLog, WalWriter};
 use crate::report::with_sources;
 use crate::wal::{Lsn, Position, TimelineId};
@@ -58,8 +58,7 @@ pub async fn receive(
             (backoff, receiver.config.force) = (BACKOFF.0, false);
             last_message.clear();
         }
-        let is_waiting =
-            matches!(outcome, Err(ReceiveError::SlotInUse(_) | ReceiveError::OtherSlot(_) | ReceiveError::InRecovery));
+        let is_waiting = outcome.as_ref().is_err_and(ReceiveError::is_waiting);
         progress.send_modify(|progress| {
             progress.phase = if is_waiting { Phase::Waiting } else { Phase::Connecting };
             progress.failures += u64::from(outcome.is_err() && !is_waiting);
@@ -104,7 +103,8 @@ impl Receiver<'_> {
         if end.zip(self.served).is_some_and(|(end, served)| served < end.min_timeline) {
             return Err(ReceiveError::Fenced { holder: seen.holder });
         }
-        let mut session = Session::connect(&self.config.source, Mode::Replication, self.environment).await?;
+        let standby = Conninfo { application_name: self.config.slot.to_string(), ..self.config.source.clone() };
+        let mut session = Session::connect(&standby, Mode::Replication, self.environment).await?;
         if self.is_in_recovery(&mut session).await? {
             return Err(ReceiveError::InRecovery);
         }
@@ -113,8 +113,18 @@ impl Receiver<'_> {
             Some(end) => Some(Plan::after(&log, end, identity, &server, self.config.force).await?),
             None => None,
         };
+        if let Some(end) = end.filter(|end| !end.is_fenced && end.min_timeline < identity.flushed.timeline)
+            && !self.config.force
+        {
+            return Err(Refusal::NotFenced { server: identity.flushed.timeline, log: end.min_timeline }.into());
+        }
         self.check_slot_of_writer(&seen, end.as_ref(), identity)?;
         let slot = self.in_time(session.ensure_slot(&self.config.slot)).await?;
+        // With the slot of another log, this receiver would acknowledge commits whenever that one's restarts.
+        self.config.adopt_slot |= slot.is_new;
+        if end.is_none() && !self.config.adopt_slot && self.has_own_slot(&seen) != Some(true) {
+            return Err(ReceiveError::SlotExists(self.config.slot.clone()));
+        }
         let plan = plan.unwrap_or_else(|| Plan::first(&server, slot.restart.unwrap_or(identity.flushed.lsn)));
 
         let source = match self.start(session, &plan, &server, slot).await {
@@ -129,8 +139,9 @@ impl Receiver<'_> {
         self.served = Some(identity.flushed.timeline);
         self.progress.send_modify(|progress| progress.epoch = Some(epoch));
         tracing::info!(
-            "streaming from {} into log {} under epoch {epoch}, from {}",
+            "streaming from {} as standby {} into log {} under epoch {epoch}, from {}",
             self.config.source,
+            self.config.slot,
             log.name(),
             plan.start
         );
@@ -149,7 +160,7 @@ impl Receiver<'_> {
             return Ok(session.in_hot_standby() == Some(true));
         }
         let query = async {
-            let mut session = Session::connect(&self.config.source, Mode::Sql, self.environment).await?;
+            let mut session = Session::connect(&self.config.source, Mode::SenderSql, self.environment).await?;
             let is_in_recovery = session.query_row("SELECT pg_catalog.pg_is_in_recovery()").await?.flag(0)?;
             session.close().await.map(|()| is_in_recovery)
         };
@@ -219,7 +230,7 @@ impl Receiver<'_> {
 
     /// Returns the slot's `restart_lsn`, which needs an SQL connection before PostgreSQL 15.
     async fn query_restart(&self) -> Result<Option<Lsn>, SessionError> {
-        let mut session = Session::connect(&self.config.source, Mode::Sql, self.environment).await?;
+        let mut session = Session::connect(&self.config.source, Mode::SenderSql, self.environment).await?;
         let slot = &self.config.slot;
         let query = format!("SELECT restart_lsn FROM pg_catalog.pg_replication_slots WHERE slot_name = '{slot}'");
         let restart = session.query_row(&query).await?.optional(0)?;
@@ -257,12 +268,15 @@ impl Receiver<'_> {
         server: Identity,
     ) -> Result<(), ReceiveError> {
         let is_same_timeline = end.is_some_and(|end| !end.is_fenced && end.min_timeline == server.flushed.timeline);
-        let has_other_slot =
-            seen.holder.rsplit_once(SLOT_MARK).is_some_and(|(_, slot)| slot != self.config.slot.to_string());
-        if is_same_timeline && has_other_slot && !self.config.take_over {
+        if is_same_timeline && self.has_own_slot(seen) == Some(false) && !self.config.take_over {
             return Err(ReceiveError::OtherSlot(seen.holder.clone()));
         }
         Ok(())
+    }
+
+    /// Returns true if the log's writer is a receiver with this one's slot; `None` if it is no receiver.
+    fn has_own_slot(&self, writer: &WriterDescription) -> Option<bool> {
+        writer.holder.rsplit_once(SLOT_MARK).map(|(_, slot)| slot == self.config.slot.to_string())
     }
 
     /// Waits until another writer has acquired the log, and returns its name. Appends notice that sooner,

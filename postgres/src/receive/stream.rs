@@ -23,11 +23,14 @@ use super::config::{Phase, Progress, ReceiveConfig};
 use super::error::ReceiveError;
 use crate::client::{Response, Session, SessionError};
 use crate::log::{MAX_PIECE_BYTES, PendingAppend, WalWriter};
+use crate::report::with_sources;
 use crate::wal::Lsn;
 use crate::wire::{SenderMessage, StandbyStatus, WireError, postgres_time};
 
 /// Size of `unsent` at which reading stops.
 const MAX_UNSENT_BYTES: usize = 4 << 20;
+/// Numbers of status intervals without an acknowledgement until the first warning, and between warnings.
+const WARNING_TICKS: (u64, u64) = (3, 30);
 
 /// A replication stream, and its WAL that is not yet appended.
 pub(super) struct Source {
@@ -108,6 +111,8 @@ pub(super) struct Stream<'a> {
     flushed: Lsn,
     /// Time for which the receiver has read without a message, in whole status intervals.
     silence: Duration,
+    /// Number of status intervals for which appends have waited without an acknowledgement.
+    waited_ticks: u64,
     config: &'a ReceiveConfig,
     environment: &'a Environment,
     progress: &'a watch::Sender<Progress>,
@@ -122,7 +127,7 @@ impl<'a> Stream<'a> {
         progress: &'a watch::Sender<Progress>,
     ) -> Self {
         let (in_flight, flushed, silence) = (VecDeque::new(), Lsn::ZERO, Duration::ZERO);
-        Self { source, writer, in_flight, flushed, silence, config, environment, progress }
+        Self { source, writer, in_flight, flushed, silence, waited_ticks: 0, config, environment, progress }
     }
 
     /// Returns once the timeline has ended, and all its WAL is in the log.
@@ -189,6 +194,9 @@ impl<'a> Stream<'a> {
 
     fn on_flushed(&mut self, end: Lsn) -> Result<(), AppendError> {
         self.flushed = end;
+        if std::mem::take(&mut self.waited_ticks) >= WARNING_TICKS.0 {
+            tracing::info!("Quipu acknowledges WAL again");
+        }
         // Acknowledgements that arrived together share one status.
         while let Some(end) = acknowledged(&mut self.in_flight).now_or_never() {
             self.flushed = end?;
@@ -200,6 +208,12 @@ impl<'a> Stream<'a> {
     fn on_tick(&mut self) -> Result<(), SessionError> {
         if self.source.is_readable() {
             self.silence += self.config.status_interval;
+        }
+        self.waited_ticks += u64::from(!self.in_flight.is_empty());
+        if self.waited_ticks % WARNING_TICKS.1 == WARNING_TICKS.0 {
+            let reason =
+                self.writer.last_failure().map_or("the log's leader does not answer".into(), |it| with_sources(&it));
+            tracing::warn!("commits wait for Quipu: {reason}");
         }
         self.source.wants_status = true;
         let limit = self.config.server_timeout;

@@ -1,15 +1,18 @@
 //! Restoring a data directory from a base backup, with the settings that recover it from the log.
 //!
 //! ```text
-//!   choose a backup ─► unpack ─► links, settings, signal ─► fsync all ─► name the control file ─► fsync
+//!   choose and hold a backup ─► check its WAL ─► unpack, link ─► fsync all ─► configure ─► name the control file
 //! ```
 //!
 //! Invariant: `global/pg_control` appears last. PostgreSQL refuses to start without it, so a restore that
 //! failed or was killed never becomes a server.
 
+mod configuration;
 mod error;
+mod replay;
 mod settings;
 mod target;
+mod time;
 mod unpack;
 
 use std::collections::BTreeMap;
@@ -17,17 +20,22 @@ use std::fs::Permissions;
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{self, Path, PathBuf};
+use std::time::Duration;
 
-use quipu_sdk::{CheckpointError, CheckpointId};
-use tokio::fs::{self, File};
+use quipu_sdk::{CheckpointError, CheckpointId, Environment};
+use tokio::fs;
 use tokio::io::AsyncWriteExt as _;
 
-use crate::backup::{self, BackupError, BackupInfo, BackupPiece, BackupReader, Tablespace};
-use crate::log::WalLog;
+use crate::backup::{self, BackupError, BackupInfo, BackupPiece, BackupReader, Download, Tablespace};
+use crate::log::{Description, WalLog, WalLogError};
+use crate::report::with_sources;
+use crate::wal::{Lsn, TimelineId};
 pub use error::RestoreError;
 use error::at;
+use replay::Replay;
 pub use settings::Recovery;
-pub use target::{InvalidTime, Target, TargetTime};
+pub use target::Target;
+pub use time::{InvalidTime, TargetTime};
 use unpack::{CONTROL_FILE, PENDING_CONTROL_FILE, Unpacker, sync};
 
 /// Settings of [`restore`].
@@ -41,31 +49,41 @@ pub struct RestoreConfig {
     pub backup: Option<CheckpointId>,
     /// The recovery that follows.
     pub recovery: Recovery,
+    /// Time for which the log keeps the WAL of a recovery that has not ended. Zero: it is not held.
+    pub hold: Duration,
 }
 
 /// Unpacks a backup and prepares its recovery. Returns that backup. Does not start the server.
 ///
-/// If a backup is damaged on all replicas, it uses the next one that fits the target.
-pub async fn restore(log: &WalLog, config: &RestoreConfig) -> Result<BackupInfo, RestoreError> {
+/// If a backup is damaged on all replicas, or deleted, it uses the next one that fits the target.
+pub async fn restore(
+    log: &WalLog,
+    environment: &Environment,
+    config: &RestoreConfig,
+) -> Result<BackupInfo, RestoreError> {
+    let Recovery { target, timeline, .. } = &config.recovery;
     let mut backups = backup::list(log).await?;
-    let (end, description) = log.describe().await.map_err(BackupError::from)?;
-    if let Target::Lsn(target) = config.recovery.target
-        && target >= end.position.lsn
-        && config.recovery.standby.is_none()
-    {
-        return Err(RestoreError::BeyondEnd { target, end: end.position });
+    let (wal, description) = view(log, *timeline).await?;
+    if let (Target::Time(time), None) = (target, timeline) {
+        replay::check_not_abandoned(log, &description, *time).await?;
     }
-    let choose =
-        |backups: &[BackupInfo]| config.recovery.target.choose(backups.to_vec(), &description.history, config.backup);
+    let choose = |backups: &[BackupInfo]| target.choose(backups.to_vec(), &description.history, config.backup);
     let mut backup = choose(&backups)?;
     loop {
-        let layout = Layout::new(config, &backup.tablespaces)?;
-        match restore_from(log, &backup, &layout, config).await {
-            Err(error @ RestoreError::Backup(BackupError::Checkpoint(CheckpointError::ChunkMissing { .. }))) => {
+        // A cluster with full disks refuses holds, and a restore has to work then too.
+        let download = or_warn("hold the backup", Download::begin(log, environment, backup.id).await);
+        let restored = restore_from(&wal, &description, &backup, config).await;
+        if let Some(download) = download {
+            if restored.is_ok() && !config.hold.is_zero() {
+                or_warn("hold the WAL", download.keep_wal(log, &config.recovery.hold, config.hold).await);
+            }
+            or_warn("release the backup", download.end().await);
+        }
+        match restored {
+            Err(error) if is_backup_lost(&error) => {
                 backups.retain(|other| other.id != backup.id);
                 let Ok(other) = choose(&backups) else { return Err(error) };
                 tracing::warn!("{error}: restoring backup {} instead", other.id);
-                layout.clear().await?;
                 backup = other;
             }
             restored => return restored.map(|()| backup),
@@ -73,24 +91,50 @@ pub async fn restore(log: &WalLog, config: &RestoreConfig) -> Result<BackupInfo,
     }
 }
 
+/// Returns the log and its description as they were when `timeline` was the newest one.
+async fn view(log: &WalLog, timeline: Option<TimelineId>) -> Result<(WalLog, Description), WalLogError> {
+    let Some(timeline) = timeline else { return Ok((log.clone(), log.describe().await?.1)) };
+    let log = log.until(timeline).await?;
+    let (_, description) = log.describe().await?;
+    let history = description.history.of(timeline).ok_or(WalLogError::NoSuchTimeline(timeline))?;
+    Ok((log, Description { history, ..description }))
+}
+
+fn or_warn<T>(action: &str, outcome: Result<T, BackupError>) -> Option<T> {
+    outcome.inspect_err(|error| tracing::warn!("cannot {action}: {}", with_sources(error))).ok()
+}
+
+const fn is_backup_lost(error: &RestoreError) -> bool {
+    use CheckpointError::{ChunkMissing, Gone};
+    matches!(error, RestoreError::Backup(BackupError::Checkpoint(ChunkMissing { .. } | Gone { .. })))
+}
+
 async fn restore_from(
     log: &WalLog,
+    description: &Description,
     backup: &BackupInfo,
-    layout: &Layout,
     config: &RestoreConfig,
 ) -> Result<(), RestoreError> {
+    let recovery = &config.recovery;
+    let replay = Replay::read(log, description, backup.start.lsn, &recovery.target).await?;
+    replay.check_stop(&recovery.target, backup, recovery.standby.is_some())?;
+    let layout = Layout::new(config, &backup.tablespaces, &replay.tablespaces)?;
     let reader = backup::open(log, backup).await?;
 
     let mut unpacker = Unpacker::default();
     layout.create(&mut unpacker).await?;
-    layout.unpack(reader, &mut unpacker).await?;
+    if let Err(error) = layout.unpack(reader, &mut unpacker).await {
+        if is_backup_lost(&error) {
+            layout.clear().await?;
+        }
+        return Err(error);
+    }
     for (oid, directory) in &layout.linked {
         let link = layout.link(*oid);
         fs::symlink(directory, &link).await.map_err(at(&link))?;
     }
-    unpacker.create(&layout.data.join(config.recovery.signal_file())).await?;
-    append(&layout.data.join("postgresql.auto.conf"), &config.recovery.settings()).await?;
     unpacker.finish().await?;
+    configuration::prepare(&layout.data, backup, replay.limits, recovery).await?;
 
     let control = layout.data.join(CONTROL_FILE);
     fs::rename(layout.data.join(PENDING_CONTROL_FILE), &control).await.map_err(at(&control))?;
@@ -102,13 +146,26 @@ struct Layout {
     data: PathBuf,
     /// Tablespaces by oid, except those that are directories in `pg_tblspc`.
     linked: BTreeMap<u32, PathBuf>,
+    /// Directories of the tablespaces that recovery creates.
+    later: Vec<PathBuf>,
 }
 
 impl Layout {
-    fn new(config: &RestoreConfig, tablespaces: &[Tablespace]) -> Result<Self, RestoreError> {
+    fn new(
+        config: &RestoreConfig,
+        tablespaces: &[Tablespace],
+        later: &BTreeMap<String, Lsn>,
+    ) -> Result<Self, RestoreError> {
+        let is_confirmed =
+            |location: &String| config.tablespaces.get(location).is_some_and(|new| new == Path::new(location));
+        if let Some((location, lsn)) = later.iter().find(|(location, _)| !is_confirmed(location)) {
+            return Err(RestoreError::LaterTablespace { location: location.clone(), lsn: *lsn });
+        }
         let absolute = |path: &Path| path::absolute(path).map_err(at(path));
         let outside = || tablespaces.iter().filter(|it| Path::new(&it.location).is_absolute());
-        if let Some(old) = config.tablespaces.keys().find(|&old| outside().all(|it| it.location != *old)) {
+        if let Some(old) =
+            config.tablespaces.keys().find(|&old| !later.contains_key(old) && outside().all(|it| it.location != *old))
+        {
             return Err(RestoreError::UnknownTablespace(old.clone()));
         }
         // There is no default: a path from a backup must not decide where files are written.
@@ -116,7 +173,8 @@ impl Layout {
             let directory = config.tablespaces.get(location).ok_or_else(|| RestoreError::Unmapped(location.clone()))?;
             Ok((*oid, absolute(directory)?))
         });
-        Ok(Self { data: absolute(&config.data_directory)?, linked: linked.collect::<Result<_, RestoreError>>()? })
+        let linked = linked.collect::<Result<_, RestoreError>>()?;
+        Ok(Self { data: absolute(&config.data_directory)?, linked, later: later.keys().map(PathBuf::from).collect() })
     }
 
     fn link(&self, oid: u32) -> PathBuf {
@@ -125,7 +183,7 @@ impl Layout {
 
     /// Creates the directories, unless one of them has files.
     async fn create(&self, unpacker: &mut Unpacker) -> Result<(), RestoreError> {
-        let directories = || self.linked.values().chain([&self.data]);
+        let directories = || self.linked.values().chain(&self.later).chain([&self.data]);
         for directory in directories() {
             let first = async { fs::read_dir(directory).await?.next_entry().await };
             match first.await {
@@ -176,14 +234,4 @@ impl Layout {
         }
         manifest.flush().await.map_err(at(&path))
     }
-}
-
-async fn append(path: &Path, text: &str) -> Result<(), RestoreError> {
-    let write = async {
-        let mut file = File::options().append(true).create(true).mode(0o600).open(path).await?;
-        file.write_all(text.as_bytes()).await?;
-        file.flush().await?;
-        file.sync_all().await
-    };
-    write.await.map_err(at(path))
 }

@@ -1,54 +1,75 @@
 //! The recovery settings of a restored server, and their quoting. Has no I/O.
 
+use quipu_sdk::CursorName;
+
 use super::target::Target;
+use crate::wal::TimelineId;
 
 /// The way in which a restored server recovers.
 #[derive(Clone)]
 pub struct Recovery {
-    /// Program and arguments that fetch a WAL file, without `%f` and `%p`. They must contain no secret.
-    pub fetch: Vec<String>,
+    /// This program, and the arguments that connect it to the cluster. They must contain no secret.
+    pub program: Vec<String>,
+    /// Name of the log.
+    pub log: String,
     /// The end of recovery. A standby pauses there; any other server is promoted.
     pub target: Target,
+    /// The last timeline to replay, with its abandoned WAL. Default: the newest.
+    pub timeline: Option<TimelineId>,
     /// `primary_conninfo`, if the server is to be a standby.
     pub standby: Option<String>,
+    /// The hold on its WAL.
+    pub hold: CursorName,
 }
 
 impl Recovery {
-    /// Name of the file that starts recovery.
+    /// Name of the file that starts recovery. The server removes it at the end.
     pub(super) const fn signal_file(&self) -> &'static str {
         if self.standby.is_some() { "standby.signal" } else { "recovery.signal" }
     }
 
-    /// Returns lines for the end of `postgresql.auto.conf`. They override those of an earlier recovery.
-    pub(super) fn settings(&self) -> String {
-        let words: Vec<String> = self.fetch.iter().map(|word| shell_word(word).replace('%', "%%")).collect();
-        let command = format!("{} %f %p", words.join(" "));
-        let target = match &self.target {
+    /// Returns lines for the end of `postgresql.auto.conf`.
+    pub(super) fn lasting_settings(&self) -> String {
+        let mut settings = vec![
+            ("restore_command", self.command(&["fetch"]) + " %f %p"),
+            ("primary_conninfo", self.standby.clone().unwrap_or_default()),
+        ];
+        // A copy would consume the slots of the original's subscriptions.
+        settings.extend(self.standby.is_none().then(|| ("max_logical_replication_workers", "0".to_owned())));
+        settings.push(("include_if_exists", self.signal_file().to_owned()));
+        format!("\n# Recovery from Quipu, written by `restore`.\n{}", lines(settings))
+    }
+
+    /// Returns the content of the signal file: settings that neither the server nor its standbys may keep.
+    pub(super) fn passing_settings(&self) -> String {
+        let mut settings = vec![
+            ("recovery_end_command", self.command(&["backup", "release", self.hold.as_str()])),
+            ("recovery_target_action", if self.standby.is_some() { "pause" } else { "promote" }.to_owned()),
+        ];
+        if let Some(timeline) = self.timeline {
+            settings.push(("restore_command", self.command(&["fetch", &format!("--timeline={timeline}")]) + " %f %p"));
+            settings.push(("recovery_target_timeline", timeline.to_string()));
+        }
+        settings.extend(match &self.target {
             Target::End => None,
             // The server reads this setting before it knows abbreviations such as Z.
             Target::Time(time) => Some(("recovery_target_time", time.rfc3339().replace('T', " ").replace('Z', "+00"))),
             Target::Lsn(lsn) => Some(("recovery_target_lsn", lsn.to_string())),
             Target::Name(name) => Some(("recovery_target_name", name.clone())),
-        };
-        let settings = [
-            ("restore_command", command.as_str()),
-            ("primary_conninfo", self.standby.as_deref().unwrap_or_default()),
-            ("primary_slot_name", ""),
-            ("recovery_min_apply_delay", "0"),
-            ("recovery_target_timeline", "latest"),
-            ("recovery_target_inclusive", "on"),
-            ("recovery_target_action", if self.standby.is_some() { "pause" } else { "promote" }),
-            // The server rejects even an empty target after another one, so the real one is last.
-            ("recovery_target", ""),
-            ("recovery_target_xid", ""),
-            ("recovery_target_time", ""),
-            ("recovery_target_lsn", ""),
-            ("recovery_target_name", ""),
-        ];
-        let all = settings.into_iter().chain(target.as_ref().map(|(name, value)| (*name, value.as_str())));
-        let lines: String = all.map(|(name, value)| format!("{name} = {}\n", setting_value(value))).collect();
-        format!("\n# Recovery from Quipu, written by `restore`.\n{lines}")
+        });
+        lines(settings)
     }
+
+    fn command(&self, arguments: &[&str]) -> String {
+        let log = format!("--log={}", self.log);
+        let words = self.program.iter().map(String::as_str).chain(arguments.iter().copied()).chain([log.as_str()]);
+        words.map(|word| shell_word(word).replace('%', "%%")).collect::<Vec<_>>().join(" ")
+    }
+}
+
+/// Returns lines of a configuration file.
+pub(super) fn lines(settings: impl IntoIterator<Item = (&'static str, String)>) -> String {
+    settings.into_iter().map(|(name, value)| format!("{name} = {}\n", setting_value(&value))).collect()
 }
 
 fn shell_word(word: &str) -> String {
@@ -66,9 +87,16 @@ mod tests {
 
     #[test]
     fn command_is_quoted_for_the_shell_the_placeholders_and_the_file() {
-        let fetch = vec!["/a b/it's 5%f".to_owned(), "fetch".to_owned()];
-        let settings = Recovery { fetch, target: Target::Name("a'\nb".into()), standby: None }.settings();
-        assert!(settings.contains(r"restore_command = '''/a b/it''\\''''s 5%%f'' fetch %f %p'"), "{settings}");
-        assert!(settings.ends_with("recovery_target_name = 'a''\\nb'\n"), "{settings}");
+        let recovery = Recovery {
+            program: vec!["/a b/it's 5%f".to_owned()],
+            log: "wal".to_owned(),
+            target: Target::Name("a'\nb".into()),
+            timeline: None,
+            standby: None,
+            hold: "h".parse().expect("a name"),
+        };
+        let (lasting, passing) = (recovery.lasting_settings(), recovery.passing_settings());
+        assert!(lasting.contains(r"restore_command = '''/a b/it''\\''''s 5%%f'' fetch --log=wal %f %p'"), "{lasting}");
+        assert!(passing.ends_with("recovery_target_name = 'a''\\nb'\n"), "{passing}");
     }
 }

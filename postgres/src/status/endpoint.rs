@@ -17,6 +17,7 @@ use quipu_sdk::environment::Listener;
 use quipu_sdk::{Client, Environment};
 use tokio::sync::{Mutex, watch};
 
+use super::certificate::time_left;
 use super::figures::{ServerStatus, Status};
 use super::metrics::registry;
 use crate::log::WalLog;
@@ -83,7 +84,7 @@ impl Endpoint<'_> {
         }
         let server = self.server().await;
         let status = self.status(server.clone()).await;
-        let registry = registry(&self.progress.borrow(), server.as_ref(), status.as_ref());
+        let registry = registry(&self.progress.borrow(), server.as_ref(), status.as_ref(), time_left(self.environment));
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry)?;
         let mut response = Response::new(Full::from(text));

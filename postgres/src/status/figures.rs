@@ -9,7 +9,7 @@ use serde::{Serialize, Serializer};
 use crate::backup::{self, BackupError, BackupInfo};
 use crate::client::{Conninfo, Identity, Mode, Session, SessionError, SlotName};
 use crate::log::{Description, WalLog, WalLogError};
-use crate::standby_names::{StandbyNames, Synchrony};
+use crate::standby_names::{StandbyNames, Synchrony, namesakes_query};
 use crate::wal::{Lsn, SystemId};
 
 /// Time limit for the queries of a server.
@@ -90,8 +90,11 @@ pub struct ServerStatus {
     pub flushed_lsn: Lsn,
     /// True for a standby.
     pub in_recovery: bool,
-    /// True if `synchronous_standby_names` makes every synchronous commit wait for the receiver.
+    /// True if every synchronous commit waits for the receiver: `synchronous_standby_names` requires its name,
+    /// and it has no namesake.
     pub synchronous: bool,
+    /// Number of other WAL senders with the receiver's name.
+    pub namesakes: u32,
     /// The receiver's slot; `None` if it is missing.
     pub slot: Option<SlotStatus>,
 }
@@ -172,31 +175,34 @@ impl LogStatus {
 }
 
 impl ServerStatus {
-    /// Queries a server, over a replication connection and an ordinary one.
+    /// Queries a server, over two WAL senders.
     pub async fn read(source: &Conninfo, slot: &SlotName, environment: &Environment) -> Result<Self, SessionError> {
         let read = async {
             let connect = |mode| Session::connect(source, mode, environment);
-            let (mut sql, mut replication) = tokio::try_join!(connect(Mode::Sql), connect(Mode::Replication))?;
+            let (mut sql, mut replication) = tokio::try_join!(connect(Mode::SenderSql), connect(Mode::Replication))?;
             let query = format!(
                 "SELECT pg_is_in_recovery(), current_setting('synchronous_standby_names'), active, restart_lsn, \
-                 wal_status, safe_wal_size FROM (SELECT) AS one LEFT JOIN pg_replication_slots ON slot_name = '{slot}'"
+                 wal_status, safe_wal_size, {} FROM (SELECT) AS one LEFT JOIN pg_replication_slots ON slot_name = '{slot}'",
+                namesakes_query(slot)
             );
             let row = sql.query_row(&query).await?;
             let Identity { system, flushed } = replication.identify_system().await?;
             tokio::try_join!(sql.close(), replication.close())?;
+            let synchrony = StandbyNames::parse(&row.get::<String>(1)?).synchrony(&slot.to_string());
+            let namesakes = row.get(6)?;
             let slot = SlotStatus {
                 active: row.optional(2)? == Some('t'),
                 retained_bytes: row.optional(3)?.map(|restart| flushed.lsn.since(restart)),
                 wal_status: row.optional(4)?,
                 safe_bytes: row.optional(5)?,
             };
-            let synchrony = StandbyNames::parse(&row.get::<String>(1)?).synchrony(&source.application_name);
             Ok(Self {
                 system,
                 timeline: flushed.timeline.get(),
                 flushed_lsn: flushed.lsn,
                 in_recovery: row.flag(0)?,
-                synchronous: synchrony == Synchrony::Required,
+                synchronous: synchrony == Synchrony::Required && namesakes == 0,
+                namesakes,
                 slot: row.bytes(2).map(|_| slot),
             })
         };

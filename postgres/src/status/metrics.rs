@@ -1,5 +1,7 @@
 //! A status and a receiver's progress as Prometheus metrics. An unknown figure has no metric.
 
+use std::time::Duration;
+
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
@@ -9,7 +11,12 @@ use crate::receive::{Phase, Progress};
 
 /// Returns the metrics of one scrape. `status` is `None` if the log cannot be read. The figures of the
 /// server matter most then, since its slot grows.
-pub(super) fn registry(progress: &Progress, server: Option<&ServerStatus>, status: Option<&Status>) -> Registry {
+pub(super) fn registry(
+    progress: &Progress,
+    server: Option<&ServerStatus>,
+    status: Option<&Status>,
+    certificate: Option<Duration>,
+) -> Registry {
     let mut registry = Registry::with_prefix("quipu_postgres");
     registry.register("receiver_failures", "Failed attempts to stream", ConstCounter::new(progress.failures));
     let mut gauge = |name: &str, help: &str, value: Option<f64>| {
@@ -23,6 +30,7 @@ pub(super) fn registry(progress: &Progress, server: Option<&ServerStatus>, statu
     gauge("receiver_waiting", "1 while it waits for another receiver", flag(progress.phase == Phase::Waiting));
     gauge("receiver_flushed_lsn", "End of the WAL that it has reported as flushed", number(progress.flushed.get()));
     gauge("receiver_pending_bytes", "WAL that waits for a majority", number(progress.written.since(progress.flushed)));
+    gauge("certificate_expiry_seconds", "Time until its certificate ends", certificate.map(|it| it.as_secs_f64()));
     gauge("log_up", "1 if the log was read", flag(status.is_some()));
     if let Some(Status { log, lag_bytes, lag_seconds, backups, .. }) = status {
         gauge("timeline", "Timeline of the log's end", Some(log.timeline.into()));
@@ -39,7 +47,8 @@ pub(super) fn registry(progress: &Progress, server: Option<&ServerStatus>, statu
     }
     gauge("server_up", "1 if the server was queried", flag(server.is_some()));
     let Some(server) = server else { return registry };
-    gauge("synchronous", "1 if synchronous_standby_names requires the receiver", flag(server.synchronous));
+    gauge("synchronous", "1 if only the receiver can acknowledge commits", flag(server.synchronous));
+    gauge("namesakes", "Other WAL senders with the receiver's name", Some(server.namesakes.into()));
     let Some(slot) = &server.slot else { return registry };
     gauge("slot_active", "1 while a receiver uses the slot", flag(slot.active));
     gauge("slot_retained_bytes", "WAL that the slot keeps on the server", slot.retained_bytes.and_then(number));

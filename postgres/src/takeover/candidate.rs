@@ -9,8 +9,8 @@ use super::error::TakeoverError;
 use crate::client::{Identity, Mode, Session, SessionError};
 use crate::log::Description;
 use crate::receive::{ReceiveConfig, identify};
-use crate::standby_names::{StandbyNames, Synchrony};
-use crate::wal::{History, Position, TimelineId};
+use crate::standby_names::{StandbyNames, Synchrony, namesakes_query};
+use crate::wal::{History, Lsn, Position, TimelineId};
 use crate::wire::ServerError;
 
 /// SQLSTATE of `pg_promote` after recovery has ended.
@@ -20,7 +20,8 @@ const STARTING: &str = "57P03";
 const CONNECT_INTERVAL: Duration = Duration::from_millis(50);
 
 const REPLAY: &str = "SELECT pg_last_wal_replay_lsn(), pg_is_in_recovery(), current_setting('restore_command') <> '' \
-    OR EXISTS (SELECT FROM pg_stat_wal_receiver WHERE coalesce(status, 'streaming') = 'streaming')";
+    OR EXISTS (SELECT FROM pg_stat_wal_receiver WHERE coalesce(status, 'streaming') = 'streaming'), \
+    pg_last_wal_receive_lsn()";
 const OBSTACLES: &str = "SELECT has_function_privilege('pg_promote(boolean, integer)', 'EXECUTE'), \
     CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE false END, \
     (SELECT string_agg(name, ', ') FROM pg_settings WHERE setting <> boot_val AND name IN ('recovery_min_apply_delay', \
@@ -30,6 +31,8 @@ const OBSTACLES: &str = "SELECT has_function_privilege('pg_promote(boolean, inte
 pub(super) struct Standby {
     /// End of the last replayed record, with a timeline that the standby had reached before.
     pub replayed: Position,
+    /// End of the WAL that it has received by streaming, if it has streamed.
+    pub received: Option<Lsn>,
     /// It streams WAL, or has a `restore_command`.
     pub has_source: bool,
 }
@@ -74,7 +77,8 @@ impl<'a> Candidate<'a> {
             if !row.flag(1)? {
                 return Ok(None);
             }
-            Ok(Some(Standby { replayed: Position { timeline, lsn: row.get(0)? }, has_source: row.flag(2)? }))
+            let replayed = Position { timeline, lsn: row.get(0)? };
+            Ok(Some(Standby { replayed, received: row.optional(3)?, has_source: row.flag(2)? }))
         })
         .await
     }
@@ -100,9 +104,16 @@ impl<'a> Candidate<'a> {
     }
 
     pub(super) async fn warn_unless_synchronous(&mut self) -> Result<(), SessionError> {
-        let show = self.sql.query_row("SHOW synchronous_standby_names");
-        let value: String = in_time(self.environment, self.config.server_timeout, show).await?.get(0)?;
-        let name = &self.config.source.application_name;
+        let query =
+            format!("SELECT current_setting('synchronous_standby_names'), {}", namesakes_query(&self.config.slot));
+        let row = in_time(self.environment, self.config.server_timeout, self.sql.query_row(&query)).await?;
+        let (value, namesakes, name): (String, u32, _) = (row.get(0)?, row.get(1)?, &self.config.slot.to_string());
+        if namesakes > 0 {
+            tracing::warn!(
+                "other WAL senders of this server are called {name} ({namesakes}): \
+                 they can acknowledge commits that the log lacks; run `init`"
+            );
+        }
         if StandbyNames::parse(&value).synchrony(name) != Synchrony::Required {
             tracing::warn!(
                 "synchronous_standby_names = '{value}' does not require {name}: \

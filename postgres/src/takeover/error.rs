@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::client::SessionError;
 use crate::log::WalLogError;
 use crate::receive::{ReceiveError, Refusal};
-use crate::wal::{Position, TimelineId};
+use crate::wal::{Lsn, Position, TimelineId};
 
 /// Error of a takeover. The takeover may be repeated after each of them.
 #[derive(Debug, thiserror::Error)]
@@ -32,6 +32,17 @@ pub enum TakeoverError {
         /// End of the log.
         log: Position,
     },
+    /// The standby does not replay the WAL that it has.
+    #[error(
+        "the standby has received WAL up to {received}, but its replay stays at {replayed}: end the queries that \
+         block it (see pg_stat_activity and max_standby_streaming_delay); this run has fenced nothing"
+    )]
+    Blocked {
+        /// End of the replayed WAL.
+        replayed: Position,
+        /// End of the received WAL.
+        received: Lsn,
+    },
     /// The standby needs WAL that the log no longer has.
     #[error(
         "the standby stays at {replayed}, and the log begins at {start}: create a standby with `restore --standby`; \
@@ -45,14 +56,17 @@ pub enum TakeoverError {
     },
     /// The standby did not reach the end of the fenced log.
     #[error(
-        "the log is fenced at {log}, and the standby stays at {replayed}: point its primary_conninfo at `serve` \
-         and repeat the takeover, or pass --force to abandon the commits in between"
+        "the log is fenced at {log}, and the standby stays at {replayed}: {}, and repeat the takeover; \
+         or pass --force to abandon the commits in between",
+        if *is_blocked { "end the queries that block its replay" } else { "point its primary_conninfo at a running `serve`" }
     )]
     Stalled {
         /// End of the replayed WAL.
         replayed: Position,
         /// End of the log.
         log: Position,
+        /// True if it has received WAL that it does not replay.
+        is_blocked: bool,
     },
     /// Another server has continued the log, or another takeover has fenced a later timeline.
     #[error("another takeover has moved the log to timeline {0}: this run has not promoted the server")]

@@ -104,6 +104,8 @@ impl Takeover<'_> {
             return Err(Refusal::Foreign { server: identity.system, log: end.system }.into());
         }
         let newest = description.history.timeline();
+        // It has to replay what it had at first. A busy standby never replays all that it has.
+        let mut backlog = None;
         while let Some(standby) = self.server.standby().await? {
             self.server.check_promotable().await?;
             let replayed = standby.replayed;
@@ -112,7 +114,13 @@ impl Takeover<'_> {
             let follows = match self.place(&end, &description, &standby).await? {
                 Lineage::Earlier => false,
                 Lineage::Same(lsn) => match self.log.seek(description.history.position(lsn)).await {
-                    Ok(_) => standby.has_source || self.is_complete(&end, &description, lsn).await?,
+                    Ok(_) => {
+                        let waiting = backlog.get_or_insert(standby.received).filter(|received| lsn < *received);
+                        if let Some(received) = waiting {
+                            obstacle = TakeoverError::Blocked { replayed, received };
+                        }
+                        (standby.has_source && waiting.is_none()) || self.is_complete(&end, &description, lsn).await?
+                    }
                     // It may still pass the gap, with WAL that it has received already.
                     Err(WalLogError::Missing { next, .. }) => {
                         obstacle = TakeoverError::BeforeLog { replayed, start: next };
@@ -175,7 +183,8 @@ impl Takeover<'_> {
             }
             if !self.pause(standby.replayed).await {
                 self.check_still_fenced(fenced).await?;
-                let stalled = TakeoverError::Stalled { replayed: standby.replayed, log: end.position };
+                let is_blocked = standby.received > Some(standby.replayed.lsn);
+                let stalled = TakeoverError::Stalled { replayed: standby.replayed, log: end.position, is_blocked };
                 return if self.config.force { Ok(false) } else { Err(stalled) };
             }
         }

@@ -7,13 +7,16 @@
 use super::position::Lsn;
 use super::segment::SegmentSize;
 
-const PAGE_BYTES: usize = 8_192;
+/// Size of a page of WAL.
+pub const PAGE_BYTES: usize = 8_192;
 const PAGE_HEADER_BYTES: usize = 24;
 const FIRST_PAGE_HEADER_BYTES: usize = 40;
 const RECORD_HEADER_BYTES: u32 = 24;
 const ALIGNMENT: usize = 8;
 /// `XLP_FIRST_IS_CONTRECORD`: the page continues a record.
 const CONTINUES_RECORD: u16 = 1;
+/// Most bytes of a record that [`RecordEnds::walk`] reports: its headers and a path.
+const HEAD_BYTES: usize = 1_100;
 
 /// Walks consecutive WAL, and tracks the end of its last whole record.
 #[derive(Debug)]
@@ -24,6 +27,10 @@ pub struct RecordEnds {
     expected: Expected,
     /// The page header, or the first word of a record, so far.
     field: Vec<u8>,
+    /// Start of the current record, unless the walk has begun within it.
+    start: Option<Lsn>,
+    /// Its first bytes.
+    head: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -37,8 +44,14 @@ enum Expected {
 
 impl RecordEnds {
     /// Starts at `start`, which may be any byte.
-    pub const fn new(start: Lsn, segment_size: SegmentSize) -> Self {
-        Self { segment_size, next: start, complete: start, expected: Expected::Unknown, field: Vec::new() }
+    pub fn new(start: Lsn, segment_size: SegmentSize) -> Self {
+        let (field, head) = (Vec::new(), Vec::new());
+        Self { segment_size, next: start, complete: start, expected: Expected::Unknown, field, start: None, head }
+    }
+
+    /// Starts at `start`, where a record begins or the one before it ends.
+    pub fn at_record(start: Lsn, segment_size: SegmentSize) -> Self {
+        Self { expected: Expected::Record, ..Self::new(start, segment_size) }
     }
 
     /// End of the WAL that belongs to no unfinished record.
@@ -47,7 +60,12 @@ impl RecordEnds {
     }
 
     /// Consumes the next bytes.
-    pub fn push(&mut self, mut bytes: &[u8]) {
+    pub fn push(&mut self, bytes: &[u8]) {
+        self.walk(bytes, |_, _| {});
+    }
+
+    /// Consumes the next bytes, and calls `on_record` with the start and the first bytes of each record that ends.
+    pub fn walk(&mut self, mut bytes: &[u8], mut on_record: impl FnMut(Lsn, &[u8])) {
         while !bytes.is_empty() {
             let page = Lsn::new(self.next.get() & !(PAGE_BYTES as u64 - 1));
             let in_page = self.next.since_at_most(page, PAGE_BYTES);
@@ -63,7 +81,10 @@ impl RecordEnds {
             (bytes, self.next) = (later, self.next.advance(taken.len()));
             match self.expected {
                 Expected::Unknown if in_page >= header => {}
-                Expected::Rest(rest) if in_page >= header => self.expected = Expected::Rest(rest - taken.len() as u64),
+                Expected::Rest(rest) if in_page >= header => {
+                    self.head.extend_from_slice(&taken[..taken.len().min(HEAD_BYTES - self.head.len())]);
+                    self.expected = Expected::Rest(rest - taken.len() as u64);
+                }
                 _ => {
                     self.field.extend_from_slice(taken);
                     if taken.len() < wanted {
@@ -71,13 +92,21 @@ impl RecordEnds {
                     }
                     let expected = if in_page < header { self.after_header(page) } else { self.after_length() };
                     self.expected = expected.unwrap_or(Expected::Unknown);
+                    if in_page >= header {
+                        self.start = Some(Lsn::new(self.next.get() - ALIGNMENT as u64));
+                        self.head.clone_from(&self.field);
+                    }
                     self.field.clear();
                 }
             }
             match self.expected {
-                Expected::Unknown => self.complete = self.next,
-                Expected::Rest(0) => (self.complete, self.expected) = (self.next, Expected::Record),
-                Expected::Record | Expected::Rest(_) => {}
+                Expected::Unknown => (self.complete, self.start) = (self.next, None),
+                Expected::Rest(0) => {
+                    (self.complete, self.expected) = (self.next, Expected::Record);
+                    self.start.take().into_iter().for_each(|start| on_record(start, &self.head));
+                }
+                Expected::Record => self.start = None,
+                Expected::Rest(_) => {}
             }
         }
     }
@@ -138,6 +167,20 @@ mod tests {
         for (length, complete) in [(69, 0), (72, 72), (8_192, 72), (8_315, 72), (8_320, 8_320), (9_000, 9_000)] {
             check(&wal, 0..length, complete);
         }
+    }
+
+    #[test]
+    fn walk_reports_only_records_that_it_has_seen_whole() {
+        let walk = |flags, from: usize| {
+            let (mut ends, mut seen) = (RecordEnds::new(Lsn::ZERO.advance(START + from), SegmentSize::DEFAULT), vec![]);
+            for piece in pages(flags)[from..].chunks(7) {
+                ends.walk(piece, |start, head| seen.push((start.get() - START as u64, head.len())));
+            }
+            seen
+        };
+        assert_eq!(walk(CONTINUES_RECORD, 0), [(40, 32), (72, HEAD_BYTES)]);
+        assert_eq!(walk(CONTINUES_RECORD, 101), []);
+        assert_eq!(walk(0, 0), [(40, 32), (8_216, 48)], "the second one was abandoned");
     }
 
     #[test]

@@ -24,7 +24,7 @@ use quipu_protocol::{LogName, Offset, OffsetRange, v1};
 use tokio::sync::oneshot;
 
 use crate::cluster::Cluster;
-use crate::{AppendError, CursorCommit, LogRef, ProducerConfig, SendError};
+use crate::{AppendError, CursorCommit, FailedAttempt, LogRef, ProducerConfig, SendError};
 use driver::Driver;
 use send_queue::SendQueue;
 use shared::Shared;
@@ -66,6 +66,12 @@ impl Producer {
 
     pub(crate) fn log(&self) -> &LogName {
         &self.handle.log
+    }
+
+    /// Returns the last failed attempt since the last acknowledgement, if there is one. It tells why
+    /// appends wait, long before their `delivery_timeout`.
+    pub fn last_failure(&self) -> Option<FailedAttempt> {
+        self.handle.shared.change(|queue| queue.last_failure().cloned())
     }
 
     /// Creates a record with this value and the current time, for `send` or `append`.

@@ -81,7 +81,8 @@ impl Commits {
         session.close().await
     }
 
-    async fn insert(&self, session: &mut Session) -> Result<bool, SessionError> {
+    /// Commits one row in `session`. Returns false if the commit ended with a warning.
+    pub async fn insert(&self, session: &mut Session) -> Result<bool, SessionError> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         session.query(&format!("INSERT INTO ledger VALUES ({id}, {})", padding(&id.to_string()))).await?;
         let is_acknowledged = session.warning().is_none();

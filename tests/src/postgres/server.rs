@@ -54,7 +54,7 @@ impl Server {
     pub async fn start(&mut self) {
         assert!(self.process.is_none(), "{} runs already", self.data());
         let mut command = self.postgres.command(self.postgres.program("postgres"), self.home());
-        command.args(["-D", self.data(), "-p", &self.port.to_string()]);
+        command.args(["-D", self.data(), "-p", &self.port.to_string(), "-k", ""]);
         self.process = Some(Daemon::start(command, self.data.with_extension("log"), Signal::QUIT));
         eventually(&format!("{} accepts connections", self.data()), async || {
             self.process().still_runs();
@@ -94,6 +94,11 @@ impl Server {
             if actual == expected { Ok(()) } else { Err(actual) }
         })
         .await;
+    }
+
+    /// Waits until `count` commits wait for a synchronous standby.
+    pub async fn has_waiting_commits(&self, count: usize) {
+        self.shows("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'", &count.to_string()).await;
     }
 
     /// Waits until recovery has ended. Before that, queries miss commits that are still to be replayed.

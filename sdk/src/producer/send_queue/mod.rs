@@ -368,6 +368,10 @@ impl SendQueue {
         self.last_failure = failure;
     }
 
+    pub(super) const fn last_failure(&self) -> Option<&FailedAttempt> {
+        self.last_failure.as_ref()
+    }
+
     /// Returns the bytes of buffer space that were released since the last call.
     pub(super) fn take_freed(&mut self) -> usize {
         std::mem::take(&mut self.freed)

@@ -118,6 +118,8 @@ async fn run_receivers(context: &Context, name: &LogName, plan: WalPlan, reports
         let config = ReceiveConfig {
             name: format!("client-{}", context.number),
             take_over: context.disturbs_once_in(ONE_IN_TAKING_OVER),
+            // The database has one log.
+            adopt_slot: true,
             report_applied: context.below(2) == 0,
             in_flight: plan.in_flight,
             ..ReceiveConfig::new(name.clone(), source)

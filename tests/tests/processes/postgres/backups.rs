@@ -41,6 +41,48 @@ async fn trim_stops_at_the_oldest_backup_which_still_restores() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn recovery_keeps_its_wal_through_a_trim_by_time_and_then_releases_it() {
+    let Some(postgres) = Installation::find() else { return };
+    let cluster = Cluster::start(1).await;
+    let (site, ledger) = (Site::new(postgres, &cluster), Commits::default());
+    let (primary, _receiver) = site.primary(&[]).await;
+    let first = site.backup(&primary).await;
+    ledger.add(&primary, 50).await;
+    let mut slow = site.restore(&[]).await;
+    site.backup(&primary).await;
+    site.command(&["backup", "trim", "--keep", "1h"]).succeeds().await.mentions(&format!("WAL of backup {first}"));
+    let trim = site.command(&["backup", "trim", "--keep", "0s"]).succeeds().await;
+    trim.mentions(&format!("deleted backup {first}")).mentions("which recovery-");
+
+    let held = cluster.describe(LOG).await.range.start();
+    slow.start().await;
+    slow.is_primary().await;
+    ledger.is_kept_by(&slow).await;
+    site.command(&["backup", "trim"]).succeeds().await;
+    let described = cluster.describe(LOG).await;
+    assert!(described.range.start() > held && described.cursors == 0, "{described:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_that_is_being_downloaded_is_neither_deleted_nor_displaced() {
+    let Some(postgres) = Installation::find() else { return };
+    let cluster = Cluster::start(1).await;
+    let site = Site::new(postgres, &cluster);
+    let (primary, _receiver) = site.primary_with_backup(&[]).await;
+    site.backup(&primary).await;
+    let log = site.log().await;
+    let oldest = backup::list(&log).await.expect("an answer")[0].id;
+    let download = backup::Download::begin(&log, &system::environment(), oldest).await.expect("a hold");
+
+    site.command(&["backup", "delete", &oldest.to_string()]).run().await.exits_with(4).mentions("a restore downloads");
+    let mut third = site.spawn(&["backup", "--source", &primary.conninfo()]);
+    third.prints("waiting for a restore").await;
+    assert_eq!(backup::list(&log).await.expect("an answer")[0].id, oldest);
+    download.end().await.expect("a release");
+    third.exits_with(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restore_uses_an_older_backup_if_the_newest_is_damaged() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;

@@ -63,7 +63,7 @@ async fn recovery_ends_at_the_last_whole_record_and_receivers_continue_a_cut_log
         wal.extend(&mut writer, Lsn::new(cut)).await;
         let mut recovered = wal.recover(&site, name).await;
         assert_eq!(recovered.sql("SELECT count(*) FROM cut WHERE n = -1").await, rows, "{name}");
-        let mut receiver = site.spawn(&["receive", "--log", name, "--source", &recovered.conninfo()]);
+        let mut receiver = site.spawn(&["takeover", "--log", name, "--source", &recovered.conninfo()]);
         receiver.prints("streaming from").await;
         Commits::default().add(&recovered, 1).await;
         let checkpoint = site.shut_down(&mut recovered).await;
@@ -92,7 +92,7 @@ async fn serve_sends_whole_records_and_ends_a_timeline_once_the_client_has_it() 
     assert!(is_whole, "expected the WAL from {segment} to {switch}: {sent:?}");
 
     let recovered = wal.recover(&site, LOG).await;
-    let _receiver = site.receive(&recovered).await;
+    let _receiver = site.take_over(&recovered).await;
     // Neither the unfinished record nor the end of the copy arrives before the client's status.
     let sent = next_message(&mut client).await;
     assert!(matches!(sent, SenderMessage::Keepalive { wants_reply: true, .. }), "{sent:?}");
@@ -101,6 +101,31 @@ async fn serve_sends_whole_records_and_ends_a_timeline_once_the_client_has_it() 
     assert_eq!(within(client.next()).await.expect("a message"), Response::CopyDone);
     let next = client.finish_copy().await.expect("the next timeline");
     assert_eq!((next[0].get(0).ok(), next[0].get(1).ok()), (Some(TimelineId::FIRST.next()), Some(switch)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn standby_that_fetches_follows_a_timeline_that_abandons_a_record_at_a_segments_end() {
+    let Some(postgres) = Installation::find() else { return };
+    let cluster = Cluster::start(1).await;
+    let site = Site::new(postgres, &cluster);
+    let wal = Wal::write(&site).await;
+    // One record of 3.2 MB, and a commit that flushes it.
+    wal.server.sql("SELECT pg_logical_emit_message(true, 'long', repeat(md5('a'), 100000))").await;
+    let size = wal.description.segment_size;
+    let (_, mut writer) = wal.new_log(&cluster, LOG, wal.start).await;
+    wal.extend(&mut writer, size.end_of(size.end_of(wal.ends[1]))).await;
+    let mut standby = site.copy_of(&wal.backup);
+    standby.add_lines("postgresql.conf", &[&site.restore_command(LOG)]);
+    standby.add_lines("standby.signal", &[]);
+    standby.start().await;
+    standby.shows("SELECT count(*) FROM cut WHERE n = -1", "2").await;
+
+    let recovered = wal.recover(&site, LOG).await;
+    let _receiver = site.take_over(&recovered).await;
+    let ledger = Commits::default();
+    ledger.add(&recovered, 1).await;
+    standby.catches_up_with(&recovered).await;
+    ledger.is_kept_by(&standby).await;
 }
 
 /// Returns the next message of a stream, apart from keepalives that request nothing.

@@ -1,7 +1,8 @@
 //! The commands around a receiver: `init`, `status`, its metrics, and the two programs that have them.
 
-use quipu_tests::postgres::{Commits, Installation, LOG, Site, program_without_cluster};
-use quipu_tests::{Cluster, Command, eventually, http_get};
+use quipu_postgres::client::Mode;
+use quipu_tests::postgres::{Clients, Commits, Installation, LOG, Site, program_without_cluster};
+use quipu_tests::{Cluster, Command, LossyDisk, eventually, http_get, not_tested, within};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_that_init_prints_make_a_server_ready() {
@@ -14,7 +15,8 @@ async fn changes_that_init_prints_make_a_server_ready() {
     let source = format!("{} user=ann", server.conninfo());
 
     let script = site.command(&["init", "--source", &source]).is_refused().await;
-    for part in ["ann REPLICATION", "fsync = 'on'", "synchronous_commit = 'on'", "synchronous_standby_names", "_slot("]
+    for part in
+        ["ann REPLICATION", "fsync = 'on'", "synchronous_commit = 'on'", "synchronous_standby_names", " receive "]
     {
         assert!(script.text().contains(part), "{part:?} is missing in {script}");
     }
@@ -108,6 +110,94 @@ async fn invalidated_slot_ends_the_receiver_and_a_new_log_protects_the_server_ag
     site.backup(&primary).await;
     ledger.add(&primary, 20).await;
     ledger.is_kept_by(&site.restored(&[]).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn receiver_of_another_log_never_acknowledges_in_place_of_the_first() {
+    let Some(postgres) = Installation::find() else { return };
+    let cluster = Cluster::start(1).await;
+    let (site, ledger) = (Site::new(postgres, &cluster), Commits::default());
+    let (primary, mut receiver) = site.primary(&[]).await;
+    let source = primary.conninfo();
+    let mut own_slot = site.spawn(&["receive", "--source", &source, "--log", "copy", "--slot", "copy"]);
+    own_slot.prints("streaming from").await;
+    let mut same_slot = site.spawn(&["receive", "--source", &source, "--log", "second-copy"]);
+    same_slot.prints("may belong to another log").await;
+    receiver.kill();
+    primary
+        .shows("SELECT string_agg(application_name || ' ' || sync_state, ',') FROM pg_stat_replication", "copy async")
+        .await;
+    site.command(&["init", "--source", &source]).is_refused().await.shows("Required: start the receiver");
+
+    let mut commit = Box::pin(ledger.commit(&primary));
+    tokio::select! {
+        _ = &mut commit => panic!("a commit returned without the log's receiver"),
+        () = primary.has_waiting_commits(1) => {}
+    }
+    let _receiver = site.receive(&primary).await;
+    assert!(within(commit).await);
+    assert!(!same_slot.output().contains("streaming from"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn standby_with_the_receivers_name_is_reported_to_an_unprivileged_role() {
+    let Some(postgres) = Installation::find() else { return };
+    let cluster = Cluster::start(1).await;
+    let site = Site::new(postgres, &cluster);
+    let mut primary = site.new_server(&[]).await;
+    primary.start().await;
+    primary.sql("CREATE ROLE ann LOGIN REPLICATION").await;
+    let (source, metrics) = (format!("{} user=ann", primary.conninfo()), format!("127.0.0.1:{}", site.port()));
+    let _receiver = site.spawn(&["receive", "--source", &source, "--metrics", &metrics]);
+    shows(&metrics, "synchronous", |it| it == 1.0).await;
+
+    let namesake = primary.connect(Mode::Replication, "application_name=Quipu").await.expect("a session");
+    shows(&metrics, "namesakes", |it| it == 1.0).await;
+    shows(&metrics, "synchronous", |it| it == 0.0).await;
+    site.command(&["status", "--source", &source]).succeeds().await.shows("other senders have its name (1)");
+    site.command(&["init", "--source", &source]).is_refused().await.shows("in the receiver's place");
+    drop(namesake);
+    shows(&metrics, "synchronous", |it| it == 1.0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn receiver_and_status_work_while_waiting_commits_use_all_connections() {
+    let Some(postgres) = Installation::find() else { return };
+    let cluster = Cluster::start(1).await;
+    let (site, ledger) = (Site::new(postgres, &cluster), Commits::default());
+    let limit = format!("max_connections = {}", Clients::COUNT);
+    let (primary, mut receiver) = site.primary(&[&limit, "superuser_reserved_connections = 0"]).await;
+    // Before PostgreSQL 15, the next receiver then has to read its slot with SQL.
+    let end = primary.sql("SELECT pg_switch_wal()").await;
+    primary.shows(&format!("SELECT restart_lsn > '{end}' FROM pg_replication_slots"), "t").await;
+    receiver.kill();
+    primary.sql("CHECKPOINT").await;
+    let mut sessions = Vec::new();
+    for _ in 0..Clients::COUNT {
+        let connect = async || primary.connect(Mode::Sql, "").await.map_err(|error| error.to_string());
+        sessions.push(eventually("the server has a free connection", connect).await);
+    }
+    assert!(primary.connect(Mode::Sql, "").await.is_err());
+
+    site.command(&["status", "--source", &primary.conninfo()]).succeeds().await;
+    let _receiver = site.spawn(&["receive", "--source", &primary.conninfo()]);
+    assert!(within(ledger.insert(&mut sessions[0])).await.expect("a commit"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn receiver_says_that_commits_wait_for_a_full_disk() {
+    let Some(postgres) = Installation::find() else { return };
+    if !LossyDisk::can_be_mounted() {
+        return not_tested("no file system can be mounted here (that takes root and /dev/fuse)");
+    }
+    let shape = Cluster::of(1).on_own_disks(&[64 << 20]).setting("storage.low_space_bytes", 4 << 20);
+    let cluster = shape.setting("journal.segment_bytes", 2 << 20).start().await;
+    let (site, ledger) = (Site::new(postgres, &cluster), Commits::default());
+    let (primary, mut receiver) = site.primary(&[]).await;
+    let _clients = ledger.load(&primary);
+    cluster.disk_of(cluster.node(1)).fill();
+    receiver.prints("commits wait for Quipu").await;
+    receiver.prints("low_space_bytes").await;
 }
 
 #[tokio::test]

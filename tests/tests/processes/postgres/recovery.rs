@@ -81,7 +81,7 @@ async fn ten_kills_in_a_row_lose_no_commit() {
                 clients.are_disconnected().await;
                 primary = site.restored(&[]).await;
                 ledger.is_kept_by(&primary).await;
-                receiver = site.receive(&primary).await;
+                receiver = site.take_over(&primary).await;
                 clients = ledger.load(&primary);
             }
         }
@@ -110,7 +110,7 @@ async fn commit_waits_for_the_fsync_of_a_majority_and_of_no_more() {
     let mut commit = Box::pin(ledger.commit(&primary));
     let watched = async {
         other.hangs().await;
-        primary.shows("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'", "1").await;
+        primary.has_waiting_commits(1).await;
         tokio::time::sleep(WATCHED).await;
     };
     tokio::select! {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quipu_postgres::client::Mode;
 use quipu_tests::postgres::{Clients, Commits, Installation, LOG, Site};
 use quipu_tests::{Cluster, eventually};
 
@@ -68,7 +69,9 @@ async fn standby_whose_wal_was_trimmed_is_refused_before_the_fence() {
     let (primary, mut receiver) = site.primary(&[]).await;
     let first = site.backup(&primary).await;
     let mut serve = site.serve(&[]).await;
-    let mut behind = site.standby(&serve).await;
+    let mut behind = site.restore(&["--standby", &serve.conninfo(), "--hold", "0s"]).await;
+    behind.start().await;
+    behind.streams().await;
     ledger.add(&primary, 20).await;
     behind.catches_up_with(&primary).await;
     behind.stop().await;
@@ -83,6 +86,54 @@ async fn standby_whose_wal_was_trimmed_is_refused_before_the_fence() {
     takeover.run().await.exits_with(REFUSED).mentions("restore --standby");
     ledger.add(&primary, 20).await;
     receiver.still_runs();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn standby_whose_replay_a_query_blocks_is_refused_before_the_fence() {
+    let Some(postgres) = Installation::find() else { return };
+    let cluster = Cluster::start(1).await;
+    let (site, ledger) = (Site::new(postgres, &cluster), Commits::default());
+    let (primary, mut receiver) = site.primary(&["max_standby_streaming_delay = -1"]).await;
+    primary.sql("CREATE TABLE report ()").await;
+    site.backup(&primary).await;
+    let serve = site.serve(&[]).await;
+    let standby = site.standby(&serve).await;
+    let mut query = standby.connect(Mode::Sql, "").await.expect("a session");
+    query.query("BEGIN; SELECT * FROM report").await.expect("a lock");
+    primary.sql("DROP TABLE report").await;
+    ledger.add(&primary, 20).await;
+    standby.shows(&format!("SELECT pg_last_wal_receive_lsn() >= '{}'", primary.flushed().await), "t").await;
+
+    let takeover = site.command(&["takeover", "--source", &standby.conninfo(), "--wait", "500ms"]);
+    takeover.run().await.exits_with(4).mentions("end the queries").mentions("fenced nothing");
+    ledger.add(&primary, 20).await;
+    receiver.still_runs();
+    query.close().await.expect("an open connection");
+    let _receiver = site.take_over(&standby).await;
+    ledger.is_kept_by(&standby).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn planned_switchover_loses_nothing_and_init_finds_the_old_slot() {
+    let Some(postgres) = Installation::find() else { return };
+    let cluster = Cluster::start(1).await;
+    let (site, ledger) = (Site::new(postgres, &cluster), Commits::default());
+    let (mut old, _receiver) = site.primary_with_backup(&[]).await;
+    let serve = site.serve(&[]).await;
+    let new = site.standby(&serve).await;
+    ledger.add(&old, 20).await;
+    old.stop().await;
+    let _receiver = site.take_over(&new).await;
+    old.add_lines("postgresql.auto.conf", &[&format!("primary_conninfo = '{}'", serve.conninfo())]);
+    old.add_lines("standby.signal", &[]);
+    old.start().await;
+
+    let script = site.command(&["init", "--source", &old.conninfo()]).is_refused().await;
+    script.shows("SELECT pg_drop_replication_slot('quipu');");
+    site.command(&["status", "--source", &old.conninfo()]).succeeds().await.shows("left over");
+    ledger.add(&new, 20).await;
+    old.catches_up_with(&new).await;
+    ledger.is_kept_by(&old).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

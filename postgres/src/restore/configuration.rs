@@ -1,0 +1,169 @@
+//! Makes the configuration of a restored directory complete, and free of references to the original.
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::path::{Component, Path, PathBuf};
+
+use tokio::fs::{self, File};
+use tokio::io::AsyncWriteExt as _;
+
+use super::error::{RestoreError, at};
+use super::settings::{Recovery, lines};
+use crate::backup::BackupInfo;
+use crate::wal::LIMITS;
+
+const MAIN_FILE: &str = "postgresql.conf";
+const AUTO_FILE: &str = "postgresql.auto.conf";
+/// Prefixes of the settings that name the original's files, or belong to an earlier recovery.
+const OF_THE_ORIGINAL: [&str; 11] = [
+    "archive_cleanup_command",
+    "data_directory",
+    "external_pid_file",
+    "hba_file",
+    "ident_file",
+    "primary_slot_name",
+    "promote_trigger_file",
+    "recovery_end_command",
+    "recovery_min_apply_delay",
+    "recovery_target",
+    "stats_temp_directory",
+];
+/// The same for settings that only a standby keeps: it is meant to replace the primary.
+const OF_THE_PRIMARY: [&str; 3] = ["archive_command", "archive_library", "archive_mode"];
+const LOCAL_ACCESS: &str = "\
+# Written by `restore`: the backup has no such file.
+local  all          all                peer
+local  replication  all                peer
+host   all          all  127.0.0.1/32  scram-sha-256
+host   replication  all  127.0.0.1/32  scram-sha-256
+host   all          all  ::1/128       scram-sha-256
+host   replication  all  ::1/128       scram-sha-256
+";
+
+/// Edits and adds the files of `data`. `limits` are the lowest values of [`LIMITS`] that its recovery needs.
+pub(super) async fn prepare(
+    data: &Path,
+    backup: &BackupInfo,
+    limits: [u32; 5],
+    recovery: &Recovery,
+) -> Result<(), RestoreError> {
+    let is_complete = disable_references(data, recovery.standby.is_some()).await?;
+    let recorded = |name| backup.settings.get(name).cloned();
+    if !is_complete {
+        tracing::warn!("the backup lacks configuration files: {MAIN_FILE} gets the settings that recovery needs");
+        let settings = BackupInfo::recorded_settings().filter_map(|name| Some((name, recorded(name)?)));
+        append(&data.join(MAIN_FILE), &format!("\n# Of the original, written by `restore`.\n{}", lines(settings)))
+            .await?;
+    }
+    for (name, content) in [("pg_hba.conf", LOCAL_ACCESS), ("pg_ident.conf", "")] {
+        let path = data.join(name);
+        if !fs::try_exists(&path).await.map_err(at(&path))? {
+            append(&path, content).await?;
+        }
+    }
+    let is_raised = |&(name, limit): &(_, u32)| recorded(name).and_then(|it| it.parse().ok()).unwrap_or(0) < limit;
+    let raised = LIMITS.into_iter().zip(limits).filter(is_raised).map(|(name, limit)| (name, limit.to_string()));
+    append(&data.join(AUTO_FILE), &(recovery.lasting_settings() + &lines(raised))).await?;
+    append(&data.join(recovery.signal_file()), &recovery.passing_settings()).await?;
+    super::unpack::sync(data).await
+}
+
+/// Turns such lines into comments, in all configuration files. Returns false if a file is not in `data`.
+async fn disable_references(data: &Path, is_standby: bool) -> Result<bool, RestoreError> {
+    let (mut files, mut seen) = (vec![data.join(AUTO_FILE), data.join(MAIN_FILE)], BTreeSet::new());
+    let mut is_complete = fs::try_exists(&files[1]).await.map_err(at(data))?;
+    while let Some(path) = files.pop() {
+        let content = match fs::read(&path).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            _ if !seen.insert(path.clone()) => continue,
+            content => content.map_err(at(&path))?,
+        };
+        let mut edited = Vec::with_capacity(content.len());
+        for line in content.split_inclusive(|&byte| byte == b'\n') {
+            let (name, value) = parse(&String::from_utf8_lossy(line));
+            let is_in = |names: &[&str]| names.iter().any(|prefix| name.starts_with(prefix));
+            let is_kept = if name.starts_with("include") {
+                let found = included(&path, &name, &value).await;
+                is_complete &= found.is_some() || value.ends_with(".signal");
+                found.map(|found| files.extend(found)).is_some()
+            } else {
+                let is_shared = name == "log_directory" && !is_inside(&value);
+                !(is_shared || is_in(&OF_THE_ORIGINAL) || (!is_standby && is_in(&OF_THE_PRIMARY)))
+            };
+            if !is_kept {
+                tracing::info!("disabled {name} in {}", path.display());
+                edited.extend_from_slice(b"# Disabled by `restore`: ");
+            }
+            edited.extend_from_slice(line);
+        }
+        if edited != content {
+            fs::write(&path, edited).await.map_err(at(&path))?;
+            super::unpack::sync(&path).await?;
+        }
+    }
+    Ok(is_complete)
+}
+
+/// Returns the files that a directive of `file` includes; `None` unless they are in the data directory.
+async fn included(file: &Path, directive: &str, value: &str) -> Option<Vec<PathBuf>> {
+    let path = file.parent().filter(|_| is_inside(value))?.join(value);
+    if directive != "include_dir" {
+        return fs::try_exists(&path).await.ok()?.then(|| vec![path]);
+    }
+    let (mut entries, mut files) = (fs::read_dir(path).await.ok()?, Vec::new());
+    while let Some(entry) = entries.next_entry().await.ok()? {
+        files.extend(Some(entry.path()).filter(|path| path.extension().is_some_and(|it| it == "conf")));
+    }
+    Some(files)
+}
+
+fn is_inside(path: &str) -> bool {
+    Path::new(path).components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
+}
+
+/// Returns the name in a line, in lower case, and its value up to the first quote in it.
+fn parse(line: &str) -> (String, String) {
+    let line = line.trim_start();
+    let (name, rest) =
+        line.split_at(line.find(|it: char| !it.is_alphanumeric() && !"_.".contains(it)).unwrap_or(line.len()));
+    let rest = rest.trim_start_matches([' ', '\t', '=']);
+    let value =
+        rest.strip_prefix('\'').map_or_else(|| rest.split_whitespace().next(), |quoted| quoted.split('\'').next());
+    (name.to_ascii_lowercase(), value.unwrap_or_default().to_owned())
+}
+
+async fn append(path: &Path, text: &str) -> Result<(), RestoreError> {
+    let write = async {
+        let mut file = File::options().append(true).create(true).mode(0o600).open(path).await?;
+        file.write_all(text.as_bytes()).await?;
+        file.flush().await?;
+        file.sync_all().await
+    };
+    write.await.map_err(at(path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn references_are_disabled_in_included_files_too() {
+        let data = tempfile::tempdir().expect("a directory");
+        let path = |name: &str| data.path().join(name);
+        std::fs::create_dir(path("conf.d")).expect("created");
+        let main = "include_dir 'conf.d'\ninclude postgresql.conf\nlog_directory = 'log'\narchive_command = 'a'\n";
+        std::fs::write(path(MAIN_FILE), main).expect("written");
+        std::fs::write(path("conf.d/a.conf"), " Data_Directory='/old'\nport 1\nlog_directory = '/var/log'")
+            .expect("written");
+        let active = |name| {
+            let content = std::fs::read_to_string(path(name)).expect("readable");
+            content.lines().map(|line| parse(line).0).filter(|name| !name.is_empty()).collect::<Vec<_>>()
+        };
+        assert!(disable_references(data.path(), true).await.expect("edited"));
+        assert_eq!((active(MAIN_FILE).len(), active("conf.d/a.conf")), (4, vec!["port".to_owned()]));
+
+        std::fs::write(path(AUTO_FILE), "include '../old/more.conf'\n").expect("written");
+        assert!(!disable_references(data.path(), false).await.expect("edited"));
+        assert_eq!((active(MAIN_FILE).len(), active(AUTO_FILE).len()), (3, 0));
+    }
+}
