@@ -71,7 +71,7 @@ async fn copy_of_a_server_with_debians_layout_starts_after_its_limits_were_raise
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;
     let (site, ledger) = (Site::new(postgres, &cluster), Commits::default());
-    // As with `pg_createcluster`, the server starts from a directory that has only its configuration.
+    // Debian keeps the configuration outside the data directory.
     let data = site.new_server(&["max_connections = 120"]).await;
     let mut primary = site.empty_server();
     site.create_directory(Path::new(primary.data()).file_name().and_then(|it| it.to_str()).expect("a name"));
