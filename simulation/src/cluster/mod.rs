@@ -224,6 +224,7 @@ impl Node {
             (Arc::clone(&state.disk), Arc::clone(&state.kv))
         };
         self.recorder.event(now(), EventKind::Started { node: self.number, boot: self.boots() });
+        self.host.cpu.begin_process();
         let known_segment = segments::written(&disk).pop();
         self.metadata.rule(&kv);
         let outside = NodeEnvironment {

@@ -31,6 +31,11 @@ impl Cpu {
         *self.schedule() = Schedule { cost, busy_until: None };
     }
 
+    /// Forgets the reserved polls. A new process has a runtime of its own, whose time starts anew.
+    pub(crate) fn begin_process(&self) {
+        self.schedule().busy_until = None;
+    }
+
     /// Reserves the time of a poll. Returns its start, unless that is now.
     #[expect(clippy::disallowed_methods, reason = "this is the simulated time of the host")]
     fn reserve(&self) -> Option<Instant> {

@@ -13,6 +13,8 @@ use crate::scenario::BurstPlan;
 const BURST_LIMIT: Duration = Duration::from_secs(120);
 /// Limit for one append of the bystander.
 const APPEND_LIMIT: Duration = Duration::from_secs(2);
+/// Limit until a node has started beside the awake logs.
+const START_LIMIT: Duration = Duration::from_secs(10);
 /// Limit until all logs sleep.
 const REST_LIMIT: Duration = Duration::from_secs(60);
 
@@ -49,8 +51,10 @@ impl Run<'_> {
     fn restart_beside_awake_logs(&mut self) {
         let catalog = self.always.groups().find(|(group, _)| *group == LogId::CATALOG);
         let follower = catalog.and_then(|(_, replicas)| replicas.values().find(|it| it.status.role != Role::Leader));
-        if let Some(node) = follower.map(|replica| replica.node) {
-            self.restart(node);
+        let Some(node) = follower.map(|replica| replica.node) else { return };
+        self.restart(node);
+        if !self.until(START_LIMIT, |run| run.cluster.nodes[&node].server().is_some()) {
+            self.violated("a-burst-is-served", format!("node {node} did not start within {START_LIMIT:?}"));
         }
     }
 
