@@ -46,10 +46,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("damage-found", "recovery found damage in an entry that had been synced"),
     ("damaged-header-survived", "recovery continued behind a segment's damaged header"),
     ("damaged-replica-replaced", "a replica with damage that could not be repaired was replaced by a new one"),
-    (
-        "deleted-log-accepted-an-append",
-        "replicas accepted an append because they did not know yet that their log was deleted",
-    ),
+    ("deleted-log-accepted-an-append", "an append was acknowledged after the deletion of its log"),
     ("disk-replaced", "a node got an empty disk in place of one that was in doubt"),
     ("disk-stalled", "a node's disk completed nothing for 2 s while writes waited"),
     ("disks-filled", "appends or another program have filled disks, for a trim or a deletion to heal them"),

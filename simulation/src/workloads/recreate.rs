@@ -139,12 +139,21 @@ impl Log<'_> {
         };
         self.is_nobodys(id).await;
         self.context.recreated(|recreated| recreated.departed.insert(self.known_as.clone(), held));
+        if means_it && self.context.below(2) == 0 {
+            let (context, known_as, producer) = (self.context.clone(), self.known_as.clone(), producer.clone());
+            let meanwhile = async move {
+                for _ in 0..MAX_APPENDS {
+                    late_append(&context, &known_as, id, &producer, number).await;
+                }
+            };
+            self.context.spawn(meanwhile).detach();
+        }
         self.delete(id).await;
         self.context.recreated(|recreated| recreated.gone.insert(id));
         // Late calls for this log, when the next one may already exist.
         let (context, known_as) = (self.context.clone(), self.known_as.clone());
         if means_it {
-            let late = async move { late_append(&context, &known_as, &producer, number).await };
+            let late = async move { late_append(&context, &known_as, id, &producer, number).await };
             self.context.spawn(late).detach();
         }
         let (context, name) = (self.context.clone(), self.name.clone());
@@ -218,13 +227,15 @@ async fn append(context: &Context, known_as: &str, producer: &Producer, number: 
     landed
 }
 
-/// Appends to a deleted log. Replicas that do not know of its deletion yet may acknowledge the
-/// records, which disappear with the log. The next log of that name must not have them.
-async fn late_append(context: &Context, known_as: &str, producer: &Producer, number: u64) {
+/// Appends to a log during or after its deletion. Replicas that do not know of that yet may acknowledge
+/// the records, which disappear with the log. The next log of that name must not have them.
+async fn late_append(context: &Context, known_as: &str, id: LogId, producer: &Producer, number: u64) {
     let (operation, records) = invoke(context, known_as, number);
     let answer = match outcome(producer.append(records).await) {
         Outcome::Appended { .. } => {
-            context.shared.recorder.mark(now(), "deleted-log-accepted-an-append");
+            if context.recreated(|recreated| recreated.gone.contains(&id)) {
+                context.shared.recorder.mark(now(), "deleted-log-accepted-an-append");
+            }
             Outcome::Unknown { why: "a log that was deleted took it".to_owned() }
         }
         other => other,
