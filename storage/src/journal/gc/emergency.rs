@@ -15,9 +15,10 @@
 //! to relocated ones, whose new location is kept in memory.
 //!
 //! # Invariants
-//! - Each round leaves an eighth of a segment for small writes. It is a step towards a
-//!   segment up to which at least a quarter of a segment is freed, and either 1/16 of the
-//!   reclaimed bytes or all the missing space.
+//! - Each round leaves room for other writes ([`Shared::kept_by_round`]). If those take the
+//!   room that it had planned with, it reclaims the segments that it has emptied so far.
+//! - Each round is a step towards a segment up to which at least a quarter of a segment is
+//!   freed, and either 1/16 of the reclaimed bytes or all the missing space.
 //! - A reclaimed segment holds nothing that recovery needs after a crash: all its live
 //!   data is in a later segment, followed by a mark.
 
@@ -56,7 +57,7 @@ pub(in crate::journal) enum Round {
     Idle,
     /// Live data of the segments through this one is being relocated.
     Writing { through: u64 },
-    /// All of it is relocated.
+    /// It is relocated, as far as there was room.
     Written { through: u64 },
     /// These segments hold no live data once all frames staged through `frame` are
     /// marked.
@@ -150,15 +151,17 @@ impl Shared {
         drop(state);
         let missing = low.map_or(0, |low| low.bound.saturating_sub(low.free));
         let (mut written, mut freed) = (0, 0);
-        let (mut fitting, mut best) = (None, None);
-        for segment in &candidates {
+        let (mut fits, mut fitting, mut best) = (true, None, None);
+        for (ordinal, segment) in candidates.iter().enumerate() {
             let state_bytes = state_bytes.in_segment(segment.id);
             let Some(live_bytes) = self.pack(segment.id, state_bytes, &mut packing)? else { break };
             (written, freed) = (packing.reached() - start, freed + segment.bytes);
             if written > MAX_RELOCATED_SEGMENTS * segment_bytes {
                 break;
             }
-            if packing.segments() + u64::from(packing.left() < segment_bytes / 8) <= segments {
+            let kept = self.kept_by_round(ordinal == 0, live_bytes);
+            fits &= packing.segments() + u64::from(packing.left() < kept) <= segments;
+            if fits {
                 fitting = Some(segment.id);
             }
             let gained = freed.saturating_sub(written);
@@ -177,6 +180,19 @@ impl Shared {
         let through = fitting.zip(best).map(|(fitting, best)| best.min(fitting));
         tracing::debug!(segments, written, freed, ?through, "estimated gain of an emergency collection");
         Ok(through)
+    }
+
+    /// Room that a round leaves after it has relocated `live_bytes` of a segment, in bytes.
+    ///
+    /// No space returns without the oldest segment. It leaves room only for small writes, and
+    /// even that only if it has much to copy. Later segments can wait for the next round, so they
+    /// leave room for the appends that were accepted before the disk was known to be full.
+    fn kept_by_round(&self, is_oldest: bool, live_bytes: u64) -> u64 {
+        match (is_oldest, live_bytes) {
+            (true, _) => live_bytes.min(self.config.segment_bytes / 8),
+            (false, 0) => 0,
+            (false, _) => self.config.segment_bytes / 2,
+        }
     }
 
     /// The segment up to which dead entries take the `missing` bytes, or are worth their
@@ -295,13 +311,22 @@ impl Shared {
         let Round::Writing { through } = background.gc.round else { return false };
         let next = background.manifest.segments.iter().find(|it| done < it.id && it.id <= through).copied();
         if let Some(segment) = next {
-            background.gc.begin_emergency(segment);
+            let kept_bytes = if done == 0 { 0 } else { self.kept_by_round(false, segment.bytes) };
+            background.gc.begin_emergency(segment, kept_bytes);
             return true;
         }
+        drop(background);
+        self.end_writing();
+        false
+    }
+
+    /// Records that the round relocates nothing more.
+    pub(in crate::journal) fn end_writing(self: &Arc<Self>) {
+        let mut background = self.background();
+        let Round::Writing { through } = background.gc.round else { return };
         background.gc.round = Round::Written { through };
         drop(background);
         self.mark();
-        false
     }
 
     fn mark(self: &Arc<Self>) {

@@ -71,11 +71,14 @@ struct Pass {
     is_emergency: bool,
     /// True if the entries stay where they are for now.
     is_state_only: bool,
+    /// Room in prepared segments that it leaves to other writes while space is low, in bytes.
+    kept_bytes: u64,
 }
 
 impl Pass {
     fn over(segment: Segment, is_emergency: bool) -> Self {
-        Self { segment, stage: Stage::State { after: None }, skipped: false, is_emergency, is_state_only: false }
+        let stage = Stage::State { after: None };
+        Self { segment, stage, skipped: false, is_emergency, is_state_only: false, kept_bytes: 0 }
     }
 }
 
@@ -138,9 +141,9 @@ impl GcState {
         self.pass.is_some()
     }
 
-    /// Begins with the next segment of a round.
-    pub(in crate::journal) fn begin_emergency(&mut self, segment: Segment) {
-        self.pass = Some(Pass::over(segment, true));
+    /// Begins with the next segment of a round. Its copies leave `kept_bytes` of room.
+    pub(in crate::journal) fn begin_emergency(&mut self, segment: Segment, kept_bytes: u64) {
+        self.pass = Some(Pass { kept_bytes, ..Pass::over(segment, true) });
     }
 
     /// Aborts the pass, and the round that it is part of.
@@ -220,6 +223,7 @@ impl Shared {
             match step {
                 Step::Staged | Step::Nothing => background.gc.pass = Some(pass),
                 Step::Finished => background.gc.pass = None,
+                Step::Refused if pass.is_emergency => background.gc.pass = None,
                 Step::Refused | Step::Aborted => background.gc.abort_pass(),
             }
             if matches!(step, Step::Finished) && !pass.skipped {
@@ -232,6 +236,8 @@ impl Shared {
                 Step::Finished if pass.is_emergency && self.next_of_round(pass.segment.id) => {}
                 Step::Finished if pass.is_emergency || pass.skipped => return,
                 Step::Finished if self.begin_pass() => {}
+                // The segments before this one return the room that their copies took.
+                Step::Refused if pass.is_emergency => return self.end_writing(),
                 Step::Finished | Step::Refused | Step::Aborted => return,
             }
         }
@@ -291,7 +297,8 @@ impl Shared {
         if frames.is_empty() {
             return Step::Nothing;
         }
-        if state.try_stage(frames, self.next_portion(Vec::new())) { Step::Staged } else { Step::Refused }
+        let is_staged = state.try_stage(frames, pass.kept_bytes, self.next_portion(Vec::new()));
+        if is_staged { Step::Staged } else { Step::Refused }
     }
 
     /// The next replicas after `after` with hard state or a snapshot in a segment through
@@ -379,7 +386,7 @@ impl Shared {
         if frames.is_empty() {
             return Step::Nothing;
         }
-        if !state.try_stage(frames, self.next_portion(moved)) {
+        if !state.try_stage(frames, pass.kept_bytes, self.next_portion(moved)) {
             return Step::Refused;
         }
         state.counters.relocated_bytes += bytes;

@@ -104,7 +104,7 @@ impl Shared {
             tracing::error!(path = path(damage.segment), %key, %damage, "the journal is damaged");
             // If there is no space for the record, the damage is detected again after a
             // start.
-            state.try_stage(vec![(key, Frame::Damaged(damage))], Box::new(|_| {}));
+            state.try_stage(vec![(key, Frame::Damaged(damage))], 0, Box::new(|_| {}));
         }
         drop(state);
         self.drive();

@@ -368,12 +368,14 @@ fn repeated_emergency_gc_loses_nothing() {
 #[test]
 fn deletion_frees_space_behind_any_number_of_live_segments() {
     let memory = Memory::new(3);
-    let (journal, _) = memory.open(config());
+    // Each round leaves three sectors of dead marks. These tiny segments need a larger reserve for them.
+    let low_space_bytes = LOW_SPACE_BYTES + 2 * SHARED_BYTES;
+    let (journal, _) = memory.open(JournalConfig { low_space_bytes, ..config() });
     // About 40 segments of the log that stays, and 4 of the other one.
     for (log, count) in [(2, 640), (1, 64)] {
         (0..count).for_each(|index| journal.append(key(log), vec![entry(1, index, ENTRY_BYTES)]).wait().unwrap());
     }
-    memory.disk.limit_bytes(Some(memory.disk.size() + LOW_SPACE_BYTES + SHARED_BYTES - 1));
+    memory.disk.limit_bytes(Some(memory.disk.size() + low_space_bytes + SHARED_BYTES - 1));
     journal.0.check_space().unwrap();
     assert_ne!(journal.0.low_space(), None);
     journal.retire(key(1)).wait().unwrap();
@@ -389,14 +391,7 @@ fn deletion_frees_space_although_another_program_has_left_no_byte() {
     // However full the open segment is.
     for more in 0..16 {
         let memory = Memory::new(3);
-        let (journal, _) =
-            memory.open(JournalConfig { allocates_reserve: true, low_space_bytes: 3 * SHARED_BYTES, ..config() });
-        for (log, count) in [(2, 60), (1, 160 + more)] {
-            (0..count).for_each(|index| journal.append(key(log), vec![entry(1, index, ENTRY_BYTES)]).wait().unwrap());
-        }
-        journal.0.check_space().unwrap();
-        memory.disk.limit_bytes(Some(memory.disk.size()));
-        journal.0.check_space().unwrap();
+        let journal = without_a_free_byte(&memory, 60, 160 + more);
         // The leader of another node sends as much as the journal accepts.
         let has_room = |_: &u64| journal.0.has_room(&[ENTRY_BYTES as u64], Urgency::CanWait);
         for index in (0..).take_while(has_room) {
@@ -437,6 +432,57 @@ fn collection_outlasts_another_program_that_takes_the_free_space_at_any_moment()
         assert!(voted.is_ok(), "after {steps} steps: {voted:?}");
         assert_eq!(journal.read_all(key(2)).unwrap(), entries(1, 0..80, ENTRY_BYTES));
     }
+}
+
+/// A journal with a log that stays and, behind it, a log with `dead` entries that is deleted later.
+/// Another program has left no byte.
+fn without_a_free_byte(memory: &Memory, live: u64, dead: u64) -> TestJournal {
+    let config = JournalConfig { allocates_reserve: true, low_space_bytes: 3 * SHARED_BYTES, ..config() };
+    let (journal, _) = memory.open(config);
+    for (log, count) in [(2, live), (1, dead)] {
+        (0..count).for_each(|index| journal.append(key(log), vec![entry(1, index, ENTRY_BYTES)]).wait().unwrap());
+    }
+    journal.0.check_space().unwrap();
+    memory.disk.limit_bytes(Some(memory.disk.size()));
+    journal.0.check_space().unwrap();
+    journal
+}
+
+#[test]
+fn collection_and_appends_that_were_in_flight_leave_room_for_each_other() {
+    for (more, steps) in (0..16).flat_map(|more| [0, 4, 10, 20, 40].map(|steps| (more, steps))) {
+        let memory = Memory::new(3);
+        let journal = without_a_free_byte(&memory, 60, 160 + more);
+        journal.retire(key(1)).wait().unwrap();
+        memory.disk.hold();
+        journal.0.check_space().unwrap();
+        for _ in 0..steps {
+            let _ = memory.disk.step(Lane::Commit) || memory.disk.step(Lane::Background);
+        }
+        let late: Vec<_> = (0..7).map(|index| journal.append(key(4), vec![entry(1, index, ENTRY_BYTES)])).collect();
+        memory.disk.release();
+        let context = format!("{more} more, after {steps} steps");
+        assert!(late.iter().all(|append| append.wait().is_ok()), "{context}");
+        for _ in 0..5 {
+            look(&memory, &journal);
+        }
+        assert_eq!(journal.0.low_space(), None, "{context}");
+    }
+}
+
+#[test]
+fn dead_segments_are_reclaimed_with_the_last_bytes_of_room() {
+    let memory = Memory::new(3);
+    let journal = without_a_free_byte(&memory, 0, 160);
+    for index in (0..).take_while(|_| journal.0.has_room(&[ENTRY_BYTES as u64], Urgency::BlocksTrims)) {
+        journal.append(key(4), vec![entry(1, index, ENTRY_BYTES)]).wait().unwrap();
+    }
+    for term in (2..).take_while(|_| journal.0.has_room(&[], Urgency::BlocksTrims)) {
+        journal.save_vote(key(4), vote(term, 8)).wait().unwrap();
+    }
+    journal.retire(key(1)).wait().unwrap();
+    look(&memory, &journal);
+    assert_eq!(journal.0.low_space(), None);
 }
 
 #[test]

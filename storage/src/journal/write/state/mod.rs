@@ -433,9 +433,15 @@ impl JournalState {
     /// Stages copies of existing data, or damage records; `done` is called with the last
     /// frame. Returns false if there is no space for them, or if nothing is written any
     /// more. While space is low, only prepared segments count: free space may be gone when
-    /// it is needed.
-    pub(in crate::journal) fn try_stage(&mut self, frames: Vec<(ReplicaKey, Frame)>, done: Done) -> bool {
-        let lengths: Vec<u64> = frames.iter().map(|(_, frame)| frame.length()).collect();
+    /// it is needed. `kept_bytes` of them must remain.
+    pub(in crate::journal) fn try_stage(
+        &mut self,
+        frames: Vec<(ReplicaKey, Frame)>,
+        kept_bytes: u64,
+        done: Done,
+    ) -> bool {
+        let kept = Some(kept_bytes).filter(|bytes| *bytes > 0);
+        let lengths: Vec<u64> = frames.iter().map(|(_, frame)| frame.length()).chain(kept).collect();
         let is_tight = self.low_space.is_some() || self.no_space.is_some();
         if !self.is_writing() || (is_tight && !self.committer.fits_prepared(&lengths)) {
             return false;
