@@ -128,18 +128,20 @@ impl Shared {
         if self.background().gc.is_relocating() || !std::mem::take(&mut self.lock().may_free) {
             return Ok(());
         }
-        let Some(through) = self.worthwhile_round()? else { return Ok(()) };
+        let Some((through, kept_bytes)) = self.worthwhile_round()? else { return Ok(()) };
         point!("emergency-gc-round");
         self.background().gc.round = Round::Writing { through };
-        if self.next_of_round(0) {
+        let oldest = self.background().reclaimable().first().copied();
+        if let Some(oldest) = oldest {
+            self.background().gc.begin_emergency(oldest, kept_bytes, true);
             self.relocate();
         }
         Ok(())
     }
 
-    /// The last segment to relocate live data from. The data must fit into the available
-    /// space, and the round must free enough.
-    fn worthwhile_round(&self) -> Result<Option<u64>, KvError> {
+    /// The last segment to relocate live data from, and the room that the oldest one leaves.
+    /// The data must fit into the available space, and the round must free enough.
+    fn worthwhile_round(&self) -> Result<Option<(u64, u64)>, KvError> {
         let segment_bytes = self.config.segment_bytes;
         let candidates = self.background().reclaimable();
         let state = self.lock();
@@ -147,11 +149,13 @@ impl Shared {
         let (start, spares) = (packing.reached(), state.committer.spares() as u64);
         let low = state.low_space;
         let segments = spares + low.map_or(0, |low| self.reserve(low));
+        // Nothing is freed without the oldest segment, so that may take the last space.
+        let for_oldest = spares + low.map_or(0, |low| low.free / segment_bytes);
         let state_bytes = state.state_bytes.clone();
         drop(state);
         let missing = low.map_or(0, |low| low.bound.saturating_sub(low.free));
         let (mut written, mut freed) = (0, 0);
-        let (mut fits, mut fitting, mut best) = (true, None, None);
+        let (mut fits, mut fitting, mut best, mut kept_by_oldest) = (true, None, None, 0);
         for (ordinal, segment) in candidates.iter().enumerate() {
             let state_bytes = state_bytes.in_segment(segment.id);
             let Some(live_bytes) = self.pack(segment.id, state_bytes, &mut packing)? else { break };
@@ -160,7 +164,9 @@ impl Shared {
                 break;
             }
             let kept = self.kept_by_round(ordinal == 0, live_bytes);
-            fits &= packing.segments() + u64::from(packing.left() < kept) <= segments;
+            kept_by_oldest = if ordinal == 0 { kept } else { kept_by_oldest };
+            let needed = packing.segments() + u64::from(packing.left() < kept);
+            fits &= needed <= if ordinal == 0 { for_oldest } else { segments };
             if fits {
                 fitting = Some(segment.id);
             }
@@ -179,7 +185,7 @@ impl Shared {
         }
         let through = fitting.zip(best).map(|(fitting, best)| best.min(fitting));
         tracing::debug!(segments, written, freed, ?through, "estimated gain of an emergency collection");
-        Ok(through)
+        Ok(through.map(|through| (through, kept_by_oldest)))
     }
 
     /// Room that a round leaves after it has relocated `live_bytes` of a segment, in bytes.
@@ -311,8 +317,7 @@ impl Shared {
         let Round::Writing { through } = background.gc.round else { return false };
         let next = background.manifest.segments.iter().find(|it| done < it.id && it.id <= through).copied();
         if let Some(segment) = next {
-            let kept_bytes = if done == 0 { 0 } else { self.kept_by_round(false, segment.bytes) };
-            background.gc.begin_emergency(segment, kept_bytes);
+            background.gc.begin_emergency(segment, self.kept_by_round(false, segment.bytes), false);
             return true;
         }
         drop(background);

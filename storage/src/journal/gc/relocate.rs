@@ -73,12 +73,14 @@ struct Pass {
     is_state_only: bool,
     /// Room in prepared segments that it leaves to other writes while space is low, in bytes.
     kept_bytes: u64,
+    /// True if it is the first of a [`Round`]. It may take any free space and, after that, the kept room.
+    is_first: bool,
 }
 
 impl Pass {
     fn over(segment: Segment, is_emergency: bool) -> Self {
         let stage = Stage::State { after: None };
-        Self { segment, stage, skipped: false, is_emergency, is_state_only: false, kept_bytes: 0 }
+        Self { segment, stage, skipped: false, is_emergency, is_state_only: false, kept_bytes: 0, is_first: false }
     }
 }
 
@@ -142,8 +144,8 @@ impl GcState {
     }
 
     /// Begins with the next segment of a round. Its copies leave `kept_bytes` of room.
-    pub(in crate::journal) fn begin_emergency(&mut self, segment: Segment, kept_bytes: u64) {
-        self.pass = Some(Pass { kept_bytes, ..Pass::over(segment, true) });
+    pub(in crate::journal) fn begin_emergency(&mut self, segment: Segment, kept_bytes: u64, is_first: bool) {
+        self.pass = Some(Pass { kept_bytes, is_first, ..Pass::over(segment, true) });
     }
 
     /// Aborts the pass, and the round that it is part of.
@@ -216,7 +218,11 @@ impl Shared {
                 Stage::Entries { at } => self.relocate_entries(&mut pass, at),
             };
             let may_grow = matches!(step, Step::Refused) && pass.is_emergency && self.lock().is_writing();
-            if may_grow && self.prepare_for(Need::Now) {
+            if may_grow && self.prepare_for(if pass.is_first { Need::Promised } else { Need::Now }) {
+                continue;
+            }
+            if may_grow && pass.is_first && pass.kept_bytes > 0 {
+                self.background().gc.pass.iter_mut().for_each(|pass| pass.kept_bytes = 0);
                 continue;
             }
             let mut background = self.background();

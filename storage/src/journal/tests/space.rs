@@ -497,3 +497,31 @@ fn accepted_writes_take_the_last_quarter_of_the_reserve_rather_than_stop_the_jou
     let refused = journal.append(key(1), vec![entry(1, 3, 20_000)]).wait();
     assert!(matches!(refused, Err(JournalError::NoSpace { .. })), "{refused:?}");
 }
+
+#[test]
+fn deletion_frees_space_behind_live_entries_of_any_size_up_to_a_quarter_segment() {
+    let mut stuck = Vec::new();
+    for (bytes, more) in (30_000..=64_000).step_by(2_000).flat_map(|bytes| (0..6).map(move |more| (bytes, more))) {
+        let memory = Memory::new(3);
+        let config = JournalConfig { allocates_reserve: true, low_space_bytes: 2 * SHARED_BYTES, ..config() };
+        let (journal, _) = memory.open(config);
+        (0..2).for_each(|index| journal.append(key(1), vec![entry(1, index, 60_000)]).wait().unwrap());
+        // A replica that catches up gets several entries at once.
+        for turn in 0..20 + more {
+            journal.append(key(3), entries(1, 2 * turn..2 * turn + 2, bytes)).wait().unwrap();
+            journal.append(key(2), vec![entry(1, turn, ENTRY_BYTES)]).wait().unwrap();
+        }
+        journal.0.check_space().unwrap();
+        memory.disk.limit_bytes(Some(memory.disk.size() + 10 * SHARED_BYTES));
+        // The leader of another node sends as much as the journal accepts.
+        for index in (2..).take_while(|_| journal.0.has_room(&[ENTRY_BYTES as u64], Urgency::CanWait)) {
+            journal.append(key(1), vec![entry(1, index, ENTRY_BYTES)]).wait().unwrap();
+        }
+        journal.retire(key(1)).wait().unwrap();
+        for _ in 0..4 {
+            look(&memory, &journal);
+        }
+        stuck.extend(journal.0.low_space().map(|_| (bytes, more)));
+    }
+    assert_eq!(stuck, []);
+}

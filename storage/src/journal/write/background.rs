@@ -142,6 +142,7 @@ impl Shared {
             state.zero_ahead.disable();
         }
         point!("segment-prepared");
+        self.make_space_for_manifest();
         let short = self.lock().committer.short_spares();
         let mut extended = manifest.clone();
         extended.segments.retain(|segment| !short.contains(&segment.id));
