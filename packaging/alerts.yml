@@ -120,6 +120,9 @@ groups:
       - alert: QuipuFailedLogins
         expr: increase(quipu_failed_logins_total[10m]) > 20
         labels: { severity: warning }
+      - alert: QuipuAuditStalled
+        expr: quipu_audit_delay_seconds > 60
+        labels: { severity: warning }
       - alert: QuipuAuditRecordsDropped
         expr: increase(quipu_audit_records_dropped_total[1h]) > 0
         labels: { severity: warning }

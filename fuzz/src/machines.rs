@@ -203,7 +203,13 @@ fn access_commands(now: i64) -> Vec<Bytes> {
         |action: &str, pattern: &str| v1::Permission { action: action.to_owned(), pattern: pattern.to_owned() };
     let change = |request, user: &str, change| {
         let (request_id, user) = (bytes(request, 16), user.to_owned());
-        Command::ChangeAccess(stored::ChangeAccess { request_id, user, change: Some(change) })
+        Command::ChangeAccess(stored::ChangeAccess {
+            request_id,
+            user,
+            change: Some(change),
+            actor: "admin".to_owned(),
+            ..Default::default()
+        })
     };
     let create = |log: &str| {
         let (owner, name): (UserName, LogName) = ("ann".parse().expect("a name"), log.parse().expect("a name"));
@@ -231,10 +237,10 @@ fn access_commands(now: i64) -> Vec<Bytes> {
 /// Commands to a log: a lease is acquired, contested, fenced and released. Two exclusive uploads begin.
 fn leader_commands(now: i64) -> Vec<Bytes> {
     use stored::log_command::Command;
-    let session = Some(stored::WriterSessionId { shard: 2, number: 1 });
+    let session = Some(stored::WriterSessionId { shard: 2, number: 1, fence_key: 5 });
     let acquire = |request: u8, if_epoch, session| {
         let (holder, request_id) = ("leader".to_owned(), vec![request; 16].into());
-        Command::AcquireWriter(stored::AcquireWriter { holder, request_id, if_epoch, session })
+        Command::AcquireWriter(stored::AcquireWriter { holder, request_id, if_epoch, session, user: "ann".to_owned() })
     };
     let upload = |request_id| {
         let begin = stored::BeginUpload { offset: 0, request_id, unless_checkpoint_from: Some(0) };
@@ -264,6 +270,7 @@ fn coordinator_commands(now: i64) -> Vec<Bytes> {
     let matched = Some(stored::MatchedLogs { version: 1, logs: vec![1, 2, 5], left_out: 0 });
     let join = |request: u8| {
         Command::Join(stored::JoinReaders {
+            owner: owner(),
             group: "billing".to_owned(),
             pattern: "orders/*".to_owned(),
             client: "worker".to_owned(),
@@ -286,10 +293,11 @@ fn coordinator_commands(now: i64) -> Vec<Bytes> {
             pattern: "orders/*".to_owned(),
         }),
         Command::DropMembers(stored::DropMembers { group: group(), members: vec![1] }),
-        Command::OpenSession(stored::OpenWriterSession { timeout_ms: 400, owner: 7 }),
-        Command::OpenSession(stored::OpenWriterSession { timeout_ms: 3_000, owner: 7 }),
-        Command::OpenSession(stored::OpenWriterSession { timeout_ms: 0, owner: 7 }),
+        Command::OpenSession(stored::OpenWriterSession { timeout_ms: 400, owner: owner(), fence_key: 5 }),
+        Command::OpenSession(stored::OpenWriterSession { timeout_ms: 3_000, owner: owner(), fence_key: 5 }),
+        Command::OpenSession(stored::OpenWriterSession { timeout_ms: 0, owner: owner(), fence_key: 5 }),
         Command::ReportFence(stored::ReportFence { number: 1 }),
+        Command::DeleteGroups(stored::DeleteGroups { groups: vec!["billing".to_owned()], ..Default::default() }),
         Command::EndSessions(stored::EndWriterSessions { numbers: vec![2], term: 1 }),
         Command::EndSessions(stored::EndWriterSessions { numbers: vec![2, 3], term: 0 }),
     ];
@@ -312,4 +320,15 @@ fn input(how: u8, pieces: &[Bytes]) -> Vec<u8> {
         input.extend_from_slice(piece);
     }
     input
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "the type of the field")]
+fn owner() -> Option<stored::Owner> {
+    Some(stored::Owner {
+        user: "ann".to_owned(),
+        reader_groups: 2,
+        group_members: 4,
+        group_logs: 8,
+        writer_sessions: 3,
+    })
 }

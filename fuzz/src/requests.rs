@@ -343,7 +343,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
 /// The calls of a leader and of a candidate.
 fn leadership_seeds() -> [(u8, Vec<u8>); 9] {
     let (log, log_id) = (|| LOG.to_owned(), 0);
-    let (session, request_id) = (Some(v1::WriterSessionId { shard: 2, number: 1 }), Bytes::from(vec![8; 16]));
+    let (session, request_id) =
+        (Some(v1::WriterSessionId { shard: 2, number: 1, fence_key: 0 }), Bytes::from(vec![8; 16]));
     let acquisition = v1::AcquireWriterRequest {
         log: log(),
         holder: "leader".to_owned(),

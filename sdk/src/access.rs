@@ -8,7 +8,7 @@ use quipu_protocol::v1::access_client::AccessClient;
 use quipu_protocol::{LogName, NodeId, Timestamp, UserName, v1};
 use tonic::{Response, Status};
 
-use crate::cluster::{Channel, Cluster, NodeResponse, Target};
+use crate::cluster::{Channel, Cluster, MAX_MESSAGE_BYTES, NodeResponse, Target};
 use crate::{AccessError, Client, RequestError};
 
 /// Administration of access to a cluster with TLS; see [`Client::access`].
@@ -37,6 +37,23 @@ pub struct UserDescription {
     pub quotas: Quotas,
     /// Number of existing logs that it has created.
     pub logs: u64,
+}
+
+/// A join token, without its secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JoinTokenDescription {
+    /// Its id: 16 hexadecimal digits.
+    pub id: String,
+    /// The node that it yields a certificate for.
+    pub node: NodeId,
+    /// Host names and IP addresses for that certificate.
+    pub hosts: Vec<String>,
+    /// The user that has created it.
+    pub creator: String,
+    /// Time at which it ends.
+    pub ends_at: Timestamp,
+    /// Key of the certificate, once the token is redeemed.
+    pub redeemed_for: Option<KeyId>,
 }
 
 impl Client {
@@ -72,7 +89,8 @@ impl Access {
         self.change(request, |mut client, request| async move { client.create_user(request).await }).await.map(drop)
     }
 
-    /// Deletes a user with its permissions, and closes its connections. Its logs remain.
+    /// Deletes a user with its permissions, join tokens and reader groups, and closes its connections.
+    /// Its logs remain.
     ///
     /// Its certificates are valid again for a later user of that name, unless their keys are
     /// [revoked](Self::revoke_key).
@@ -123,7 +141,7 @@ impl Access {
         }
     }
 
-    /// Adds permissions to a user, which can have 256.
+    /// Adds permissions to a user. It can have 256, and 64 more from each administrator of some logs.
     pub async fn grant(&self, user: &UserName, permissions: &[Permission]) -> Result<bool, AccessError> {
         self.change(
             self.permissions(user, permissions),
@@ -172,7 +190,8 @@ impl Access {
     }
 
     /// Creates the secret of a [join token](crate::system::tls::JoinToken), for which `node` gets one
-    /// certificate with these `hosts`. It is valid for `lifetime`, up to 7 days.
+    /// certificate with these `hosts`. It is valid for `lifetime`, up to 7 days. It ends earlier if this
+    /// user loses `administer` on `*`, its key is revoked, or its secret is rotated.
     pub async fn create_join_token(
         &self,
         node: NodeId,
@@ -189,6 +208,32 @@ impl Access {
         };
         self.change(request, |mut client, request| async move { client.create_join_token(request).await }).await?;
         Ok(secret)
+    }
+
+    /// Lists the join tokens that have not ended.
+    pub async fn join_tokens(&self) -> Result<Vec<JoinTokenDescription>, AccessError> {
+        let list = |client: AccessClient<Channel>, request| async move {
+            client.max_decoding_message_size(MAX_MESSAGE_BYTES).list_join_tokens(request).await
+        };
+        let NodeResponse { address, value } = self.call(v1::ListJoinTokensRequest {}, list).await?;
+        let token = |v1::JoinToken { id, node, hosts, creator, ends_at, key_id }| {
+            let redeemed_for = (!key_id.is_empty()).then(|| KeyId::try_from(&key_id[..])).transpose()?;
+            let (node, ends_at) = (NodeId::new(node), Timestamp::new(ends_at));
+            Ok(JoinTokenDescription { id, node, hosts, creator, ends_at, redeemed_for })
+        };
+        value
+            .tokens
+            .into_iter()
+            .map(token)
+            .collect::<Result<_, ParseError>>()
+            .map_err(|error| malformed(&address, &error))
+    }
+
+    /// Ends the join token with this [`id`](JoinTokenDescription::id). A certificate that it has yielded
+    /// stays valid until its key is [revoked](Self::revoke_key).
+    pub async fn revoke_join_token(&self, id: &str) -> Result<bool, AccessError> {
+        let request = v1::RevokeJoinTokenRequest { request_id: self.cluster.request_id(), id: id.to_owned() };
+        self.change(request, |mut client, request| async move { client.revoke_join_token(request).await }).await
     }
 
     fn credentials(&self, secret: &Secret) -> ScramCredentials {

@@ -273,6 +273,12 @@ impl Client {
         groups::describe(&self.cluster, group).await
     }
 
+    /// Deletes a reader group. Returns false if there was none. Its positions are cursors in the logs, and
+    /// remain. Members that still run lose their logs, and join again. May be repeated.
+    pub async fn delete_reader_group(&self, group: &ReaderGroupName) -> Result<bool, GroupError> {
+        groups::delete(&self.cluster, group).await
+    }
+
     /// Lists all reader groups, sorted by name.
     pub async fn reader_groups(&self) -> Result<Vec<GroupSummary>, GroupError> {
         groups::list(&self.cluster).await

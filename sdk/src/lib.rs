@@ -72,7 +72,7 @@ mod trims;
 mod wire;
 mod writers;
 
-pub use access::{Access, UserDescription};
+pub use access::{Access, JoinTokenDescription, UserDescription};
 pub use append_id::AppendId;
 pub use checkpoints::{CheckpointDownload, CheckpointUpload, Checkpoints, UploadedCheckpoint};
 pub use client::Client;
@@ -115,7 +115,7 @@ pub use trims::Trimmed;
 pub use writers::{AcquireWriter, AcquiredWriter, Resolution, WriterDescription};
 
 pub use bytes::Bytes;
-pub use quipu_protocol::access::{Action, KeyId, Permission, Quotas, Secret, Subject};
+pub use quipu_protocol::access::{Action, KeyId, Limit, Permission, Quota, Quotas, Secret, Subject};
 pub use quipu_protocol::batch::{Codecs, Compression, Header, Record};
 pub use quipu_protocol::chunk_list::ChunkSize;
 pub use quipu_protocol::environment::{self, Environment};

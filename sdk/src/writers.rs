@@ -177,8 +177,12 @@ impl AcquireWriter {
         if let Some(session) = fenced_session {
             let request = v1::ReportFenceRequest { session: Some(session) };
             let call = |channel| async move { WriterSessionsClient::new(channel).report_fence(request).await };
-            let reported = cluster.call(Target::Shard(session.shard), call).await;
-            reported.map_err(|error| error.with_maybe_done(true).into_request_error())?;
+            match cluster.call(Target::Shard(session.shard), call).await {
+                // The lease was acquired with a session of somebody else, who holds nothing here.
+                Err(CallError::Refused { refusal, .. })
+                    if matches!(refusal.error.kind, Some(Kind::InvalidArgument(_))) => {}
+                reported => drop(reported.map_err(|error| error.with_maybe_done(true).into_request_error())?),
+            }
         }
         Ok(AcquiredWriter { epoch: WriterEpoch::new(epoch), end: Offset::new(end), log: id })
     }

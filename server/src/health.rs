@@ -19,6 +19,8 @@ use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::HealthReporter;
 
+use crate::security::Security;
+
 /// Services with a health of their own, in addition to the node as a whole.
 const SERVICES: [&str; 5] = [
     <CursorsServer<()> as NamedService>::NAME,
@@ -37,6 +39,8 @@ const MAX_NAMED: usize = 10;
 #[derive(Clone)]
 pub(crate) struct Health {
     node: RaftNode,
+    /// `None` without TLS.
+    security: Option<Arc<Security>>,
     reporter: HealthReporter,
     serving: watch::Sender<bool>,
     /// The readiness that the service reports. Locked during each change of it.
@@ -45,11 +49,14 @@ pub(crate) struct Health {
 
 impl Health {
     /// Creates the service. The node does not serve yet.
-    pub(crate) async fn new(node: RaftNode) -> (Self, HealthServer<impl tonic_health::pb::health_server::Health>) {
+    pub(crate) async fn new(
+        node: RaftNode,
+        security: Option<Arc<Security>>,
+    ) -> (Self, HealthServer<impl tonic_health::pb::health_server::Health>) {
         let (reporter, service) = tonic_health::server::health_reporter();
         // A new reporter has the whole node as serving.
         let reported_ready = Arc::new(Mutex::new(true));
-        let health = Self { node, reporter, serving: watch::Sender::new(false), reported_ready };
+        let health = Self { node, security, reporter, serving: watch::Sender::new(false), reported_ready };
         health.set_not_serving().await;
         (health, service)
     }
@@ -97,6 +104,9 @@ impl Health {
         if let Some(stalled) = self.node.disk_stalled() {
             return Some(format!("the disk has completed no write for {} s", stalled.as_secs()));
         }
+        if let Some(defect) = self.certificate_defect() {
+            return Some(defect.to_owned());
+        }
         if let Some(loss) = self.node.lost_majority() {
             return Some(loss);
         }
@@ -118,13 +128,20 @@ impl Health {
         Some(why)
     }
 
+    fn certificate_defect(&self) -> Option<&'static str> {
+        self.security.as_ref()?.connections.defect_of_own_certificate()
+    }
+
     fn is_serving(&self) -> bool {
         *self.serving.borrow()
     }
 
     fn can_stand_in(&self) -> bool {
         let disk_works = self.node.disk_stalled().is_none() && self.node.journal().low_space().is_none();
-        disk_works && self.node.lost_majority().is_none() && !self.node.has_absent_replicas()
+        disk_works
+            && self.certificate_defect().is_none()
+            && self.node.lost_majority().is_none()
+            && !self.node.has_absent_replicas()
     }
 
     /// Reports changes only, because each report is a message to all that watch.

@@ -169,6 +169,9 @@ impl Server {
         let max_connections = connections_within(config.settings(), max_descriptors);
         let secured =
             security::secure(&config, Settings { max_connections, ..config.settings().clone() }, &mut environment)?;
+        if secured.is_none() {
+            security::downgrade::check(&*disk, config.settings())?;
+        }
         let exporting = match config.otlp_endpoint() {
             Some(endpoint) => Some(export_spans(&mut environment, endpoint, config.node(), &severed)?),
             None => None,
@@ -186,10 +189,11 @@ impl Server {
             security: Arc::new(move || reported.as_ref()?.report()),
             ..node_config(&config)
         };
-        let node = RaftNode::start(node_config, environment.clone(), disk, || kv()).await?;
+        let node = RaftNode::start(node_config, environment.clone(), Arc::clone(&disk), || kv()).await?;
+        security::downgrade::mark(&*disk, secured.is_some());
 
         let (security, securing) =
-            secured.map(|connections| Security::start(&config, &environment, node.clone(), connections)).unzip();
+            secured.map(|connections| Security::start(&config, &environment, node.clone(), connections, disk)).unzip();
         let settings = config.settings().clone();
         let shared = Arc::new(Shared {
             node,
@@ -208,7 +212,7 @@ impl Server {
             http_connections: ConnectionLimit::new("http_connections", settings.http_connections),
             settings,
         });
-        let (health, health_service) = Health::new(shared.node.clone()).await;
+        let (health, health_service) = Health::new(shared.node.clone(), security.clone()).await;
         let connections = listener::connections(listener, &environment, shared.connections.clone(), severed.clone());
         let accepting = security.clone();
         let connections =
@@ -334,7 +338,7 @@ impl Server {
         self.health.set_not_serving().await;
         let has_failed = self.shared.node.failed().now_or_never().is_some();
         if let Some(security) = self.shared.security.as_ref().filter(|_| !has_failed) {
-            let _ = clock.timeout(LAST_AUDIT_RECORDS.min(self.grace / 4), security.audit.flush()).await;
+            security.audit.flush(LAST_AUDIT_RECORDS.min(self.grace / 4)).await;
         }
         if !has_failed && clock.timeout(self.grace / HAND_OVER_SHARE, self.shared.node.leave()).await.is_err() {
             tracing::warn!("leaderships were not handed over in time: the followers will elect new leaders");

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
+use quipu_protocol::access::Quota;
 use quipu_protocol::peer::{
     CatalogReply, Joined, LogAltered, LogCreated, LogDeleted, ProducersAllocated, Refusal, catalog_reply, refusal,
 };
@@ -21,7 +22,7 @@ use quipu_storage::journal::EntryId;
 use super::changes::Affected;
 use super::commands::RULES;
 use super::{
-    COMPACTION_POINT, COORDINATORS, Catalog, CatalogLog, CatalogNode, DEFAULT_REPLICAS, FIRST_ALLOTTED_REPLICA,
+    Actor, COMPACTION_POINT, COORDINATORS, Catalog, CatalogLog, CatalogNode, DEFAULT_REPLICAS, FIRST_ALLOTTED_REPLICA,
     GroupKind, LogSummary, MAX_LOGS, MAX_NODES, MAX_PRODUCER_BLOCK, Place, catalog_voters,
 };
 use crate::log::next_producer_id;
@@ -50,10 +51,22 @@ impl Machine for Catalog {
             Some(Command::AllocateProducers(request)) => self.allocate_producers(request),
             Some(Command::ReplaceReplica(damaged)) => self.replace_replica(&damaged),
             Some(Command::CreateCoordinators(creation)) => self.create_coordinators(&creation),
-            Some(Command::ChangeAccess(stored::ChangeAccess { request_id, user, change: Some(change) })) => {
+            Some(Command::ChangeAccess(stored::ChangeAccess {
+                request_id,
+                user,
+                change: Some(change),
+                actor,
+                actor_key_id,
+            })) => {
+                let actor = Actor::parse(&actor, &actor_key_id);
                 // Not the catalog's time, which a wrong clock may have moved far ahead.
-                let applied =
-                    Arc::make_mut(&mut self.access).apply(&request_id, &user, change, Timestamp::new(command.stamp));
+                let applied = Arc::make_mut(&mut self.access).apply(
+                    &request_id,
+                    actor,
+                    &user,
+                    change,
+                    Timestamp::new(command.stamp),
+                );
                 applied.inspect(|_| self.changed(Affected::NoLog)).map_or_else(Outcome::Error, Outcome::AccessChanged)
             }
             Some(Command::ChangeAccess(_)) | None => {
@@ -193,10 +206,10 @@ impl Catalog {
         }
         let owner: Option<UserName> = creation.owner.parse().ok();
         if let Some(owner) = &owner
-            && let Some(limit) = self.access.user(owner).and_then(|user| user.quotas.logs)
+            && let Some(limit) = self.access.limit(owner, Quota::Logs).amount()
             && self.logs_of(owner) >= limit
         {
-            return Outcome::Error(ApiError::quota_exceeded("logs", limit));
+            return Outcome::Error(ApiError::quota_exceeded(Quota::Logs.name(), limit));
         }
         match self.config(&name, asked) {
             Ok(config) => self.add_log(name, config, owner, &creation.reachable),

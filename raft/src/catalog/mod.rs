@@ -24,7 +24,7 @@ mod commands;
 mod recovery;
 mod state;
 
-pub use access::{AccessRules, JoinToken, User};
+pub use access::{AccessRules, Actor, JoinToken, MAX_PERMISSIONS, User};
 pub(crate) use apply::bootstrap_nodes;
 pub use commands::{
     allocate_producers, alter_log, bootstrap, create_coordinators, create_log, create_log_of, delete_log, encode,

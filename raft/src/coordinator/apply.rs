@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use prost::Message;
+use quipu_protocol::access::Quota;
 use quipu_protocol::stored::coordinator_command::Command;
 use quipu_protocol::{Generation, LogId, LogPattern, MemberId, ReaderGroupName, Timestamp, stored};
 use quipu_storage::journal::EntryId;
@@ -16,7 +17,7 @@ use super::commands::RULES;
 use super::{
     COMPACTION_POINT, CoordinatorAnswer, EMPTY_GROUP_EXPIRY_MS, GroupCoordinator, MAX_CLIENT_BYTES, MAX_GROUP_LOGS,
     MAX_GROUPS, MAX_LOGS_IN_ALL, MAX_MEMBERS, MAX_MEMBERS_IN_ALL, MAX_SESSION_MS, MIN_SESSION_MS, Matched, Member,
-    ReaderGroup, Refused,
+    Owner, ReaderGroup, Refused,
 };
 use crate::clocks::Stamp;
 use crate::machine::{CompactionPoint, Machine, MachineError, check_rules};
@@ -59,8 +60,9 @@ impl Machine for GroupCoordinator {
                     Ok(if is_its { group.match_logs(matched, room) } else { 0 })
                 })
             }
-            Some(Command::OpenSession(stored::OpenWriterSession { timeout_ms, owner })) => {
-                self.sessions.open(timeout_ms, owner)
+            Some(Command::DeleteGroups(deletion)) => self.delete(&deletion),
+            Some(Command::OpenSession(stored::OpenWriterSession { timeout_ms, owner, fence_key })) => {
+                self.sessions.open(timeout_ms, &Owner::from_stored(owner), fence_key)
             }
             Some(Command::EndSessions(end)) => self.sessions.end(&end, id.term),
             Some(Command::ReportFence(stored::ReportFence { number })) => self.sessions.report_fence(number),
@@ -103,10 +105,16 @@ impl GroupCoordinator {
             };
         }
         let matched = Matched::from_stored(join.matched.unwrap_or_default());
-        if let Err(refused) = self.has_room(&name, &group, &matched) {
+        let owner = Owner::from_stored(join.owner);
+        // That also brings its quotas up to date.
+        if group.members.is_empty() || group.owner.user() == owner.user() {
+            group.owner = owner.clone();
+        }
+        let checked = self.is_within_quotas(&name, &group, &matched, &owner);
+        if let Err(refused) = checked.and_then(|()| self.has_room(&name, &group, &matched)) {
             return CoordinatorAnswer::Refused(refused);
         }
-        let room = self.room_beside(&name);
+        let room = self.room_beside(&name, &group.owner);
         group.match_logs(matched, room);
         if group.logs.is_empty() && !join.may_wait {
             return CoordinatorAnswer::Refused(Refused::NoLogs);
@@ -117,11 +125,30 @@ impl GroupCoordinator {
         client.truncate((0..=MAX_CLIENT_BYTES).rev().find(|at| client.is_char_boundary(*at)).unwrap_or(0));
         let member = MemberId::new(self.next_member);
         self.next_member += 1;
-        group.members.insert(member, Member { client, session_ms, joined: generation, request_id: join.request_id });
+        let (request_id, user) = (join.request_id, owner.user().to_owned());
+        group.members.insert(member, Member { client, session_ms, joined: generation, request_id, user });
         group.rebalance(generation);
         (group.generation, self.generation) = (generation, generation);
         self.groups.insert(name, group);
         CoordinatorAnswer::Joined { member, generation, session_ms }
+    }
+
+    /// Checks that `owner` may have one more member, and the group if that has no members yet.
+    fn is_within_quotas(
+        &self,
+        name: &ReaderGroupName,
+        group: &ReaderGroup,
+        matched: &Matched,
+        owner: &Owner,
+    ) -> Result<(), Refused> {
+        let members = self.groups.values().flat_map(|group| group.members.values());
+        owner.may_have(Quota::GroupMembers, || members.filter(|member| member.user == owner.user()).count() + 1)?;
+        if group.members.is_empty() {
+            let own = || self.beside(name).filter(|other| other.owner.user() == owner.user());
+            owner.may_have(Quota::ReaderGroups, || own().count() + 1)?;
+            owner.may_have(Quota::GroupLogs, || own().map(|it| it.logs.len()).sum::<usize>() + matched.logs.len())?;
+        }
+        Ok(())
     }
 
     /// Checks that one more member and these logs are within the limits.
@@ -140,16 +167,39 @@ impl GroupCoordinator {
         if group.members.is_empty() {
             let left_out = usize::try_from(matched.left_out).unwrap_or(usize::MAX);
             within("reader_group_logs", MAX_GROUP_LOGS, matched.logs.len().saturating_add(left_out))?;
-            let others = MAX_LOGS_IN_ALL - self.room_beside(name);
+            let others: usize = self.beside(name).map(|other| other.logs.len()).sum();
             within("reader_logs", MAX_LOGS_IN_ALL, others + matched.logs.len())?;
         }
         Ok(())
     }
 
-    /// Number of logs that the group may share, given those of all other groups.
-    fn room_beside(&self, name: &ReaderGroupName) -> usize {
-        let others = self.groups.iter().filter(|(other, _)| *other != name);
-        MAX_LOGS_IN_ALL.saturating_sub(others.map(|(_, group)| group.logs.len()).sum())
+    /// Number of logs that a group of `owner` may share, given those of all other groups.
+    fn room_beside(&self, name: &ReaderGroupName, owner: &Owner) -> usize {
+        let (mut all, mut own) = (0, 0);
+        for other in self.beside(name) {
+            all += other.logs.len();
+            own += if other.owner.user() == owner.user() { other.logs.len() } else { 0 };
+        }
+        MAX_LOGS_IN_ALL.saturating_sub(all).min(owner.limit(Quota::GroupLogs).saturating_sub(own))
+    }
+
+    fn beside(&self, name: &ReaderGroupName) -> impl Iterator<Item = &ReaderGroup> {
+        self.groups.iter().filter(move |(other, _)| *other != name).map(|(_, group)| group)
+    }
+
+    fn delete(&mut self, deletion: &stored::DeleteGroups) -> CoordinatorAnswer {
+        let is_meant = |group: &ReaderGroup| {
+            deletion.pattern.as_ref().is_none_or(|pattern| pattern == group.pattern.as_str())
+                && (group.members.is_empty() || !deletion.if_empty)
+        };
+        let before = self.groups.len();
+        for name in deletion.groups.iter().filter_map(|name| name.parse::<ReaderGroupName>().ok()) {
+            if self.groups.get(&name).is_some_and(is_meant) {
+                self.groups.remove(&name);
+                self.generation = self.next_generation();
+            }
+        }
+        CoordinatorAnswer::Done(before - self.groups.len())
     }
 
     /// Changes a group, and assigns its logs anew.
@@ -161,7 +211,8 @@ impl GroupCoordinator {
         let Ok(name) = name.parse::<ReaderGroupName>() else {
             return CoordinatorAnswer::Refused(Refused::UnknownGroup);
         };
-        let (generation, room) = (self.next_generation(), self.room_beside(&name));
+        let room = self.groups.get(&name).map_or(0, |group| self.room_beside(&name, &group.owner));
+        let generation = self.next_generation();
         let Some(group) = self.groups.get_mut(&name) else { return CoordinatorAnswer::Refused(Refused::UnknownGroup) };
         let changed = match change(group, room) {
             Ok(changed) => changed,

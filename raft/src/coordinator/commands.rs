@@ -5,6 +5,7 @@ use prost::Message;
 use quipu_protocol::stored::coordinator_command::Command;
 use quipu_protocol::{Generation, LogId, LogPattern, MemberId, ReaderGroupName, stored};
 
+use super::Owner;
 use crate::clocks::Stamp;
 
 /// A client that joins a reader group.
@@ -22,6 +23,8 @@ pub struct NewMember {
     pub request_id: Bytes,
     /// True if it joins even if no log matches.
     pub may_wait: bool,
+    /// The user that joins.
+    pub owner: Owner,
 }
 
 /// The logs that match a pattern.
@@ -57,6 +60,7 @@ pub(super) fn join(joining: NewMember, matched: &Matched) -> Command {
         request_id: joining.request_id,
         matched: Some(matched.to_stored()),
         may_wait: joining.may_wait,
+        owner: joining.owner.to_stored(),
     })
 }
 
@@ -64,6 +68,17 @@ pub(super) fn join(joining: NewMember, matched: &Matched) -> Command {
 pub(super) fn drop_members(group: &ReaderGroupName, members: &[MemberId]) -> Command {
     let members = members.iter().map(|member| member.get()).collect();
     Command::DropMembers(stored::DropMembers { group: group.as_str().to_owned(), members })
+}
+
+/// Deletes a group with its members, if it still has this pattern.
+pub(super) fn delete_group(group: &ReaderGroupName, pattern: &LogPattern) -> Command {
+    let (groups, pattern) = (vec![group.to_string()], Some(pattern.to_string()));
+    Command::DeleteGroups(stored::DeleteGroups { groups, pattern, if_empty: false })
+}
+
+/// Deletes those of `groups` that have no members.
+pub(super) fn delete_empty_groups(groups: Vec<String>) -> Command {
+    Command::DeleteGroups(stored::DeleteGroups { groups, pattern: None, if_empty: true })
 }
 
 /// Frees logs that `member` has returned.

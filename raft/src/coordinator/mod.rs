@@ -25,6 +25,7 @@ mod assignment;
 mod commands;
 mod heartbeats;
 mod matching;
+mod owner;
 mod replica;
 mod session_timers;
 mod state;
@@ -32,6 +33,7 @@ mod writer_sessions;
 
 pub use assignment::{LogAssignment, SharedLog, plan};
 pub use commands::{Matched, NewMember, encode};
+pub use owner::Owner;
 pub(crate) use replica::CoordinatorFootprint;
 pub use replica::{
     CoordinatorError, CoordinatorReplica, GroupDescription, GroupSummary, MemberAssignment, MemberDescription,

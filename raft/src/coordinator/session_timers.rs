@@ -169,7 +169,7 @@ mod tests {
     impl Leader {
         fn new() -> Self {
             let mut sessions = WriterSessions::default();
-            sessions.open(400, 0);
+            sessions.open(400, &crate::coordinator::Owner::default(), 0);
             Self { sessions, timers: SessionTimers::default(), now: MS(10_000) }
         }
 

@@ -8,7 +8,7 @@ use quipu_protocol::{Generation, LogId, LogPattern, MemberId, ReaderGroupName, T
 
 use super::assignment::{LogAssignment, SharedLog, plan};
 use super::writer_sessions::WriterSessions;
-use super::{MAX_CLIENT_BYTES, MAX_SESSION_MS, MIN_SESSION_MS};
+use super::{MAX_CLIENT_BYTES, MAX_SESSION_MS, MIN_SESSION_MS, Owner};
 use crate::machine::{GroupTime, MachineError};
 
 /// A coordinator's state.
@@ -47,6 +47,8 @@ pub struct ReaderGroup {
     pub left_out: u64,
     /// Time since which the group has had no members, if it has none.
     pub empty_since: Timestamp,
+    /// The last user that has joined while it had no members. The group and its logs count against it.
+    pub owner: Owner,
 }
 
 /// A member of a reader group.
@@ -60,6 +62,8 @@ pub struct Member {
     pub joined: Generation,
     /// Id of the request by which it joined.
     pub request_id: Bytes,
+    /// The user that it counts against; empty without a login.
+    pub user: String,
 }
 
 /// Upper bound of all counters. Larger values are corrupt.
@@ -156,6 +160,7 @@ impl ReaderGroup {
             version: 0,
             left_out: 0,
             empty_since: Timestamp::default(),
+            owner: Owner::default(),
         }
     }
 
@@ -196,6 +201,7 @@ impl ReaderGroup {
             session_ms: member.session_ms,
             joined: member.joined.get(),
             request_id: member.request_id.clone(),
+            user: member.user.clone(),
         };
         let assignment = |(log, shared_log): (&LogId, &SharedLog)| {
             let held = shared_log.held.as_ref();
@@ -215,19 +221,20 @@ impl ReaderGroup {
             version: self.version,
             left_out: self.left_out,
             empty_since: self.empty_since.get(),
+            owner: self.owner.to_stored(),
         }
     }
 
     fn from_stored(group: stored::ReaderGroup) -> Result<Self, String> {
         let mut members = BTreeMap::new();
-        for stored::ReaderMember { id, client, session_ms, joined, request_id } in group.members {
+        for stored::ReaderMember { id, client, session_ms, joined, request_id, user } in group.members {
             if !(MIN_SESSION_MS..=MAX_SESSION_MS).contains(&session_ms) || client.len() > MAX_CLIENT_BYTES {
                 return Err(format!(
                     "member {id} has a session of {session_ms} ms and a name of {} bytes",
                     client.len()
                 ));
             }
-            let member = Member { client, session_ms, joined: Generation::new(joined), request_id };
+            let member = Member { client, session_ms, joined: Generation::new(joined), request_id, user };
             members.insert(MemberId::new(id), member);
         }
         let mut logs = BTreeMap::new();
@@ -247,6 +254,7 @@ impl ReaderGroup {
             version: group.version,
             left_out: group.left_out,
             empty_since: Timestamp::new(group.empty_since),
+            owner: Owner::from_stored(group.owner),
         })
     }
 }

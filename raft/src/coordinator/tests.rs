@@ -53,6 +53,7 @@ impl Story {
             session_ms: 6_000,
             request_id: vec![self.requests; 16].into(),
             may_wait: false,
+            owner: Owner::default(),
         }
     }
 

@@ -9,11 +9,13 @@
 //! A number is never reused, so that a session that has ended stays so.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use quipu_protocol::access::Quota;
 use quipu_protocol::{MAX_SESSION_MS, MIN_SESSION_MS, Term, point, stored};
 
-use super::{CoordinatorAnswer, MAX_WRITER_SESSIONS, Refused};
+use super::{CoordinatorAnswer, MAX_WRITER_SESSIONS, Owner, Refused};
 
 /// The writer sessions of one coordinator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,18 +25,20 @@ pub(super) struct WriterSessions {
 }
 
 /// A writer session that has not ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriterSession {
     timeout_ms: u64,
     /// Number of reports that one of its writer epochs was fenced.
     pub fences: u64,
-    /// Hash of the name of the user that has opened it; 0 without a login.
-    pub owner: u64,
+    /// The user that has opened it; empty without a login.
+    pub owner: Arc<str>,
+    /// See [`WriterSessionId`](quipu_protocol::WriterSessionId).
+    pub(super) fence_key: u64,
 }
 
 impl WriterSession {
     /// Time without heartbeats after which it expires.
-    pub(super) fn timeout(self) -> Duration {
+    pub fn timeout(&self) -> Duration {
         Duration::from_millis(self.timeout_ms)
     }
 }
@@ -46,7 +50,7 @@ impl WriterSessions {
     }
 
     pub(super) fn get(&self, number: u64) -> Option<WriterSession> {
-        self.alive.get(&number).copied()
+        self.alive.get(&number).cloned()
     }
 
     pub(super) fn count(&self) -> usize {
@@ -55,17 +59,21 @@ impl WriterSessions {
 
     /// The sessions with higher numbers than `number`, in order.
     pub(super) fn after(&self, number: u64) -> impl Iterator<Item = (u64, WriterSession)> {
-        self.alive.range(number.saturating_add(1)..).map(|(number, session)| (*number, *session))
+        self.alive.range(number.saturating_add(1)..).map(|(number, session)| (*number, session.clone()))
     }
 
-    pub(super) fn open(&mut self, timeout_ms: u64, owner: u64) -> CoordinatorAnswer {
+    pub(super) fn open(&mut self, timeout_ms: u64, owner: &Owner, fence_key: u64) -> CoordinatorAnswer {
+        let own = || self.alive.values().filter(|session| *session.owner == *owner.user()).count() + 1;
+        if let Err(refused) = owner.may_have(Quota::WriterSessions, own) {
+            return CoordinatorAnswer::Refused(refused);
+        }
         if self.alive.len() >= MAX_WRITER_SESSIONS {
             let limit = MAX_WRITER_SESSIONS as u64;
             return CoordinatorAnswer::Refused(Refused::TooMany { bound: "writer_sessions", limit, actual: limit + 1 });
         }
         self.last += 1;
         let timeout_ms = timeout_ms.clamp(MIN_SESSION_MS, MAX_SESSION_MS);
-        self.alive.insert(self.last, WriterSession { timeout_ms, fences: 0, owner });
+        self.alive.insert(self.last, WriterSession { timeout_ms, fences: 0, owner: owner.user().into(), fence_key });
         CoordinatorAnswer::Opened(self.last)
     }
 
@@ -87,22 +95,23 @@ impl WriterSessions {
 
     /// Encodes the last number and the sessions for a snapshot.
     pub(super) fn snapshot(&self) -> (u64, Vec<stored::WriterSession>) {
-        let stored = |(number, WriterSession { timeout_ms, fences, owner })| stored::WriterSession {
+        let stored = |(number, WriterSession { timeout_ms, fences, owner, fence_key })| stored::WriterSession {
             number,
             timeout_ms,
             fences,
-            owner,
+            owner: owner.to_string(),
+            fence_key,
         };
         (self.last, self.after(0).map(stored).collect())
     }
 
     pub(super) fn from_snapshot(last: u64, sessions: &[stored::WriterSession]) -> Result<Self, String> {
         let mut alive = BTreeMap::new();
-        for &stored::WriterSession { number, timeout_ms, fences, owner } in sessions {
+        for &stored::WriterSession { number, timeout_ms, fences, ref owner, fence_key } in sessions {
             if !(1..=last).contains(&number) || !(MIN_SESSION_MS..=MAX_SESSION_MS).contains(&timeout_ms) {
                 return Err(format!("writer session {number} of {last} has a timeout of {timeout_ms} ms"));
             }
-            alive.insert(number, WriterSession { timeout_ms, fences, owner });
+            alive.insert(number, WriterSession { timeout_ms, fences, owner: owner.as_str().into(), fence_key });
         }
         Ok(Self { last, alive })
     }
@@ -115,28 +124,35 @@ mod tests {
     #[test]
     fn expiry_counts_only_in_the_term_that_found_it() {
         let mut sessions = WriterSessions::numbered_after(6);
-        assert_eq!([sessions.open(400, 7), sessions.open(400, 7)], [7, 8].map(CoordinatorAnswer::Opened));
+        assert_eq!(
+            [sessions.open(400, &Owner::default(), 7), sessions.open(400, &Owner::default(), 7)],
+            [7, 8].map(CoordinatorAnswer::Opened)
+        );
         let mut end =
             |number, term| sessions.end(&stored::EndWriterSessions { numbers: vec![number], term }, Term::new(5));
         assert_eq!([end(7, 3), end(7, 5), end(7, 5), end(8, 0)], [0, 1, 0, 1].map(CoordinatorAnswer::Done));
-        assert_eq!(sessions.open(400, 7), CoordinatorAnswer::Opened(9));
+        assert_eq!(sessions.open(400, &Owner::default(), 7), CoordinatorAnswer::Opened(9));
     }
 
     #[test]
     fn snapshot_round_trips_and_an_invalid_one_is_refused() {
         let mut sessions = WriterSessions::default();
-        sessions.open(400, 7);
+        sessions.open(400, &Owner::default(), 7);
         sessions.report_fence(1);
         let (last, stored) = sessions.snapshot();
         assert_eq!(WriterSessions::from_snapshot(last, &stored), Ok(sessions));
         WriterSessions::from_snapshot(0, &stored).unwrap_err();
-        WriterSessions::from_snapshot(last, &[stored::WriterSession { timeout_ms: 0, ..stored[0] }]).unwrap_err();
+        WriterSessions::from_snapshot(last, &[stored::WriterSession { timeout_ms: 0, ..stored[0].clone() }])
+            .unwrap_err();
     }
 
     #[test]
     fn number_of_sessions_is_limited() {
         let mut sessions = WriterSessions::default();
-        (0..MAX_WRITER_SESSIONS).for_each(|_| drop(sessions.open(400, 7)));
-        assert!(matches!(sessions.open(400, 7), CoordinatorAnswer::Refused(Refused::TooMany { .. })));
+        (0..MAX_WRITER_SESSIONS).for_each(|_| drop(sessions.open(400, &Owner::default(), 7)));
+        assert!(matches!(
+            sessions.open(400, &Owner::default(), 7),
+            CoordinatorAnswer::Refused(Refused::TooMany { .. })
+        ));
     }
 }

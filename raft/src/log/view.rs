@@ -15,7 +15,8 @@ use quipu_storage::{Kv, KvError};
 use super::checkpoints::Checkpoints;
 use super::offsets::RowsError;
 use super::{
-    CursorView, Hold, HoldUsage, LogMachine, ReadChunk, ReadError, Retained, Retention, SeekResult, read, seek,
+    CursorView, Hold, HoldUsage, LogMachine, ReadChunk, ReadError, Retained, Retention, SeekResult, WriterStatus, read,
+    seek,
 };
 use crate::clocks::NodeClock;
 use crate::group::Membership;
@@ -134,6 +135,11 @@ impl LogView {
         state
             .and_then(|mut state| Checkpoints::from_snapshot(&mut state).ok())
             .unwrap_or_else(|| self.local_checkpoints())
+    }
+
+    /// The log's writer, as far as this replica knows.
+    pub fn local_writer(&self) -> WriterStatus {
+        self.state.view(LogMachine::writer)
     }
 
     /// Size of the readable batches in bytes; 0 if the rows cannot be read.

@@ -18,7 +18,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quipu_protocol::{Offset, REMEMBERED_ACQUISITIONS, Timestamp, WriterEpoch, WriterSessionId, stored};
+use quipu_protocol::{Offset, REMEMBERED_ACQUISITIONS, Timestamp, UserName, WriterEpoch, WriterSessionId, stored};
 
 use crate::machine::MachineError;
 use crate::types::{Acquired, BatchOutcome, EpochMismatch};
@@ -46,12 +46,14 @@ pub(crate) struct Writer {
 }
 
 /// A writer epoch that was acquired with a session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriterLease {
     /// The epoch. A newer one may have been acquired without a session.
     pub epoch: WriterEpoch,
     /// The session. It may have ended.
     pub session: WriterSessionId,
+    /// The user that has acquired it; `None` without a login.
+    pub user: Option<UserName>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,7 +84,7 @@ impl Writer {
         end: Offset,
         now: Timestamp,
     ) -> Result<Acquired, EpochMismatch> {
-        let stored::AcquireWriter { holder, request_id, if_epoch, session } = request;
+        let stored::AcquireWriter { holder, request_id, if_epoch, session, user } = request;
         if let Some(earlier) = self.recent.iter().rev().find(|earlier| earlier.request_id == request_id) {
             quipu_protocol::point!("writer-acquired-again");
             return Ok(self.acquired(earlier.epoch, earlier.end));
@@ -94,7 +96,8 @@ impl Writer {
         quipu_protocol::point!("writer-acquired");
         let epoch = WriterEpoch::new(self.epoch.get() + 1);
         if let Some(session) = session {
-            self.lease = Some((WriterLease { epoch, session: session.into() }, request_id.clone()));
+            self.lease =
+                Some((WriterLease { epoch, session: session.into(), user: user.parse().ok() }, request_id.clone()));
         }
         if self.recent.len() == REMEMBERED_ACQUISITIONS {
             self.recent.pop_front();
@@ -126,7 +129,7 @@ impl Writer {
     }
 
     fn lease(&self) -> Option<WriterLease> {
-        self.lease.as_ref().map(|(lease, _)| *lease)
+        self.lease.as_ref().map(|(lease, _)| lease.clone())
     }
 
     /// Reason to refuse an append under the epoch `claimed`, if there is one. An `exclusive` log
@@ -169,6 +172,7 @@ impl Writer {
                 epoch: lease.epoch.get(),
                 session: Some(lease.session.into()),
                 request_id: request_id.clone(),
+                user: lease.user.as_ref().map(UserName::to_string).unwrap_or_default(),
             }),
         })
     }
@@ -188,8 +192,11 @@ impl Writer {
         }
         let lease = match snapshot.lease {
             None => None,
-            Some(stored::WriterLease { epoch, session: Some(session), request_id }) if epoch <= snapshot.epoch => {
-                Some((WriterLease { epoch: WriterEpoch::new(epoch), session: session.into() }, request_id))
+            Some(stored::WriterLease { epoch, session: Some(session), request_id, user })
+                if epoch <= snapshot.epoch =>
+            {
+                let (epoch, user) = (WriterEpoch::new(epoch), user.parse().ok());
+                Some((WriterLease { epoch, session: session.into(), user }, request_id))
             }
             Some(lease) => return Err(refuse(format!("a lease of epoch {} and {:?}", lease.epoch, lease.session))),
         };
@@ -214,7 +221,7 @@ mod tests {
 
     const NOW: Timestamp = Timestamp::new(1_700_000_000_000);
 
-    const SESSION: WriterSessionId = WriterSessionId { shard: 3, number: 9 };
+    const SESSION: WriterSessionId = WriterSessionId { shard: 3, number: 9, fence_key: 5 };
 
     fn request(number: u64) -> stored::AcquireWriter {
         let request_id = Bytes::copy_from_slice(&u128::from(number).to_be_bytes());
@@ -248,7 +255,7 @@ mod tests {
         assert_eq!(campaign(&mut writer, 1, 0).unwrap().fenced_session, None);
         assert_eq!(writer.acquire(request(2), Offset::ZERO, NOW).unwrap().fenced_session, Some(SESSION));
         writer.release(&request(2).request_id);
-        assert_eq!(writer.lease(), Some(WriterLease { epoch: WriterEpoch::new(1), session: SESSION }));
+        assert_eq!(writer.lease(), Some(WriterLease { epoch: WriterEpoch::new(1), session: SESSION, user: None }));
         assert_eq!(Writer::from_snapshot(writer.snapshot(), Offset::ZERO).unwrap(), writer);
         writer.release(&request(1).request_id);
         assert_eq!(writer.lease(), None);

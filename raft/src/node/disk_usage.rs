@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_protocol::peer::DiskAccount;
-use quipu_protocol::{DiskHold, DiskUsage, LogId};
+use quipu_protocol::{DiskHold, DiskUsage, LogId, LogName};
 use quipu_storage::Disk;
 use quipu_storage::journal::{Journal, JournalBytes};
 
@@ -35,6 +35,28 @@ impl RaftNode {
     /// The logs that take the most space on this node's disk, the largest first: at most 3.
     pub fn largest_logs(&self) -> Vec<DiskUsage> {
         self.inner().largest_logs()
+    }
+
+    /// Upper bound of all [`stored_bytes`](Self::stored_bytes), and the space that is left for more if
+    /// that is known.
+    pub fn used_and_spare_bytes(&self) -> (u64, Option<u64>) {
+        let (journal, spare) = self.inner().journal.used_and_spare_bytes();
+        (journal + self.inner().chunks.sizes().values().sum::<u64>(), spare)
+    }
+
+    /// Size of the records and checkpoints on this node, of the logs that `counts`. Visits every log
+    /// that has any.
+    pub fn stored_bytes(&self, counts: impl Fn(&LogName) -> bool) -> u64 {
+        let inner = self.inner();
+        let (mut sizes, active): (Vec<_>, _) = {
+            let logs = inner.logs.lock();
+            (logs.sleeping_sizes().collect(), logs.active().clone())
+        };
+        sizes.extend(inner.chunks.sizes().iter().map(|(log, bytes)| (*log, *bytes)));
+        let is_counted = |log: LogId| inner.catalog_log(log).is_some_and(|log| counts(&log.name));
+        let awake = active.values().filter_map(|here| here.state.log());
+        let awake = awake.filter(|log| is_counted(log.group().key().group)).map(|log| log.record_bytes());
+        sizes.into_iter().filter(|(log, _)| is_counted(*log)).map(|(_, bytes)| bytes).chain(awake).sum()
     }
 }
 

@@ -397,6 +397,11 @@ impl Replicas {
         self.sizes.iter().rev().map(|(bytes, log)| (*log, *bytes, self.asleep[log].hold.as_deref().cloned()))
     }
 
+    /// The sleeping replicas that have records, with their size in bytes.
+    pub(crate) fn sleeping_sizes(&self) -> impl Iterator<Item = (LogId, u64)> {
+        self.sizes.iter().rev().take_while(|(bytes, _)| *bytes > 0).map(|(bytes, log)| (*log, *bytes))
+    }
+
     /// Size of the records of all sleeping replicas in bytes.
     pub(crate) fn sleeping_record_bytes(&self) -> u64 {
         self.asleep.values().map(|sleeper| sleeper.record_bytes).sum()

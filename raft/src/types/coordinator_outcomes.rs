@@ -1,5 +1,6 @@
 //! Outcomes of commands to a coordinator, as its state machine reports them to the proposer.
 
+use quipu_protocol::access::Quota;
 use quipu_protocol::{Generation, MemberId};
 
 /// Response of a coordinator to a command.
@@ -40,6 +41,17 @@ pub enum Refused {
     /// No log matches.
     #[error("no log matches")]
     NoLogs,
+    /// A quota of the user would be exceeded.
+    #[error("the user's quota {} ({limit}) is used up", quota.name())]
+    QuotaExceeded {
+        /// The quota.
+        quota: Quota,
+        /// Its value.
+        limit: u64,
+    },
+    /// The report of a fence lacks the session's key.
+    #[error("only a client that has fenced a session may report that")]
+    WrongFenceKey,
     /// A limit would be exceeded.
     #[error("{actual} would exceed {bound}, which is {limit}")]
     TooMany {

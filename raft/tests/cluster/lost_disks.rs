@@ -406,6 +406,7 @@ async fn ends_because_of_the_recovery(cluster: &Cluster, id: u64) {
 /// Joins a reader group. No two calls may have the same `request`.
 async fn join_readers(cluster: &Cluster, request: u8) -> (MemberId, Generation) {
     let joining = NewMember {
+        owner: quipu_raft::coordinator::Owner::default(),
         group: "billing".parse().expect("a name"),
         pattern: "*".parse().expect("a pattern"),
         client: "reader".to_owned(),

@@ -66,7 +66,8 @@ pub(crate) struct RevokeArguments {
 struct Change {
     /// The user's name.
     user: UserName,
-    /// Actions, separated by commas: append, read, create, alter, delete, monitor, administer.
+    /// Actions, separated by commas: append, read, checkpoint, create, alter, delete, monitor,
+    /// administer.
     #[arg(value_name = "ACTION,…")]
     actions: Actions,
     /// A log's name, in which * stands for any characters and ? for one. Quote it for the shell.

@@ -364,6 +364,16 @@ impl v1::Error {
         Self::new(why, Kind::Overloaded(v1::Overloaded { bound: "max_producers".to_owned(), limit }))
     }
 
+    /// The logs that the user may write to have `stored` bytes on this node, and its quota is `limit`.
+    pub fn too_many_stored_bytes(stored: u64, limit: u64, retry_after_ms: u64) -> Self {
+        let quota = crate::access::Quota::StoredBytes.name();
+        let why = format!(
+            "the user's quota {quota} ({limit}) is used up: the logs that it may write to have {stored} bytes on this \
+             node. Trim or delete one, or let an administrator raise it with `quipu user quota`"
+        );
+        Self::new(why, Kind::Throttled(v1::Throttled { quota: quota.to_owned(), limit, retry_after_ms }))
+    }
+
     fn new(message: impl ToString, kind: Kind) -> Self {
         Self { message: shortened(message.to_string()), kind: Some(kind) }
     }

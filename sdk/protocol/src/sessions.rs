@@ -20,6 +20,8 @@ pub struct WriterSessionId {
     pub shard: u32,
     /// Number within that coordinator, from 1.
     pub number: u64,
+    /// Random number that the report of a fence requires; 0 where it is not revealed.
+    pub fence_key: u64,
 }
 
 /// `SHARD/NUMBER`.
@@ -32,14 +34,14 @@ impl fmt::Display for WriterSessionId {
 macro_rules! conversions {
     ($($package:ident),*) => {$(
         impl From<WriterSessionId> for $package::WriterSessionId {
-            fn from(WriterSessionId { shard, number }: WriterSessionId) -> Self {
-                Self { shard, number }
+            fn from(WriterSessionId { shard, number, fence_key }: WriterSessionId) -> Self {
+                Self { shard, number, fence_key }
             }
         }
 
         impl From<$package::WriterSessionId> for WriterSessionId {
-            fn from($package::WriterSessionId { shard, number }: $package::WriterSessionId) -> Self {
-                Self { shard, number }
+            fn from($package::WriterSessionId { shard, number, fence_key }: $package::WriterSessionId) -> Self {
+                Self { shard, number, fence_key }
             }
         }
     )*};

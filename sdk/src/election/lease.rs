@@ -201,7 +201,7 @@ impl Holder {
             biased;
             lost = self.state.lost() => return lost,
             lost = self.state.session_end() => return lost,
-            writer = watch.describe(Some((epoch.get(), true))) => writer,
+            writer = watch.describe_unless((epoch.get(), true), |_| true) => writer,
             writer = self.verify_after_fences(&watch, epoch) => writer,
         };
         replaced.map_or_else(Lost::Failed, |writer| {
@@ -221,7 +221,7 @@ impl Holder {
         loop {
             let reported = session.wait_for(|session| session.fences != verified.load(Ordering::Acquire)).await;
             let Ok(fences) = reported.map(|session| session.fences) else { return std::future::pending().await };
-            let writer = watch.describe(None).await?;
+            let writer = watch.describe().await?;
             if writer.epoch != epoch.get() {
                 return Ok(writer);
             }

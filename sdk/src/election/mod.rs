@@ -12,7 +12,8 @@
 //!
 //! # Invariant
 //! At most one lease of a log may answer at a time. A lease is replaced only after its holder has
-//! released it, or its session has ended. In both cases the holder has stopped answering before.
+//! released it, its session has ended, or a fence was reported to the session one timeout ago. In each
+//! case the holder has stopped answering before.
 
 mod lease;
 mod watch;
@@ -21,21 +22,30 @@ pub(crate) use lease::LeaseState;
 pub use lease::WriterLease;
 pub use watch::{WriterState, WriterWatch};
 
+use self::watch::Vacancy;
 use crate::{Client, LogRef, WriterError};
 
 impl Client {
     /// Waits until this client leads `log` under `name`, 1 to 256 bytes that others see. For a program
     /// with a [`Replica`](crate::Replica), [`Replica::campaign`](crate::Replica::campaign) does more.
     ///
-    /// A candidate never deposes a leader whose session is alive. It does fence a writer that has called
+    /// A candidate never deposes a leader whose session is alive, unless that may no longer append. It does fence a writer that has called
     /// [`acquire_writer`](Self::acquire_writer) itself. Retries have no time limit. Dropping the future
     /// ends the campaign. The log stays awake while it has a candidate or a leader.
     pub async fn campaign(&self, log: impl Into<LogRef<'_>>, name: &str) -> Result<WriterLease, WriterError> {
         let mut watch = self.watch_writer(log);
         loop {
-            let (log, epoch) = watch.vacancy().await?;
-            if let Some(lease) = WriterLease::acquire(self, log, name, epoch).await? {
-                return Ok(lease);
+            match watch.vacancy().await? {
+                (log, epoch, Vacancy::Free) => {
+                    if let Some(lease) = WriterLease::acquire(self, log, name, epoch).await? {
+                        return Ok(lease);
+                    }
+                }
+                (log, epoch, Vacancy::Revoked) => match self.acquire_writer(log, name).if_epoch(epoch).await {
+                    Ok(_) => watch.on_fence_reported(),
+                    Err(error) if error.is_retryable() || matches!(error, WriterError::EpochMismatch { .. }) => {}
+                    Err(error) => return Err(error),
+                },
             }
         }
     }

@@ -72,6 +72,16 @@ pub struct GroupSummary {
     pub members: u64,
     /// Number of logs that they share.
     pub logs: u64,
+    /// The user against whose quotas it counts; `None` in a cluster without users.
+    pub owner: Option<String>,
+}
+
+/// Deletes one group.
+pub(crate) async fn delete(cluster: &Arc<Cluster>, group: &ReaderGroupName) -> Result<bool, GroupError> {
+    let request = || v1::DeleteReaderGroupRequest { group: group.to_string() };
+    let call = |channel| async { ReaderGroupsClient::new(channel).delete(request()).await };
+    let answer = cluster.call(Target::Coordinator(group.clone()), call).await;
+    Ok(answer.map_err(|error| GroupError::of(group, error))?.value.deleted)
 }
 
 /// Describes one group.
@@ -150,6 +160,7 @@ fn summary(group: v1::ReaderGroupSummary) -> Result<GroupSummary, String> {
         generation: Generation::new(group.generation),
         members: group.members,
         logs: group.logs,
+        owner: Some(group.owner).filter(|owner| !owner.is_empty()),
     })
 }
 

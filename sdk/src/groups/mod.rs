@@ -46,7 +46,7 @@ use ready::ReadyLogs;
 use session::Session;
 
 pub use listing::{GroupDescription, GroupMember, GroupSummary, LogAssignment};
-pub(crate) use listing::{describe, list};
+pub(crate) use listing::{delete, describe, list};
 pub(crate) use positions::CursorPositions;
 pub use positions::Positions;
 

@@ -179,6 +179,8 @@ settings! {
             "Allow a node without certificates to listen on other addresses than loopback. Anybody who reaches it can then read, change and delete all logs.";
         allow_plaintext = "security.allow_plaintext", Switch, 0, 0 => 1,
             "With certificates, also accept connections without TLS and without a login, and open such ones to nodes without TLS. Only for the time in which a running cluster is secured.";
+        allow_downgrade = "security.allow_downgrade", Switch, 0, 0 => 1,
+            "Allow a node without certificates to start on a data directory that was last served with them. Users and permissions then no longer apply.";
         max_rules_age_ms = "security.max_rules_age_ms", Milliseconds, 4_000, 0 => 86_400_000,
             "Maximum age of the node's copy of users and permissions. A node that has not reached the catalog's leader for longer refuses users, since it might miss a revocation. 0 serves them by the last known rules without a limit.";
         login_timeout_ms = "security.login_timeout_ms", Milliseconds, 10_000, 100 => 600_000,

@@ -1,6 +1,7 @@
 //! The service `quipu.v1.Access`: users, permissions, quotas, revoked keys and join tokens.
 
 use bytes::Bytes;
+use quipu_protocol::access::KeyId;
 use quipu_protocol::stored::change_access::{Change, Create, CreateToken, Permissions, Rotate};
 use quipu_protocol::v1::access_server::Access;
 use quipu_protocol::{UserName, stored, v1};
@@ -14,7 +15,7 @@ use crate::services::{SharedNode, access};
 /// Size limit of a request, in bytes: enough for all permissions of a user.
 pub(crate) const MAX_ACCESS_MESSAGE_BYTES: usize = 128 << 10;
 /// Number of users on a page. With all their permissions, they fit into a message of 4 MiB.
-const PAGE: usize = 50;
+const PAGE: usize = 16;
 
 type Changed = Result<Response<v1::AccessChanged>, Status>;
 
@@ -30,7 +31,9 @@ impl AccessService {
 
     async fn change(&self, caller: &Caller, request_id: Bytes, user: String, change: Change) -> Changed {
         let _busy = self.shared.active_requests.token();
-        let change = stored::ChangeAccess { request_id, user, change: Some(change) };
+        let actor = caller.user().map(UserName::to_string).unwrap_or_default();
+        let actor_key_id = caller.key().map(KeyId::to_bytes).unwrap_or_default();
+        let change = stored::ChangeAccess { request_id, user, change: Some(change), actor, actor_key_id };
         Ok(Response::new(v1::AccessChanged { changed: access::change(&self.shared, caller, change).await? }))
     }
 
@@ -132,6 +135,27 @@ impl Access for AccessService {
             Change::CreateToken(CreateToken { hash, node, hosts, valid_ms }),
         )
         .await
+    }
+
+    async fn list_join_tokens(
+        &self,
+        request: Request<v1::ListJoinTokensRequest>,
+    ) -> Result<Response<v1::ListJoinTokensResponse>, Status> {
+        let rules = access::newest_rules(&caller(&request)?).await?;
+        let tokens = rules.tokens(self.shared.environment.clock.wall()).map(|(id, token)| v1::JoinToken {
+            id,
+            node: token.node.get(),
+            hosts: token.hosts.clone(),
+            creator: token.creator.user.to_string(),
+            ends_at: token.ends_at.get(),
+            key_id: token.redeemed_for.map(KeyId::to_bytes).unwrap_or_default(),
+        });
+        Ok(Response::new(v1::ListJoinTokensResponse { tokens: tokens.collect() }))
+    }
+
+    async fn revoke_join_token(&self, request: Request<v1::RevokeJoinTokenRequest>) -> Changed {
+        let (caller, v1::RevokeJoinTokenRequest { request_id, id }) = split(request)?;
+        self.change(&caller, request_id, String::new(), Change::RevokeToken(id)).await
     }
 
     async fn redeem_join_token(

@@ -10,6 +10,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, Stream};
+use prost::Message as _;
 use quipu_protocol::access::Action;
 use quipu_protocol::environment::{BoxFuture, Clock};
 use quipu_protocol::v1;
@@ -54,27 +55,29 @@ impl Admission {
         self.delayed.pop_front().map(|(_, request)| request)
     }
 
-    /// Checks the permission for an append. Returns `None` if that takes time.
+    /// Checks the permission and the stored bytes of an append. Returns `None` if that takes time.
     fn authorize(&mut self, request: v1::AppendRequest) -> Option<Admitted> {
-        let need = match log_name(&request.log) {
-            Ok(log) => Need::Log(&[Action::Append], log),
-            Err(error) => return Some(Err((request.request, error))),
+        let (number, bytes) = (request.request, request.encoded_len() as u64);
+        let log = match log_name(&request.log) {
+            Ok(log) => log,
+            Err(error) => return Some(Err((number, error))),
         };
+        let need = Need::Log(&[Action::Append], log.clone());
         if self.caller.is_authorized(&need) {
-            return Some(Ok(request));
+            return Some(self.caller.store(&log, bytes).map(|()| request).map_err(|error| (number, error)));
         }
-        let (caller, number) = (self.caller.clone(), request.request);
-        self.checking = Some(
-            async move { caller.authorize(&need).await.map(|()| request).map_err(|error| (number, error)) }.boxed(),
-        );
+        let caller = self.caller.clone();
+        let checked = async move { caller.authorize(&need).await.and_then(|()| caller.store(&log, bytes)) };
+        self.checking =
+            Some(checked.map(move |checked| checked.map(|()| request).map_err(|error| (number, error))).boxed());
         None
     }
 
     /// Charges a new append. Returns `None` if it has to wait.
     fn admit(&mut self, request: v1::AppendRequest) -> Option<Admitted> {
         // All fields count, since a delayed request occupies memory.
-        let bytes = (request.batch.len() + request.cursors.len() + request.log.len()).max(MIN_CHARGE_BYTES);
-        match self.caller.reserve(Traffic::Append, bytes as u64) {
+        let bytes = request.encoded_len().max(MIN_CHARGE_BYTES) as u64;
+        match self.caller.reserve(Traffic::Append, bytes) {
             Ok(Duration::ZERO) if self.delayed.is_empty() => self.authorize(request),
             Ok(wait) => {
                 self.delayed.push_back((self.clock.monotonic() + wait, request));

@@ -38,8 +38,7 @@ impl Checkpoints for CheckpointsService {
         request: Request<v1::PutChunksRequest>,
     ) -> Result<Response<v1::PutChunksResponse>, Status> {
         let _busy = self.shared.active_requests.token();
-        let (caller, v1::PutChunksRequest { log, log_id, upload, chunks }) = split(request)?;
-        caller.pace(Traffic::Append, chunks.iter().map(|chunk| chunk.data.len() as u64).sum()).await?;
+        let v1::PutChunksRequest { log, log_id, upload, chunks } = request.into_inner();
         let chunk =
             |v1::Chunk { hash, data }| Ok((digest("chunks", &hash)?, Some(data).filter(|data| !data.is_empty())));
         let chunks = chunks.into_iter().map(chunk).collect::<Result<_, v1::Error>>()?;
@@ -98,9 +97,9 @@ impl Checkpoints for CheckpointsService {
     ) -> Result<Response<v1::ReadChunkResponse>, Status> {
         let queue = read_body::send_queue(&self.shared, &request)?;
         let (caller, v1::ReadChunkRequest { log, log_id, checkpoint, hash, session }) = split(request)?;
-        caller.pace(Traffic::Read, 0).await?;
         let (log, chunk) = (log_ref(&log, log_id)?, (CheckpointId::new(checkpoint), digest("hash", &hash)?));
-        let (data, buffer) = checkpoints::read_chunk(&self.shared, log, chunk, resync::report(session)?).await?;
+        let (data, buffer) =
+            checkpoints::read_chunk(&self.shared, &caller, log, chunk, resync::report(session)?).await?;
         caller.charge(Traffic::Read, data.len() as u64);
         let answer = stream::iter([Ok((v1::ReadChunkResponse { data }, buffer))]);
         Ok(read_body::response(v1::ReadChunkResponse::default(), queue, answer))

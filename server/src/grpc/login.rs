@@ -23,13 +23,16 @@ use tower::{Layer, Service};
 use crate::security::{Accepted, Caller, Need, Security, Session};
 
 /// Calls without a login: probes, and a new node that has no certificate yet.
-const WITHOUT_LOGIN: [&str; 3] =
-    ["grpc.health.v1.Health/Check", "grpc.health.v1.Health/Watch", "quipu.v1.Access/RedeemJoinToken"];
+const CHECK_HEALTH: &str = "grpc.health.v1.Health/Check";
+const WATCH_HEALTH: &str = "grpc.health.v1.Health/Watch";
+const REDEEM_TOKEN: &str = "quipu.v1.Access/RedeemJoinToken";
 /// Package of the calls between nodes.
 const BETWEEN_NODES: &str = "quipu.peer.";
 const APPEND_STREAM: &str = "quipu.v1.Records/Append";
-/// Size limit of a request from a caller that may append to no log, in bytes.
+/// Size limit of a request from a caller that may write to no log, in bytes.
 const SMALL_BYTES: usize = 512 << 10;
+/// Size limit of a request without a login, in bytes.
+const ANONYMOUS_BYTES: usize = 16 << 10;
 
 /// State that all calls of a connection share.
 #[derive(Clone)]
@@ -91,10 +94,13 @@ where
         let mut services = std::mem::replace(&mut self.services, next);
         Box::pin(async move {
             let (mut head, body) = request.into_parts();
-            match identify(security, &mut head).await {
-                Ok(Size::Large) => services.call(Request::from_parts(head, body)).await,
-                Ok(Size::Small) => {
-                    services.call(Request::from_parts(head, Body::new(Limited::new(body, SMALL_BYTES)))).await
+            let admitted = identify(security, &mut head).await;
+            let call = |body| services.call(Request::from_parts(head, body));
+            match admitted {
+                Ok(Admitted::Any) => call(body).await,
+                Ok(Admitted::UpTo(bytes)) => call(Body::new(Limited::new(body, bytes))).await,
+                Ok(Admitted::HealthCheck(session)) => {
+                    session.check_health(call(Body::new(Limited::new(body, ANONYMOUS_BYTES)))).await
                 }
                 Err(error) => Ok(Status::from(error).into_http()),
             }
@@ -102,23 +108,32 @@ where
     }
 }
 
-/// Size that a request may have.
-enum Size {
-    /// At most [`SMALL_BYTES`].
-    Small,
-    /// Up to the limit of its service.
-    Large,
+/// A request that may reach its service.
+enum Admitted {
+    /// Up to the size limit of its service.
+    Any,
+    /// Up to so many bytes.
+    UpTo(usize),
+    /// A health check on this connection.
+    HealthCheck(Arc<Session>),
 }
 
-async fn identify(security: Arc<Security>, head: &mut http::request::Parts) -> Result<Size, v1::Error> {
+async fn identify(security: Arc<Security>, head: &mut http::request::Parts) -> Result<Admitted, v1::Error> {
     let session = head.extensions.get_mut::<ConnectionInfo>().and_then(|connection| connection.session.take());
     let session = session.ok_or_else(|| v1::Error::unauthenticated("the connection is unknown"))?;
     let (call, header) = (head.uri.path().trim_start_matches('/'), head.headers.remove(AUTHORIZATION));
-    let caller = if WITHOUT_LOGIN.contains(&call) {
-        Caller::anonymous(security, session, call).await?
-    } else {
-        Caller::log_in(security, session, header.as_ref().map(http::HeaderValue::as_bytes), call).await?
-    };
+    if matches!(call, CHECK_HEALTH | WATCH_HEALTH) {
+        session.mark_probed();
+    }
+    if call == CHECK_HEALTH {
+        return Ok(Admitted::HealthCheck(session));
+    }
+    if matches!(call, WATCH_HEALTH | REDEEM_TOKEN) {
+        let caller = Caller::anonymous(security, session, call).await?;
+        head.extensions.insert(caller);
+        return Ok(Admitted::UpTo(ANONYMOUS_BYTES));
+    }
+    let caller = Caller::log_in(security, session, header.as_ref().map(http::HeaderValue::as_bytes), call).await?;
     if call.starts_with(BETWEEN_NODES) {
         caller.authorize(&Need::Node).await?;
     }
@@ -126,8 +141,11 @@ async fn identify(security: Arc<Security>, head: &mut http::request::Parts) -> R
         head.extensions.insert(CertifiedNode(node));
     }
     // A stream is read only after its check. Other requests are in memory before it.
-    let is_large =
-        call == APPEND_STREAM || call.starts_with(BETWEEN_NODES) || caller.may(&Need::AnyLog(&[Action::Append]));
+    let may_write = |action| caller.may(&Need::AnyLog(action));
+    let is_large = call == APPEND_STREAM
+        || call.starts_with(BETWEEN_NODES)
+        || may_write(&[Action::Append])
+        || may_write(&[Action::Checkpoint]);
     head.extensions.insert(caller);
-    Ok(if is_large { Size::Large } else { Size::Small })
+    Ok(if is_large { Admitted::Any } else { Admitted::UpTo(SMALL_BYTES) })
 }

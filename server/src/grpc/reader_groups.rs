@@ -44,7 +44,7 @@ impl ReaderGroups for ReaderGroupsService {
     ) -> Result<Response<v1::JoinReaderGroupResponse>, Status> {
         let _busy = self.shared.active_requests.token();
         let (caller, request) = split(request)?;
-        let joining = joining(request).map_err(status)?;
+        let joining = joining(request, &caller).map_err(status)?;
         let joined = reader_groups::join(&self.shared, caller, joining).await;
         let (member, generation, session_ms) = joined.map_err(status)?;
         let (member, generation) = (member.get(), generation.get());
@@ -129,14 +129,25 @@ impl ReaderGroups for ReaderGroupsService {
             generation: group.generation.get(),
             members: group.members as u64,
             logs: group.logs as u64,
+            owner: group.owner,
         });
         let coordinators = u32::try_from(page.coordinators).unwrap_or(u32::MAX);
         Ok(Response::new(v1::ListReaderGroupsResponse { groups: groups.collect(), more: page.more, coordinators }))
     }
+
+    async fn delete(
+        &self,
+        request: Request<v1::DeleteReaderGroupRequest>,
+    ) -> Result<Response<v1::DeleteReaderGroupResponse>, Status> {
+        let _busy = self.shared.active_requests.token();
+        let (caller, request) = split(request)?;
+        let deleted = reader_groups::delete(&self.shared, caller, group_name("group", &request.group)?).await?;
+        Ok(Response::new(v1::DeleteReaderGroupResponse { deleted }))
+    }
 }
 
 /// Checks and converts a request to join.
-fn joining(request: v1::JoinReaderGroupRequest) -> Result<NewMember, v1::Error> {
+fn joining(request: v1::JoinReaderGroupRequest, caller: &Caller) -> Result<NewMember, v1::Error> {
     let v1::JoinReaderGroupRequest { group, pattern, client, session_ms, request_id, wait_for_logs } = request;
     if client.is_empty() || client.len() > MAX_CLIENT_BYTES {
         let reason = format!("it has {} bytes: expected 1 to {MAX_CLIENT_BYTES}", client.len());
@@ -153,7 +164,7 @@ fn joining(request: v1::JoinReaderGroupRequest) -> Result<NewMember, v1::Error> 
     }
     let pattern: LogPattern = pattern.parse().map_err(|error| v1::Error::invalid_argument("pattern", error))?;
     let group = group_name("group", &group)?;
-    Ok(NewMember { group, pattern, client, session_ms, request_id, may_wait: wait_for_logs })
+    Ok(NewMember { group, pattern, client, session_ms, request_id, may_wait: wait_for_logs, owner: caller.owner() })
 }
 
 fn group_name(field: &str, name: &str) -> Result<ReaderGroupName, v1::Error> {

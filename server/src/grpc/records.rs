@@ -12,7 +12,6 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::append::{self, Pipeline};
 use super::{caller, log_ref, read_body, split, status, wake_lane, writers};
-use crate::security::Traffic;
 use crate::services::log::Log;
 use crate::services::read::{self, Offsets, ReadRequest, Reader, Start};
 use crate::services::read_buffers::Buffer;
@@ -41,7 +40,6 @@ impl Records for RecordsService {
 
     async fn append_one(&self, request: Request<v1::AppendRequest>) -> Result<Response<v1::AppendResponse>, Status> {
         let _busy = self.shared.active_requests.token();
-        caller(&request)?.pace(Traffic::Append, request.get_ref().batch.len() as u64).await?;
         let client_span = append::client_span(request.metadata());
         let (lane, message) = (wake_lane(&request), request.into_inner());
         let conditions = append::conditions(&message);
@@ -116,7 +114,8 @@ impl Records for RecordsService {
         request: Request<v1::AcquireWriterRequest>,
     ) -> Result<Response<v1::AcquireWriterResponse>, Status> {
         let _busy = self.shared.active_requests.token();
-        Ok(Response::new(writers::acquire(&self.shared, request.into_inner()).await.map_err(status)?))
+        let (caller, request) = split(request)?;
+        Ok(Response::new(writers::acquire(&self.shared, &caller, request).await.map_err(status)?))
     }
 
     async fn release_writer(
@@ -124,7 +123,8 @@ impl Records for RecordsService {
         request: Request<v1::ReleaseWriterRequest>,
     ) -> Result<Response<v1::ReleaseWriterResponse>, Status> {
         let _busy = self.shared.active_requests.token();
-        Ok(Response::new(writers::release(&self.shared, request.into_inner()).await.map_err(status)?))
+        let (caller, request) = split(request)?;
+        Ok(Response::new(writers::release(&self.shared, &caller, request).await.map_err(status)?))
     }
 
     async fn describe_writer(

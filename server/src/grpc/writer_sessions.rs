@@ -69,5 +69,10 @@ fn id(session: Option<v1::WriterSessionId>) -> Result<WriterSessionId, Status> {
 }
 
 fn state(session: Option<WriterSession>) -> Response<v1::WriterSessionState> {
-    Response::new(v1::WriterSessionState { alive: session.is_some(), fences: session.map_or(0, |it| it.fences) })
+    let alive = |it: WriterSession| v1::WriterSessionState {
+        alive: true,
+        fences: it.fences,
+        timeout_ms: u64::try_from(it.timeout().as_millis()).unwrap_or(u64::MAX),
+    };
+    Response::new(session.map(alive).unwrap_or_default())
 }

@@ -5,15 +5,18 @@ use quipu_protocol::{ProducerEpoch, ProducerId, Sequence, WriterSessionId, store
 use quipu_raft::{Resolution, WriterStatus};
 
 use super::log_ref;
+use crate::security::Caller;
 use crate::services::{SharedNode, wait, writers};
 
 pub(super) async fn acquire(
     shared: &SharedNode,
+    caller: &Caller,
     request: v1::AcquireWriterRequest,
 ) -> Result<v1::AcquireWriterResponse, v1::Error> {
     let v1::AcquireWriterRequest { log, holder, request_id, log_id, if_epoch, session } = request;
     let session = session.map(|session| WriterSessionId::from(session).into());
-    let request = stored::AcquireWriter { holder, request_id, if_epoch, session };
+    let user = caller.user().map(ToString::to_string).unwrap_or_default();
+    let request = stored::AcquireWriter { holder, request_id, if_epoch, session, user };
     let (log, acquired) = writers::acquire(shared, log_ref(&log, log_id)?, request).await?;
     Ok(v1::AcquireWriterResponse {
         epoch: acquired.epoch.get(),
@@ -25,9 +28,10 @@ pub(super) async fn acquire(
 
 pub(super) async fn release(
     shared: &SharedNode,
+    caller: &Caller,
     request: v1::ReleaseWriterRequest,
 ) -> Result<v1::ReleaseWriterResponse, v1::Error> {
-    writers::release(shared, log_ref(&request.log, request.log_id)?, request.request_id).await?;
+    writers::release(shared, caller, log_ref(&request.log, request.log_id)?, request.request_id).await?;
     Ok(v1::ReleaseWriterResponse {})
 }
 
@@ -38,7 +42,9 @@ pub(super) async fn describe(
     let v1::DescribeWriterRequest { log, log_id, wait_ms, known_epoch, known_has_lease } = request;
     let is_known =
         |writer: &WriterStatus| (writer.epoch.get(), writer.lease.is_some()) == (known_epoch, known_has_lease);
-    let (log, writer, range) = writers::describe(shared, log_ref(&log, log_id)?, is_known, wait(wait_ms)?).await?;
+    let named = log_ref(&log, log_id)?;
+    let (log, writer, range) = writers::describe(shared, named.clone(), is_known, wait(wait_ms)?).await?;
+    let is_revoked = writers::is_revoked(shared, &named.name, writer.lease.as_ref()).await;
     Ok(v1::DescribeWriterResponse {
         epoch: writer.epoch.get(),
         holder: writer.holder,
@@ -46,9 +52,11 @@ pub(super) async fn describe(
         start: range.start().get(),
         end: range.end().get(),
         log_id: log.get(),
-        lease: writer
-            .lease
-            .map(|lease| v1::WriterLease { epoch: lease.epoch.get(), session: Some(lease.session.into()) }),
+        lease: writer.lease.map(|lease| v1::WriterLease {
+            epoch: lease.epoch.get(),
+            session: Some(WriterSessionId { fence_key: 0, ..lease.session }.into()),
+            is_revoked,
+        }),
     })
 }
 

@@ -3,16 +3,30 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::access::{Action, Permission, sha256};
+use quipu_protocol::access::{Action, KeyId, Permission};
 use quipu_protocol::refusals::{Changed, Retry};
-use quipu_protocol::{NodeId, UserName, point, v1};
+use quipu_protocol::{LogName, NodeId, UserName, point, v1};
 use quipu_raft::catalog::AccessRules;
+use quipu_raft::coordinator::Owner;
 
 use super::audit::{Event, Outcome};
 use super::connections::Session;
 use super::need::Need;
 use super::quotas::{MAX_DELAY, Traffic};
 use super::{Principal, Security, UnlessDisarmed, count, reconnect};
+
+/// The calls with which a node appends to the audit log. It may make no others on any log.
+const CALLS_OF_NODES: [&str; 6] = [
+    "quipu.v1.Cluster/AllocateProducer",
+    "quipu.v1.Cluster/ListLogs",
+    "quipu.v1.Records/Append",
+    "quipu.v1.Records/AppendOne",
+    "quipu.v1.Records/Offsets",
+    "quipu.v1.Records/Resolve",
+];
+
+/// Usual size of an audit record without its target, in bytes.
+const RECORD_BYTES: u64 = 256;
 
 /// The sender of a call.
 #[derive(Clone)]
@@ -34,6 +48,16 @@ pub(crate) struct AuditedCall {
     target: String,
     /// `None` if nothing is to be recorded.
     result: Option<(Outcome, String)>,
+    /// The user in whose share of the waiting records it counts.
+    share: Option<UserName>,
+}
+
+/// Fate of an administrative call while the audit log accepts no records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WithoutAudit {
+    Refused,
+    /// For calls that free space, end access or restore a majority. Their records follow later.
+    Allowed,
 }
 
 impl Caller {
@@ -86,9 +110,18 @@ impl Caller {
         if let Some(Principal::Node(node)) = self.principal() { Some(*node) } else { None }
     }
 
-    /// Hash of the user's name, which marks its writer sessions; 0 without a user.
-    pub(crate) fn owner(&self) -> u64 {
-        self.user().map_or(0, owner)
+    /// Key of the caller's certificate.
+    pub(crate) fn key(&self) -> Option<KeyId> {
+        self.0.as_ref()?.session.key()
+    }
+
+    /// The user with its quotas at a coordinator.
+    pub(crate) fn owner(&self) -> Owner {
+        self.0
+            .as_ref()
+            .zip(self.user())
+            .map(|(call, user)| Owner::new(user, &call.security.rules()))
+            .unwrap_or_default()
     }
 
     /// Returns true if the present rules allow `need`, however old they are. For filtering the answer
@@ -113,11 +146,16 @@ impl Caller {
 
     /// Checks that the caller has `need`. Records a denial.
     pub(crate) async fn authorize(&self, need: &Need) -> Result<(), v1::Error> {
+        self.authorize_for(need, None).await
+    }
+
+    /// Like [`authorize`](Self::authorize). The record of a denial names `target`, if there is one.
+    pub(crate) async fn authorize_for(&self, need: &Need, target: Option<&str>) -> Result<(), v1::Error> {
         let Some(call) = self.0.as_ref().filter(|_| !self.is_authorized(need)) else { return Ok(()) };
         // No change of the rules helps a user to be a node, or a connection without TLS.
         if !matches!(need, Need::Node) && self.user().is_some() {
             // A client that cancels slow calls must not probe its permissions without a trace.
-            let cancelled = UnlessDisarmed::new(|| drop((!self.may(need)).then(|| call.deny(need))));
+            let cancelled = UnlessDisarmed::new(|| drop((!self.may(need)).then(|| call.deny(need, target))));
             let caught_up = call.security.catch_up().await;
             cancelled.disarm();
             caught_up?;
@@ -125,7 +163,7 @@ impl Caller {
         if call.session.closed.is_cancelled() {
             return Err(reconnect());
         }
-        if self.may(need) { Ok(()) } else { Err(call.deny(need)) }
+        if self.may(need) { Ok(()) } else { Err(call.deny(need, target)) }
     }
 
     /// Completes once the rules no longer allow `need`.
@@ -139,9 +177,35 @@ impl Caller {
     }
 
     /// Begins the audit record of an administrative call to `target`.
-    pub(crate) fn audit(&self, target: String) -> Option<AuditedCall> {
-        let result = Some((Outcome::Unknown, "the call was cancelled".to_owned()));
-        self.0.clone().map(|call| AuditedCall { call, target, result })
+    ///
+    /// # Errors
+    /// If the call may not be executed, because it cannot be recorded now.
+    pub(crate) async fn audit(&self, target: String, without: WithoutAudit) -> Result<Option<AuditedCall>, v1::Error> {
+        let Some(call) = &self.0 else { return Ok(None) };
+        let audit = &call.security.audit;
+        // Clients without TLS may do what they could before the cluster had users.
+        let records_first = without == WithoutAudit::Refused && self.user().is_some();
+        match self.pace(Traffic::Audit, 0).await {
+            Err(_) if without == WithoutAudit::Allowed => {
+                self.pace(Traffic::UrgentAudit, RECORD_BYTES + target.len() as u64).await?;
+            }
+            paced => paced?,
+        }
+        if records_first {
+            audit.check_progress()?;
+        }
+        let share = self.user().filter(|user| !call.security.rules().is_administrator(user)).cloned();
+        share.iter().try_for_each(|user| audit.reserve(user))?;
+        let mut audited = AuditedCall { call: Arc::clone(call), target, result: None, share };
+        if records_first {
+            if !audited.record(Outcome::Begun, "") {
+                return Err(audit.refusal());
+            }
+            audited.result = Some((Outcome::Failed, "its first record was not appended in time".to_owned()));
+            audit.confirm().await?;
+        }
+        audited.result = Some((Outcome::Unknown, "the call was cancelled".to_owned()));
+        Ok(Some(audited))
     }
 
     /// Records a refused credential other than a login.
@@ -152,9 +216,14 @@ impl Caller {
         }
     }
 
-    /// The user's quota for `traffic`, in bytes per second.
+    /// The user's quota for `traffic`, in bytes per period.
     pub(crate) fn rate(&self, traffic: Traffic) -> Option<u64> {
-        traffic.rate(self.0.as_ref()?.security.rules().user(self.user()?)?.quotas)
+        self.0.as_ref()?.security.rules().limit(self.user()?, traffic.quota()).amount()
+    }
+
+    /// Charges `bytes` of records or chunks to the user's quota of stored bytes.
+    pub(crate) fn store(&self, log: &LogName, bytes: u64) -> Result<(), v1::Error> {
+        self.0.as_ref().zip(self.user()).map_or(Ok(()), |(call, user)| call.security.charge_stored(user, log, bytes))
     }
 
     /// Charges `bytes` to the user's quota, and returns the time that they have to wait: at most a second.
@@ -169,8 +238,8 @@ impl Caller {
             point!("quota-exceeded");
             count(&security.counters.throttled);
             return Err(v1::Error::throttled(
-                traffic.quota(),
-                rate,
+                traffic.quota().name(),
+                self.rate(traffic).unwrap_or(rate),
                 u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
             ));
         }
@@ -196,7 +265,7 @@ impl Caller {
 
     /// Returns the rate and the wait; `None` without a quota.
     fn charge_within(&self, traffic: Traffic, bytes: u64, patience: Duration) -> Option<(&Security, u64, Duration)> {
-        let (rate, security) = (self.rate(traffic)?, &*self.0.as_ref()?.security);
+        let (rate, security) = (traffic.enforced(self.rate(traffic)?), &*self.0.as_ref()?.security);
         let key = (self.user()?.clone(), traffic);
         Some((security, rate, security.quotas.reserve(key, rate, bytes, security.clock.monotonic(), patience)))
     }
@@ -208,12 +277,13 @@ impl CheckedCall {
             (None, _)
             | (Some(Principal::User(_)), Need::Node)
             | (Some(Principal::Plaintext), Need::Administer(_) | Need::Oneself(_)) => false,
-            (Some(Principal::Node(_)), Need::Log(_, log)) => log.is_audit(),
-            (Some(Principal::Node(_)), need) => {
-                matches!(need, Need::Node | Need::Login | Need::AnyLog([Action::Append]))
-            }
+            (Some(Principal::Node(_)), need) => match need {
+                Need::Log(_, log) => log.is_audit() && CALLS_OF_NODES.contains(&&*self.call),
+                Need::AnyLog([Action::Append]) => CALLS_OF_NODES.contains(&&*self.call),
+                need => matches!(need, Need::Node | Need::Login),
+            },
             (Some(Principal::User(user)), Need::Oneself(name)) if user.as_str() == name => true,
-            (Some(Principal::User(user)), Need::Owner(hash)) if *hash == 0 || *hash == owner(user) => true,
+            (Some(Principal::User(user)), Need::Owner(name)) if name.is_empty() || user.as_str() == &**name => true,
             (Some(Principal::User(user)), _) if !user.is_admin() => {
                 rules.user(user).is_some_and(|user| need.is_met_by(user.permissions.iter()))
             }
@@ -232,7 +302,7 @@ impl CheckedCall {
         }
     }
 
-    fn deny(&self, need: &Need) -> v1::Error {
+    fn deny(&self, need: &Need, target: Option<&str>) -> v1::Error {
         let error = match (&self.principal, need) {
             (Some(Principal::User(user)), need) => need.denial(user.as_str()),
             (Some(Principal::Node(_)), _) => {
@@ -244,17 +314,25 @@ impl CheckedCall {
             (_, need) => need.denial(""),
         };
         count(&self.security.counters.denials);
-        self.record(&need.target(), Outcome::Denied, &error.message);
+        self.record(&target.map_or_else(|| need.target(), str::to_owned), Outcome::Denied, &error.message);
         error
     }
 
-    fn record(&self, target: &str, outcome: Outcome, message: &str) {
-        let event = Event { principal: self.principal.as_ref(), from: self.session.from, call: &self.call, target };
-        self.security.audit.record(&event, outcome, message);
+    fn record(&self, target: &str, outcome: Outcome, message: &str) -> u64 {
+        let (principal, Session { from, .. }) = (self.principal.as_ref(), &*self.session);
+        let event = Event { principal, key: self.session.key(), from: *from, call: &self.call, target };
+        self.security.audit.record(&event, outcome, message)
     }
 }
 
 impl AuditedCall {
+    /// Adds a record, and charges it to the user. Returns false if it was dropped.
+    fn record(&self, outcome: Outcome, message: &str) -> bool {
+        let bytes = self.call.record(&self.target, outcome, message);
+        Caller(Some(Arc::clone(&self.call))).charge(Traffic::Audit, bytes);
+        bytes > 0
+    }
+
     /// Records the call with its error; `None` if it has succeeded.
     pub(crate) fn finish(mut self, error: Option<v1::Error>) {
         self.result = match error {
@@ -275,14 +353,12 @@ impl AuditedCall {
 impl Drop for AuditedCall {
     fn drop(&mut self) {
         if let Some((outcome, message)) = &self.result {
-            self.call.record(&self.target, *outcome, message);
+            self.record(*outcome, message);
+        }
+        if let Some(user) = &self.share {
+            self.call.security.audit.release(user);
         }
     }
-}
-
-fn owner(user: &UserName) -> u64 {
-    let hash = sha256(user.as_str().as_bytes());
-    u64::from_be_bytes(std::array::from_fn(|at| hash[at])).max(1)
 }
 
 fn needs_tls() -> v1::Error {

@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
-use quipu_protocol::environment::{Clock, PeerIdentity, Tls};
+use quipu_protocol::access::{KeyId, Limit, Quota};
+use quipu_protocol::environment::{Clock, HttpVersion, PeerIdentity, Tls};
 use quipu_protocol::{Timestamp, UserName, peer, point};
 use quipu_raft::catalog::AccessRules;
 use tokio::sync::watch;
@@ -24,6 +25,8 @@ const MAX_PENDING: u64 = 1_024;
 
 /// Connections that only nodes and the built-in administrator can use, but at most an eighth of all.
 const RESERVED: u64 = 512;
+/// Connections that one client may need: the least default quota.
+const OF_ONE_CLIENT: u64 = 4;
 /// Stands for the address of a connection that this node has opened.
 const OUTBOUND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
@@ -46,6 +49,15 @@ pub(crate) enum Port {
     Http,
 }
 
+impl Port {
+    pub(super) const fn protocol(self) -> HttpVersion {
+        match self {
+            Self::Grpc => HttpVersion::Http2,
+            Self::Http => HttpVersion::Http1,
+        }
+    }
+}
+
 /// One connection.
 pub(crate) struct Session {
     number: u64,
@@ -56,6 +68,11 @@ pub(crate) struct Session {
     login: Mutex<Option<Login>>,
     /// Held during a login. Counts the calls that were answered without one.
     pub(super) calls_without_login: tokio::sync::Mutex<u32>,
+    /// Numbers of the health checks that are running, and of those after which no call was running.
+    pub(super) running_checks: AtomicU64,
+    pub(super) finished_checks: AtomicU64,
+    /// Cancelled at the first call of the health service.
+    pub(super) probed: CancellationToken,
     /// Cancelled at the first login.
     pub(super) logged_in: CancellationToken,
     /// Cancelled once a login has failed.
@@ -104,7 +121,8 @@ struct Open {
     sessions: BTreeMap<u64, Arc<Session>>,
     /// Connections without a login, for each [`Port`].
     pending: [Pending; 2],
-    by_user: BTreeMap<UserName, u64>,
+    /// Connections of each user, for each [`Port`].
+    by_user: BTreeMap<UserName, [u64; 2]>,
     /// Sum of `by_user`.
     of_users: u64,
     plaintext: u64,
@@ -123,6 +141,11 @@ struct Pending {
 impl Session {
     pub(super) fn login(&self) -> Option<Login> {
         lock(&self.login).clone()
+    }
+
+    /// Key of the peer's certificate.
+    pub(super) fn key(&self) -> Option<KeyId> {
+        if let Some(PeerIdentity::Certified(certificate)) = self.peer.get() { Some(certificate.key) } else { None }
     }
 
     /// Returns true if the connection is encrypted.
@@ -221,6 +244,9 @@ impl Connections {
             peer: OnceLock::new(),
             login: Mutex::default(),
             calls_without_login: tokio::sync::Mutex::default(),
+            running_checks: AtomicU64::new(0),
+            finished_checks: AtomicU64::new(0),
+            probed: CancellationToken::new(),
             logged_in: CancellationToken::new(),
             failed: CancellationToken::new(),
             closed: CancellationToken::new(),
@@ -250,6 +276,24 @@ impl Connections {
         self.settings.max_connections - self.max_pending(Port::Grpc) - RESERVED.min(self.settings.max_connections / 8)
     }
 
+    /// Checks that `user`, which has `open` connections, may have another one on `port`.
+    fn check_quota(&self, rules: &AccessRules, user: &UserName, port: Port, open: [u64; 2]) -> Result<(), Rejection> {
+        let limit = match rules.limit(user, Quota::Connections) {
+            Limit::Unlimited => u64::MAX,
+            Limit::Of(limit) => limit,
+            Limit::Share(_) => (self.max_of_users() / 4).max(OF_ONE_CLIENT),
+        };
+        // The probes of an orchestrator need the others.
+        let of_http = self.settings.http_connections.div_ceil(4);
+        match port {
+            _ if open.iter().sum::<u64>() >= limit => Err(Rejection::TooManyConnections(limit)),
+            Port::Http if open[port as usize] >= of_http && !rules.is_administrator(user) => {
+                Err(Rejection::TooManyConnections(of_http))
+            }
+            Port::Grpc | Port::Http => Ok(()),
+        }
+    }
+
     /// Sets the login of a connection, or replaces it by one of the same principal.
     pub(super) fn log_in(&self, session: &Session, login: Login) -> Result<(), Rejection> {
         let mut open = lock(&self.open);
@@ -268,15 +312,12 @@ impl Connections {
             (Some(before), principal) if before.principal == *principal => {}
             (Some(_), _) => return Err(Rejection::Invalid("the connection belongs to another user")),
             (None, Principal::User(name)) => {
-                let limit = rules.user(name).and_then(|user| user.quotas.connections);
-                if let Some(limit) = limit.filter(|limit| open.by_user.get(name).is_some_and(|count| count >= limit)) {
-                    return Err(Rejection::TooManyConnections(limit));
-                }
+                self.check_quota(&rules, name, session.port, open.by_user.get(name).copied().unwrap_or_default())?;
                 if !name.is_admin() && open.of_users >= self.max_of_users() {
                     return Err(Rejection::Full(self.max_of_users()));
                 }
                 open.of_users += 1;
-                *open.by_user.entry(name.clone()).or_default() += 1;
+                open.by_user.entry(name.clone()).or_default()[session.port as usize] += 1;
             }
             (None, Principal::Plaintext) => open.plaintext += u64::from(session.port == Port::Grpc),
             (None, Principal::Node(_)) => {}
@@ -328,6 +369,19 @@ impl Connections {
         (lock(&self.open).pending[Port::Grpc as usize].all.len() as u64, self.max_pending(Port::Grpc))
     }
 
+    /// Reason why others refuse this node's certificate, if they do.
+    pub(crate) fn defect_of_own_certificate(&self) -> Option<&'static str> {
+        let (own, now) = (self.tls.own()?, self.clock.wall());
+        if now > own.certificate.expires_at {
+            return Some("the node's certificate has expired: issue a new one with `quipu certs node`");
+        }
+        if now > own.authority_expires_at {
+            return Some("the certificate of the node's CA has expired: see `quipu certs rotate-ca`");
+        }
+        let is_revoked = self.rules().revoked_keys().contains_key(&own.certificate.key);
+        is_revoked.then_some("the node's key is revoked: issue a new certificate with `quipu certs node`")
+    }
+
     /// State of the node's TLS.
     pub(crate) fn report(&self) -> Option<peer::SecurityReport> {
         let own = self.tls.own()?;
@@ -354,8 +408,10 @@ impl Open {
             None => self.pending[session.port as usize].remove(&session),
             Some(Principal::User(name)) => {
                 self.of_users -= 1;
-                if let Some(count @ 2..) = self.by_user.remove(&name) {
-                    self.by_user.insert(name, count - 1);
+                let counts = self.by_user.entry(name.clone()).or_default();
+                counts[session.port as usize] -= 1;
+                if *counts == [0; 2] {
+                    self.by_user.remove(&name);
                 }
             }
             Some(Principal::Plaintext) => self.plaintext -= u64::from(session.port == Port::Grpc),

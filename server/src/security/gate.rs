@@ -7,6 +7,7 @@ use std::future::{Pending, pending};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use super::Security;
 use super::connections::{Port, Registration, Session};
 
 /// Bytes that are read from a connection before its login. Reading then pauses, since the first
-/// call of a real client may carry a large batch.
+/// call of a real client may carry a large batch. The count begins anew after a health check.
 const BYTES_BEFORE_LOGIN: usize = 64 << 10;
 /// Time for a client to receive the answer to a failed login.
 const TIME_AFTER_FAILURE: Duration = Duration::from_secs(1);
@@ -50,7 +51,7 @@ impl Accepted {
         let session = Arc::clone(&registration.session);
         let (gate, shaking) = (Box::new(Gate::new(Box::new(connection), registration)), Arc::clone(&session));
         let handshake = async move {
-            let accepted = security.connections.tls().accept(gate, shaking.from).await;
+            let accepted = security.connections.tls().accept(gate, shaking.from, port.protocol()).await;
             let Handshake { connection, peer } =
                 accepted.inspect_err(|error| security.on_failed_handshake(&shaking, error))?;
             security.on_handshake(&shaking, peer);
@@ -85,18 +86,23 @@ impl Accepted {
     }
 }
 
-/// A connection that fails once its session is closed, or has not logged in in time.
+/// A connection that fails once its session is closed, or has neither logged in nor checked the
+/// node's health in time.
 pub(super) struct Gate {
     connection: Box<dyn Connection>,
     /// `None` once it has resolved.
     end: Option<BoxFuture<'static, ()>>,
     /// Bytes that may still be read, and the login that lifts this limit.
     before_login: Option<(usize, BoxFuture<'static, ()>)>,
+    session: Arc<Session>,
+    /// Number of finished health checks that have renewed the limit.
+    checks: u64,
 }
 
 impl Gate {
     pub(super) fn new(connection: Box<dyn Connection>, registration: Registration) -> Self {
         let login: BoxFuture<'static, ()> = Box::pin(registration.session.logged_in.clone().cancelled_owned());
+        let session = Arc::clone(&registration.session);
         let end = async move {
             let Registration { connections, session } = &registration;
             let (clock, timeout) = (connections.clock(), Duration::from_millis(connections.settings.login_timeout_ms));
@@ -104,15 +110,26 @@ impl Gate {
                 session.failed.cancelled().await;
                 clock.sleep(TIME_AFTER_FAILURE).await;
             };
+            let deadline = async {
+                if session.probed.run_until_cancelled(clock.sleep(timeout)).await.is_none() {
+                    pending::<()>().await;
+                }
+            };
             tokio::select! {
                 biased;
                 () = session.closed.cancelled() => {}
                 () = session.logged_in.cancelled() => session.closed.cancelled().await,
                 () = after_failure => {}
-                () = clock.sleep(timeout) => connections.on_login_timeout(),
+                () = deadline => connections.on_login_timeout(),
             }
         };
-        Self { connection, end: Some(Box::pin(end)), before_login: Some((BYTES_BEFORE_LOGIN, login)) }
+        Self {
+            connection,
+            end: Some(Box::pin(end)),
+            before_login: Some((BYTES_BEFORE_LOGIN, login)),
+            session,
+            checks: 0,
+        }
     }
 
     fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Box<dyn Connection>>>> {
@@ -134,6 +151,13 @@ impl AsyncRead for Accepted {
 impl AsyncRead for Gate {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.before_login.take_if(|(_, login)| login.as_mut().poll(cx).is_ready());
+        let gate = &mut *self;
+        if let Some((left, _)) = &mut gate.before_login {
+            let checks = gate.session.finished_checks.load(Ordering::Relaxed);
+            if std::mem::replace(&mut gate.checks, checks) != checks {
+                *left = BYTES_BEFORE_LOGIN;
+            }
+        }
         let (is_paused, before) = (matches!(self.before_login, Some((0, _))), buffer.filled().len());
         let connection = ready!(self.poll_open(cx))?;
         if is_paused {

@@ -5,8 +5,9 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use quipu_protocol::access::{ScramCredentials, Subject, parse_basic_header, sha256};
+use quipu_protocol::access::{KeyId, Quota, ScramCredentials, Subject, parse_basic_header, sha256};
 use quipu_protocol::environment::PeerIdentity;
 use quipu_protocol::v1;
 
@@ -33,7 +34,7 @@ impl Security {
             PeerIdentity::Plaintext | PeerIdentity::Anonymous => return,
         };
         // After a failure, the first call tries again and reports it.
-        let _ = self.connections.log_in(session, Login { principal, secret: None });
+        let _ = self.accept_login(session, Login { principal, secret: None }, "handshake");
     }
 
     pub(super) fn on_failed_handshake(&self, session: &Session, error: &io::Error) {
@@ -43,7 +44,7 @@ impl Security {
         }
     }
 
-    /// Counts a call that needs no login, such as a health check.
+    /// Counts a call that needs no login, and may last.
     pub(crate) async fn admit_without_login(&self, session: &Session) -> Result<(), v1::Error> {
         let mut calls = session.calls_without_login.lock().await;
         if session.logged_in.is_cancelled() {
@@ -93,7 +94,7 @@ impl Security {
         call: &str,
     ) -> Result<Principal, v1::Error> {
         let rules = self.rules();
-        let mut outcome = self.try_log_in(session, header).await;
+        let mut outcome = self.try_log_in(session, header, call).await;
         // The user or its secret may be newer than this node's rules.
         if let Err(Rejection::Invalid(reason)) = outcome
             && may_be_new(session, header)
@@ -102,7 +103,7 @@ impl Security {
             let unanswered = UnlessDisarmed::new(|| self.record_failed_login(session, header, call, reason));
             self.catch_up().await?;
             if !Arc::ptr_eq(&rules, &self.rules()) {
-                outcome = self.try_log_in(session, header).await;
+                outcome = self.try_log_in(session, header, call).await;
             }
             unanswered.disarm();
         }
@@ -113,14 +114,14 @@ impl Security {
             }
             Rejection::TooManyConnections(limit) => {
                 count(&self.counters.throttled);
-                v1::Error::throttled("connections", limit, CONNECTION_RETRY_MS)
+                v1::Error::throttled(Quota::Connections.name(), limit, CONNECTION_RETRY_MS)
             }
             Rejection::Full(limit) => v1::Error::overloaded("the users' share of server.max_connections", limit),
             Rejection::Closed => reconnect(),
         })
     }
 
-    async fn try_log_in(&self, session: &Session, header: Option<&[u8]>) -> Result<Principal, Rejection> {
+    async fn try_log_in(&self, session: &Session, header: Option<&[u8]>, call: &str) -> Result<Principal, Rejection> {
         let login = match (session.peer.get(), header) {
             (Some(PeerIdentity::Plaintext) | None, _) => return Err(Rejection::Invalid(NEEDS_TLS)),
             (Some(PeerIdentity::Anonymous), None) => return Err(Rejection::Invalid(NEEDS_LOGIN)),
@@ -134,8 +135,15 @@ impl Security {
                 Login { principal: Principal::of(certificate), secret: None }
             }
         };
-        let principal = login.principal.clone();
-        self.connections.log_in(session, login).map(|()| principal)
+        self.accept_login(session, login, call)
+    }
+
+    fn accept_login(&self, session: &Session, login: Login, call: &str) -> Result<Principal, Rejection> {
+        let (principal, secret) = (login.principal.clone(), login.secret.as_ref().map(|it| it.stored_key.clone()));
+        self.connections.log_in(session, login)?;
+        let event = Event { principal: Some(&principal), key: session.key(), from: session.from, call, target: "" };
+        self.audit.record_login(&event, secret.or(session.key().map(KeyId::to_bytes)).unwrap_or_default());
+        Ok(principal)
     }
 
     async fn verify(&self, header: &[u8]) -> Option<Login> {
@@ -165,8 +173,27 @@ impl Security {
                 .filter(|name| self.rules().user(name).is_some())
                 .map(Principal::User),
         };
-        let event = Event { principal: principal.as_ref(), from: session.from, call, target: "" };
+        let event = Event { principal: principal.as_ref(), key: session.key(), from: session.from, call, target: "" };
         self.audit.record(&event, Outcome::LoginFailed, reason);
+    }
+}
+
+impl Session {
+    /// Lets the connection stay open without a login, for the health service.
+    pub(crate) fn mark_probed(&self) {
+        self.probed.cancel();
+    }
+
+    /// Runs a health check. Any number of them may follow each other without a login.
+    pub(crate) async fn check_health<T>(&self, check: impl Future<Output = T>) -> T {
+        self.running_checks.fetch_add(1, Ordering::Relaxed);
+        let _finished = UnlessDisarmed::new(|| {
+            // Unread requests of other calls must stay within the limit of bytes.
+            if self.running_checks.fetch_sub(1, Ordering::Relaxed) == 1 && self.calls_without_login.try_lock().is_ok() {
+                count(&self.finished_checks);
+            }
+        });
+        check.await
     }
 }
 

@@ -20,12 +20,14 @@
 mod audit;
 mod caller;
 mod connections;
+pub(crate) mod downgrade;
 mod gate;
 mod login;
 mod need;
 mod node_tls;
 mod quotas;
 mod rules;
+mod stored_bytes;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -35,11 +37,12 @@ use quipu_protocol::access::{Certificate, Subject};
 use quipu_protocol::environment::{Clock, Environment, Task};
 use quipu_protocol::{NodeId, UserName, v1};
 use quipu_raft::RaftNode;
+use quipu_storage::Disk;
 
 use crate::config::ServerConfig;
 
 pub(crate) use audit::check_alteration as check_audit_alteration;
-pub(crate) use caller::{AuditedCall, Caller};
+pub(crate) use caller::{AuditedCall, Caller, WithoutAudit};
 pub(crate) use connections::{Connections, Port, Session};
 pub(crate) use gate::Accepted;
 pub(crate) use need::Need;
@@ -66,6 +69,7 @@ pub(crate) struct Security {
     /// Held while a secret is verified, so that logins occupy one thread at most.
     verifying: tokio::sync::Mutex<()>,
     quotas: quotas::ByteQuotas,
+    stored_bytes: stored_bytes::StoredBytes,
     pub(crate) audit: audit::Audit,
     pub(crate) counters: Counters,
 }
@@ -76,7 +80,7 @@ pub(crate) enum Principal {
     /// A connection without TLS, while `security.allow_plaintext` is set. It may do what it could
     /// before the cluster had users.
     Plaintext,
-    /// A node, which may make calls between nodes, and write the audit log.
+    /// A node, which may make calls between nodes, and append to the audit log.
     Node(NodeId),
     /// A user.
     User(UserName),
@@ -120,6 +124,7 @@ impl Security {
         environment: &Environment,
         node: RaftNode,
         connections: Arc<Connections>,
+        disk: Arc<dyn Disk>,
     ) -> (Arc<Self>, [Task; 3]) {
         let max_rules_age = Duration::from_millis(config.settings().max_rules_age_ms);
         let security = Arc::new(Self {
@@ -131,7 +136,8 @@ impl Security {
             catching_up: tokio::sync::Mutex::default(),
             verifying: tokio::sync::Mutex::default(),
             quotas: quotas::ByteQuotas::default(),
-            audit: audit::Audit::new(config.node(), Arc::clone(&environment.clock)),
+            stored_bytes: stored_bytes::StoredBytes::default(),
+            audit: audit::Audit::new(config.node(), Arc::clone(&environment.clock), disk),
             counters: Counters::default(),
         });
         let (addresses, outside) = (config.peers().values().cloned().collect(), environment.clone());
@@ -139,7 +145,9 @@ impl Security {
         let tasks = [
             environment.tasks.spawn("access-rules", Box::pin(Arc::clone(&security).follow_rules())),
             environment.tasks.spawn("certificates", Box::pin(Arc::clone(&security).reload_certificates())),
-            environment.tasks.spawn("audit", Box::pin(async move { writer.audit.write(addresses, outside).await })),
+            environment
+                .tasks
+                .spawn("audit", Box::pin(async move { writer.audit.run(&writer.node, addresses, outside).await })),
         ];
         (security, tasks)
     }

@@ -1,5 +1,7 @@
 //! The permission that a call needs, and the answer to a user without it.
 
+use std::sync::Arc;
+
 use quipu_protocol::access::{Action, Permission};
 use quipu_protocol::{LogName, LogPattern, ReaderGroupName, v1};
 
@@ -22,8 +24,8 @@ pub(crate) enum Need {
     Logs(Action, LogPattern),
     /// The same for the pattern of a reader group, which a denial does not reveal.
     Group(Action, LogPattern, ReaderGroupName),
-    /// Being the user with this hash of its name, or `administer` on `*`.
-    Owner(u64),
+    /// Being this user, or `administer` on `*`. Anybody meets it if the name is empty.
+    Owner(Arc<str>),
     /// `monitor` on `*`.
     Metrics,
     /// `administer` on `*`.
@@ -53,11 +55,12 @@ impl Need {
         }
     }
 
-    /// The logs that it is about, for the audit log.
+    /// The logs or the user that it is about, for the audit log.
     pub(super) fn target(&self) -> String {
         match self {
             Self::Log(_, log) => log.to_string(),
             Self::Logs(_, pattern) | Self::Group(_, pattern, _) => pattern.to_string(),
+            Self::Oneself(user) => user.clone(),
             _ => String::new(),
         }
     }
@@ -80,7 +83,7 @@ impl Need {
         match self {
             Self::Login | Self::Node => denied("", "", "this call requires the certificate of a node".to_owned()),
             Self::Log(actions, log) if !actions.iter().any(|action| Permission::everything().allows(*action, log)) => {
-                denied("", "", format!("only nodes may create, append to or delete from the audit log {log}"))
+                denied("", "", format!("only nodes may append to the audit log {log}, and nobody may delete from it"))
             }
             Self::Log(actions, log) => lacks(actions[0], log.as_str()),
             Self::Logs(action, pattern) => lacks(*action, pattern.as_str()),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quipu_protocol::NodeId;
 use quipu_protocol::access::{Certificate, Subject};
 use quipu_protocol::environment::{
-    BoxFuture, Connection, Environment, Handshake, Network, OwnCertificate, PeerIdentity, Tls,
+    BoxFuture, Connection, Environment, Handshake, HttpVersion, Network, OwnCertificate, PeerIdentity, Tls,
 };
 use quipu_sdk::system::tls::{SystemTls, TlsError};
 
@@ -39,6 +39,12 @@ pub enum SecurityError {
         /// Holder of the certificate.
         found: Option<Subject>,
     },
+    /// The node has none, and its data directory was served with certificates before.
+    #[error(
+        "the data directory was served with certificates, and the node has none now: pass --certs. To let anybody who \
+         reaches the node read and change all logs, start it once with security.allow_downgrade"
+    )]
+    Downgrade,
 }
 
 /// Makes `environment` use the node's TLS: its own, or else that of `security.certs_dir`. Returns
@@ -114,8 +120,13 @@ impl Tls for NodeTls {
         })
     }
 
-    fn accept(&self, connection: Box<dyn Connection>, from: SocketAddr) -> BoxFuture<'_, io::Result<Handshake>> {
-        self.connections.tls().accept(connection, from)
+    fn accept(
+        &self,
+        connection: Box<dyn Connection>,
+        from: SocketAddr,
+        protocol: HttpVersion,
+    ) -> BoxFuture<'_, io::Result<Handshake>> {
+        self.connections.tls().accept(connection, from, protocol)
     }
 
     fn reload(&self) -> io::Result<()> {

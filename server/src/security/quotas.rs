@@ -1,6 +1,6 @@
-//! Quotas of bytes per second, for each user on this node.
+//! Quotas of bytes per second or day, for each user on this node.
 //!
-//! A user may be a second ahead of its rate. Beyond that, a request waits until the earlier ones are
+//! A user may be that period ahead of its rate. Beyond that, a request waits until the earlier ones are
 //! paid for. One that would wait more than a second is refused. Its own size never counts against
 //! it, so that every batch passes some time.
 
@@ -9,36 +9,45 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use quipu_protocol::UserName;
-use quipu_protocol::access::Quotas;
+use quipu_protocol::access::Quota;
 use quipu_raft::catalog::AccessRules;
 
 use super::lock;
 
-/// Unused rate is kept for this long.
-const BURST: Duration = Duration::from_secs(1);
+/// Bytes per second of [`Traffic::UrgentAudit`].
+const URGENT_AUDIT_RATE: u64 = 1 << 10;
 /// Longest delay of a request.
 pub(super) const MAX_DELAY: Duration = Duration::from_secs(1);
 
-/// Direction of bytes.
+/// Kind of bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Traffic {
     Append,
     Read,
+    Audit,
+    /// Records of calls that may end an emergency, once the quota for all records is used up.
+    UrgentAudit,
 }
 
 impl Traffic {
-    /// Name of its quota.
-    pub(super) const fn quota(self) -> &'static str {
+    pub(super) const fn quota(self) -> Quota {
         match self {
-            Self::Append => "append_bytes_per_second",
-            Self::Read => "read_bytes_per_second",
+            Self::Append => Quota::AppendRate,
+            Self::Read => Quota::ReadRate,
+            Self::Audit | Self::UrgentAudit => Quota::AuditBytes,
         }
     }
 
-    pub(super) const fn rate(self, quotas: Quotas) -> Option<u64> {
+    /// Bytes per period, for a user with this `quota`.
+    pub(super) fn enforced(self, quota: u64) -> u64 {
+        if self == Self::UrgentAudit { URGENT_AUDIT_RATE } else { quota }
+    }
+
+    /// Period of its quota. Unused rate is kept for as long.
+    const fn period_seconds(self) -> u64 {
         match self {
-            Self::Append => quotas.append_bytes_per_second,
-            Self::Read => quotas.read_bytes_per_second,
+            Self::Append | Self::Read | Self::UrgentAudit => 1,
+            Self::Audit => 24 * 3_600,
         }
     }
 }
@@ -77,15 +86,15 @@ impl ByteQuotas {
         now: Duration,
         patience: Duration,
     ) -> Duration {
-        let mut buckets = lock(&self.0);
+        let (mut buckets, seconds) = (lock(&self.0), key.1.period_seconds());
         let (known_rate, bucket) = buckets.entry(key).or_default();
         // A debt at the former rate would delay a raised quota.
         if std::mem::replace(known_rate, rate) != rate {
             *bucket = Bucket::default();
         }
-        let wait = bucket.wait(now, BURST);
+        let wait = bucket.wait(now, Duration::from_secs(seconds));
         if wait <= patience {
-            bucket.charge(now, bytes, rate);
+            bucket.charge(now, bytes.saturating_mul(seconds), rate);
         }
         wait
     }

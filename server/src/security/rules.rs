@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::{point, v1};
+use quipu_protocol::access::Action;
+use quipu_protocol::{LogName, UserName, point, v1};
 use quipu_raft::catalog::AccessRules;
 
 use super::{Security, lock};
@@ -42,7 +43,14 @@ impl Security {
         }
         if self.connections.enforce(local.map(|local| local.rules)) {
             self.quotas.retain_users_of(&self.rules());
+            self.stored_bytes.clear();
         }
+    }
+
+    /// Returns true if it is certain that `user` may not perform `action` on `log`.
+    pub(crate) async fn denies(&self, user: &UserName, action: Action, log: &LogName) -> bool {
+        let denies = || !self.rules().allows(user, action, log);
+        denies() && self.catch_up().await.is_ok() && denies()
     }
 
     /// Waits until the rules contain every change that was acknowledged before the call.

@@ -3,13 +3,13 @@
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use quipu_protocol::access::{Action, KeyId, Permission, Secret};
+use quipu_protocol::access::{Action, KeyId, Permission, Secret, join_token_id};
 use quipu_protocol::stored::change_access::{Change, RedeemToken};
 use quipu_protocol::{LogName, UserName, stored, v1};
 use quipu_raft::catalog::{AccessRules, JoinToken};
 
 use super::SharedNode;
-use crate::security::Caller;
+use crate::security::{Caller, WithoutAudit};
 
 /// Changes the rules. Returns false if everything was as requested before.
 pub(crate) async fn change(
@@ -65,12 +65,14 @@ pub(crate) async fn redeem(
         ErrorKind::InvalidInput => v1::Error::invalid_argument("public_key", error),
         _ => v1::Error::unavailable(format!("node {} cannot issue certificates: {error}", shared.node_id)),
     })?;
-    let audit = caller.audit(format!("node {}, key {key}", token.node));
+    let audit = caller
+        .audit(format!("token {}: node {}, key {key}", join_token_id(&hash), token.node), WithoutAudit::Allowed)
+        .await?;
     let random = &shared.environment.random;
     let redemption = stored::ChangeAccess {
         request_id: [random.next(), random.next()].into_iter().flat_map(u64::to_be_bytes).collect(),
-        user: String::new(),
         change: Some(Change::RedeemToken(RedeemToken { hash, key_id: key.to_bytes() })),
+        ..stored::ChangeAccess::default()
     };
     let redeemed = change(shared, caller, redemption).await;
     if let Some(audit) = audit {

@@ -11,6 +11,7 @@ use super::log::{Log, LogRef};
 use super::read_buffers::Buffer;
 use super::sessions::{Report, SessionRead};
 use super::{SharedNode, background, error_mapping};
+use crate::security::Caller;
 
 /// Begins an upload of the state before `offset`.
 pub(crate) async fn begin(
@@ -79,13 +80,14 @@ pub(crate) async fn delete(shared: &SharedNode, log: LogRef, id: CheckpointId) -
 /// Returns a chunk of `checkpoint`, as a background read.
 pub(crate) async fn read_chunk(
     shared: &SharedNode,
+    caller: &Caller,
     log: LogRef,
     (checkpoint, hash): (CheckpointId, Digest),
     session: Option<Report>,
 ) -> Result<(Bytes, Buffer), v1::Error> {
     let found = shared.node.local_log(&log.name, log.id).await;
     let replica = found.map_err(|error| error_mapping::of_lookup_for_replica(shared, &log.name, error))?;
-    let session = session.and_then(|report| SessionRead::open(shared, report, log.name, Phase::Checkpoint));
+    let session = session.and_then(|report| SessionRead::open(shared, caller, report, log.name, Phase::Checkpoint));
     let buffer = shared.read_buffers.reserve(MAX_CHUNK_BYTES as u64).await;
     let data = shared.node.read_chunk(replica.view(), checkpoint, hash);
     let data = super::unless_disk_hangs(shared, async { data.await.map_err(|error| refused(None, checkpoint, error)) })

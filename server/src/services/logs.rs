@@ -17,6 +17,12 @@ pub(crate) async fn create(
     name: &LogName,
     config: v1::LogConfig,
 ) -> Result<CreatedLog, v1::Error> {
+    if name.is_audit() {
+        return Err(v1::Error::invalid_argument(
+            "log",
+            format!("{name} is the name of the audit log: choose another one"),
+        ));
+    }
     shared.node.create_log_of(caller.user(), name, config).await.map_err(error_mapping::of_create_log)
 }
 
@@ -26,7 +32,7 @@ pub(crate) async fn alter(
     log: LogRef,
     change: v1::LogAlteration,
 ) -> Result<AlteredLog, v1::Error> {
-    if log.name.is_audit() && shared.security.is_some() {
+    if log.name.is_audit() {
         check_audit_alteration(change)?;
     }
     let altered = shared.node.alter_log(&log.name, log.id, change).await;

@@ -219,7 +219,7 @@ impl Reader {
         Ok(Self {
             background_bytes: is_background.then_some(background::BUSY_ANSWER_BYTES),
             ahead: ReadAhead::new(shared.read_ahead.clone()),
-            session: session.and_then(|report| SessionRead::open(shared, report, log.name.clone(), phase)),
+            session: session.and_then(|report| SessionRead::open(shared, &caller, report, log.name.clone(), phase)),
             shared: Arc::clone(shared),
             caller,
             name: log.name,

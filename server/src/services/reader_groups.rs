@@ -155,6 +155,20 @@ pub(crate) async fn join(
     })
 }
 
+/// Deletes a group with its members. Returns false if there is none.
+pub(crate) async fn delete(shared: &SharedNode, caller: Caller, name: ReaderGroupName) -> Result<bool, v1::Error> {
+    let deleted = async {
+        let group = ReaderGroup::find(shared, caller, name).await?;
+        let pattern = group.replica.pattern(&group.name).await.map_err(|error| group.refused(0, error))?;
+        group.caller.authorize(&Need::Group(Action::Read, pattern.clone(), group.name.clone())).await?;
+        group.replica.delete(&group.name, &pattern).await.map_err(|error| group.refused(0, error))
+    };
+    match deleted.await {
+        Err(v1::Error { kind: Some(v1::error::Kind::UnknownReaderGroup(_)), .. }) => Ok(false),
+        deleted => deleted,
+    }
+}
+
 /// The permission to see a group with this pattern.
 fn monitoring(group: &ReaderGroupName, pattern: &str) -> Need {
     Need::Group(Action::Monitor, pattern.parse().unwrap_or_else(|_| LogPattern::all()), group.clone())
@@ -209,6 +223,9 @@ pub(super) fn of_coordinator(node: &RaftNode, replica: &CoordinatorReplica, erro
     match error {
         CoordinatorError::NotLeader { leader } => elsewhere(leader),
         CoordinatorError::Stopped(_) => elsewhere(None),
+        CoordinatorError::Refused(Refused::QuotaExceeded { quota, limit }) => {
+            v1::Error::quota_exceeded(quota.name(), limit)
+        }
         error @ CoordinatorError::OutcomeUnknown => v1::Error::outcome_unknown(error),
         error @ (CoordinatorError::Unavailable { .. } | CoordinatorError::Refused(_)) => v1::Error::unavailable(error),
     }

@@ -5,19 +5,25 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quipu_protocol::v1::session::Phase;
-use quipu_protocol::{LogName, Offset, OffsetRange, SessionName, v1};
+use quipu_protocol::{LogName, Offset, OffsetRange, SessionName, UserName, v1};
 
 use super::log::{Log, LogRef};
 use super::{SharedNode, error_mapping};
+use crate::security::Caller;
 
 /// Maximum number of listed sessions.
 pub(crate) const MAX_SESSIONS: usize = 1_000;
+/// Maximum number of those of one user.
+const MAX_SESSIONS_OF_USER: usize = MAX_SESSIONS / 4;
 /// Time for which a session is listed after its last read.
 const LISTED_FOR: Duration = Duration::from_secs(3);
 
-/// The sessions of a node, by id.
+/// The user of a session, and the id that its client has chosen.
+type Key = (Option<UserName>, u64);
+
+/// The sessions of a node.
 #[derive(Default)]
-pub(crate) struct Sessions(Mutex<BTreeMap<u64, Listed>>);
+pub(crate) struct Sessions(Mutex<BTreeMap<Key, Listed>>);
 
 /// A session as an operator sees it.
 #[derive(Clone, Debug)]
@@ -47,7 +53,7 @@ struct Listed {
 /// An open read of a session.
 pub(super) struct SessionRead {
     shared: SharedNode,
-    id: u64,
+    id: Key,
 }
 
 impl Sessions {
@@ -58,7 +64,7 @@ impl Sessions {
         sessions.values().map(|listed| (listed.session.clone(), listed.idle(now))).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Listed>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Listed>> {
         // Every change under the lock is a single step.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -72,18 +78,25 @@ impl Listed {
 
 impl SessionRead {
     /// Lists the session of a read; `None` if the list is full.
-    pub(super) fn open(shared: &SharedNode, report: Report, log: LogName, phase: Phase) -> Option<Self> {
-        let (id, now) = (report.id, shared.environment.clock.monotonic());
+    pub(super) fn open(
+        shared: &SharedNode,
+        caller: &Caller,
+        report: Report,
+        log: LogName,
+        phase: Phase,
+    ) -> Option<Self> {
+        let (id, now) = ((caller.user().cloned(), report.id), shared.environment.clock.monotonic());
         let mut sessions = shared.sessions.lock();
         if !sessions.contains_key(&id) {
             sessions.retain(|_, listed| listed.idle(now) < LISTED_FOR);
-            if sessions.len() >= MAX_SESSIONS {
+            let of_user = sessions.keys().filter(|(user, _)| user.is_some() && *user == id.0).count();
+            if sessions.len() >= MAX_SESSIONS || of_user >= MAX_SESSIONS_OF_USER {
                 return None;
             }
         }
         let open_reads = sessions.get(&id).map_or(0, |listed| listed.open_reads) + 1;
         let session = Session { report, log, phase, behind: OffsetRange::default() };
-        sessions.insert(id, Listed { session, open_reads, last_read: now });
+        sessions.insert(id.clone(), Listed { session, open_reads, last_read: now });
         Some(Self { shared: Arc::clone(shared), id })
     }
 

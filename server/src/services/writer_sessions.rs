@@ -23,8 +23,8 @@ pub(crate) async fn open(
     let found = shared.node.coordinator_for_shard(shard.into()).await;
     let missing = || v1::Error::unavailable("the coordinators do not exist yet");
     let replica = found.map_err(|error| of_lookup(error).unwrap_or_else(missing))?;
-    let number = at_leader(shared, &replica, replica.open_session(timeout_ms, caller.owner())).await?;
-    Ok(WriterSessionId { shard, number })
+    let (number, fence_key) = at_leader(shared, &replica, replica.open_session(timeout_ms, &caller.owner())).await?;
+    Ok(WriterSessionId { shard, number, fence_key })
 }
 
 /// Renews a session, and returns it; `None` if it has ended.
@@ -53,7 +53,7 @@ pub(crate) async fn watch(
 /// Records that a writer epoch of a session was fenced.
 pub(crate) async fn report_fence(shared: &SharedNode, id: WriterSessionId) -> Result<(), v1::Error> {
     let Some(replica) = find(shared, id).await? else { return Ok(()) };
-    at_leader(shared, &replica, replica.report_fence(id.number)).await
+    at_leader(shared, &replica, replica.report_fence(id.number, id.fence_key)).await
 }
 
 /// Ends a session.
@@ -98,6 +98,7 @@ async fn at_leader<T>(
     let answer = shared.shutdown.run_until_cancelled(request).await.ok_or_else(shutting_down)?;
     answer.map_err(|error| match error {
         CoordinatorError::Refused(Refused::TooMany { bound, limit, .. }) => v1::Error::overloaded(bound, limit),
+        CoordinatorError::Refused(refused @ Refused::WrongFenceKey) => v1::Error::invalid_argument("session", refused),
         error => of_coordinator(&shared.node, replica, error),
     })
 }

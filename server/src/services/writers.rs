@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quipu_protocol::access::Action;
 use quipu_protocol::batch::Producer;
-use quipu_protocol::{LogId, OffsetRange, stored, v1};
-use quipu_raft::{Acquired, EpochMismatch, MAX_HOLDER_BYTES, REQUEST_ID_BYTES, Resolution, WriterStatus};
+use quipu_protocol::{LogId, LogName, OffsetRange, stored, v1};
+use quipu_raft::{Acquired, EpochMismatch, MAX_HOLDER_BYTES, REQUEST_ID_BYTES, Resolution, WriterLease, WriterStatus};
 
 use super::log::{Log, LogRef};
 use super::{SharedNode, shutting_down};
+use crate::security::{Caller, Need};
 
 /// Raises a log's writer epoch.
 pub(crate) async fn acquire(
@@ -31,11 +33,34 @@ pub(crate) async fn acquire(
     }
 }
 
-/// Ends a log's lease, if the request with this id has acquired it.
-pub(crate) async fn release(shared: &SharedNode, log: LogRef, request_id: Bytes) -> Result<(), v1::Error> {
+/// Ends a log's lease, if the request with this id has acquired it. Its holder needs no permission.
+pub(crate) async fn release(
+    shared: &SharedNode,
+    caller: &Caller,
+    log: LogRef,
+    request_id: Bytes,
+) -> Result<(), v1::Error> {
+    let need = Need::Log(&[Action::Append], log.name.clone());
+    if !caller.is_authorized(&need) && !holds_lease(shared, caller, &log).await {
+        caller.authorize(&need).await?;
+    }
     check_request_id(&request_id)?;
     let log = Log::find(shared, log).await?;
     log.replica()?.release_writer(request_id).await.map_err(|error| log.refused(error))
+}
+
+/// Returns true if this node's replica of `log` shows a lease of the caller.
+async fn holds_lease(shared: &SharedNode, caller: &Caller, log: &LogRef) -> bool {
+    let Ok(replica) = shared.node.local_log(&log.name, log.id).await else { return false };
+    replica.view().local_writer().lease.and_then(|lease| lease.user).is_some_and(|user| caller.user() == Some(&user))
+}
+
+/// Returns true if the user that has acquired `lease` may no longer append to `log`.
+pub(crate) async fn is_revoked(shared: &SharedNode, log: &LogName, lease: Option<&WriterLease>) -> bool {
+    let (Some(security), Some(user)) = (&shared.security, lease.and_then(|lease| lease.user.as_ref())) else {
+        return false;
+    };
+    security.denies(user, Action::Append, log).await
 }
 
 fn check_request_id(request_id: &[u8]) -> Result<(), v1::Error> {

@@ -10,7 +10,7 @@ use crate::node::{LOG, Node, kind, within};
 
 type Session = Option<v1::WriterSessionId>;
 
-const ENDED: v1::WriterSessionState = v1::WriterSessionState { alive: false, fences: 0 };
+const ENDED: v1::WriterSessionState = v1::WriterSessionState { alive: false, fences: 0, timeout_ms: 0 };
 
 async fn answer<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Kind> {
     within(call).await.map(Response::into_inner).map_err(|status| kind(&status))
@@ -92,7 +92,7 @@ async fn invalid_requests_about_sessions_and_leases_are_refused_with_the_field_o
 #[tokio::test]
 async fn unknown_session_is_not_alive_with_or_without_coordinators() {
     let node = Node::start().await;
-    let unknown = Some(v1::WriterSessionId { shard: 7, number: 1 << 50 });
+    let unknown = Some(v1::WriterSessionId { shard: 7, number: 1 << 50, fence_key: 0 });
     for _ in 0..2 {
         assert_eq!(heartbeat(&node, unknown).await, Ok(ENDED));
         assert_eq!(watch(&node, unknown, 60_000).await, Ok(ENDED));
@@ -110,9 +110,15 @@ async fn session_counts_its_fences_and_stays_ended_after_a_close_or_an_expiry() 
     assert_eq!(watch(&node, silent, 60_000).await, Ok(ENDED));
     assert_eq!(heartbeat(&node, silent).await, Ok(ENDED));
 
-    assert_eq!(watch(&node, closed, 1).await, Ok(v1::WriterSessionState { alive: true, fences: 0 }));
+    assert_eq!(
+        watch(&node, closed, 1).await,
+        Ok(v1::WriterSessionState { alive: true, fences: 0, timeout_ms: 300_000 })
+    );
     assert_eq!(report_fence(&node, closed).await, Ok(()));
-    assert_eq!(heartbeat(&node, closed).await, Ok(v1::WriterSessionState { alive: true, fences: 1 }));
+    assert_eq!(
+        heartbeat(&node, closed).await,
+        Ok(v1::WriterSessionState { alive: true, fences: 1, timeout_ms: 300_000 })
+    );
     assert_eq!(tokio::join!(watch(&node, closed, 60_000), close(&node, closed)), (Ok(ENDED), Ok(())));
     assert_eq!(heartbeat(&node, closed).await, Ok(ENDED));
 }
@@ -121,7 +127,8 @@ async fn session_counts_its_fences_and_stays_ended_after_a_close_or_an_expiry() 
 async fn lease_outlasts_a_plain_acquisition_and_ends_by_its_own_release_only() {
     let node = Node::with_log().await;
     let session = open(&node, 300_000).await.expect("is opened");
-    let lease = Some(v1::WriterLease { epoch: 1, session });
+    let described = session.map(|session| v1::WriterSessionId { fence_key: 0, ..session });
+    let lease = Some(v1::WriterLease { epoch: 1, session: described, is_revoked: false });
     let (described, acquired) = tokio::join!(describe(&node, 60_000), acquire(&node, 1, Some(0), session));
     assert_eq!((described, acquired), (Ok((1, lease)), Ok((1, None))));
     let mismatch = v1::EpochMismatch { current_epoch: 1, holder: "db-1".to_owned() };

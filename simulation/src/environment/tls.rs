@@ -17,7 +17,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_protocol::access::{Certificate, KeyId, Subject};
-use quipu_protocol::environment::{BoxFuture, Clock, Connection, Handshake, OwnCertificate, PeerIdentity, Tls};
+use quipu_protocol::environment::{
+    BoxFuture, Clock, Connection, Handshake, HttpVersion, OwnCertificate, PeerIdentity, Tls,
+};
 use quipu_protocol::{NodeId, Timestamp};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -218,7 +220,12 @@ impl Tls for SimulatedTls {
         })
     }
 
-    fn accept(&self, connection: Box<dyn Connection>, from: SocketAddr) -> BoxFuture<'_, io::Result<Handshake>> {
+    fn accept(
+        &self,
+        connection: Box<dyn Connection>,
+        from: SocketAddr,
+        _: HttpVersion,
+    ) -> BoxFuture<'_, io::Result<Handshake>> {
         Box::pin(async move {
             let host = turmoil::reverse_lookup(from.ip()).filter(|host| node_of(host).is_some());
             match host.and_then(|host| self.identity.certificates.holder_at(&host)) {

@@ -359,6 +359,14 @@ impl Journal {
         self.shared.lock().low_space
     }
 
+    /// Size of all segments, and the free space above the low-space mark if that is known, in
+    /// bytes. Other files count as of the last [check](Self::check_space).
+    pub fn used_and_spare_bytes(&self) -> (u64, Option<u64>) {
+        let state = self.shared.lock();
+        let used = state.used_bytes();
+        (used, state.capacity.map(|capacity| capacity.saturating_sub(used)))
+    }
+
     /// Returns whether entries of these lengths in bytes may be appended for another node.
     /// They may unless space is low.
     pub fn has_room(&self, lengths: &[u64], urgency: Urgency) -> bool {

@@ -1,20 +1,24 @@
 //! Checks and applies changes of the access rules. A refused change has no effect.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_protocol::access::{KeyId, Permission, ScramCredentials};
+use quipu_protocol::access::{KeyId, Permission, ScramCredentials, join_token_id};
 use quipu_protocol::stored::access_rules::Applied;
 use quipu_protocol::stored::change_access::{Change, Create, CreateToken, Permissions, RedeemToken, Rotate};
 use quipu_protocol::{ApiError, NodeId, Timestamp, UserName};
 
-use super::{AccessRules, JoinToken, User};
+use super::{AccessRules, Actor, JoinToken, User};
 use crate::REQUEST_ID_BYTES;
 use crate::catalog::FIRST_ALLOTTED_REPLICA;
 
 const MAX_USERS: usize = 10_000;
-pub(super) const MAX_PERMISSIONS: usize = 256;
+/// Number of a user's permissions that administrators of the cluster have granted.
+pub const MAX_PERMISSIONS: usize = 256;
+/// Number of a user's permissions that one administrator of some logs has granted, and all such ones.
+pub(super) const MAX_DELEGATED_BY_ONE: usize = 64;
+const MAX_DELEGATED: usize = 768;
 const MAX_REVOKED_KEYS: usize = 10_000;
 const MAX_TOKENS: usize = 1_000;
 const MAX_HOSTS: usize = 16;
@@ -31,6 +35,7 @@ impl AccessRules {
     pub(in crate::catalog) fn apply(
         &mut self,
         request_id: &Bytes,
+        actor: Option<Actor>,
         user: &str,
         change: Change,
         now: Timestamp,
@@ -42,6 +47,7 @@ impl AccessRules {
         if let Some(applied) = self.applied.iter().find(|applied| applied.request_id == request_id) {
             return Ok(applied.changed);
         }
+        let rotates = matches!(change, Change::RotateSecret(_));
         let changed = match change {
             Change::CreateUser(create) => self.create_user(name(user)?, create, now)?,
             Change::DeleteUser(_) => {
@@ -51,14 +57,24 @@ impl AccessRules {
             Change::SetQuotas(quotas) => {
                 self.change_user(user, |user| quotas.check().map(|()| user.quotas = quotas))?
             }
-            Change::Grant(granted) => self.change_user(user, |user| user.grant(parse(&granted)?))?,
-            Change::Revoke(revoked) => self.change_user(user, |user| {
-                parse(&revoked).map(|revoked| user.permissions.retain(|it| !revoked.contains(it)))
-            })?,
+            Change::Grant(granted) => {
+                let delegate = actor.map(|actor| actor.user).filter(|name| !self.is_administrator(name));
+                self.change_user(user, |user| user.grant(parse(&granted)?, delegate.as_ref()))?
+            }
+            Change::Revoke(revoked) => self.change_user(user, |user| parse(&revoked).map(|it| user.revoke(&it)))?,
             Change::RevokeKey(id) => self.revoke_key(key(&id)?, now)?,
-            Change::CreateToken(create) => self.create_token(create, now)?,
+            Change::CreateToken(create) => self.create_token(create, actor, now)?,
+            Change::RevokeToken(id) => {
+                let before = self.tokens.len();
+                self.tokens.retain(|hash, _| join_token_id(hash) != id);
+                self.tokens.len() < before
+            }
             Change::RedeemToken(redeem) => self.redeem_token(&redeem, now)?,
         };
+        let mut tokens = std::mem::take(&mut self.tokens);
+        let has_lost_its_secret = |it: &Actor| rotates && it.key.is_none() && it.user.as_str() == user;
+        tokens.retain(|_, token| self.may_create_tokens(&token.creator) && !has_lost_its_secret(&token.creator));
+        self.tokens = tokens;
         if self.applied.len() >= REMEMBERED_CHANGES {
             self.applied.pop_front();
         }
@@ -74,7 +90,8 @@ impl AccessRules {
             return Err(ApiError::user_exists(name.as_str()));
         }
         at_most("max_users", MAX_USERS, self.users.len() + 1)?;
-        let user = User { created_at: now, secret, old_secret: None, permissions: BTreeSet::new(), quotas };
+        let (permissions, delegated) = (BTreeSet::new(), BTreeMap::new());
+        let user = User { created_at: now, secret, old_secret: None, permissions, quotas, delegated };
         self.users.insert(name, Arc::new(user));
         Ok(true)
     }
@@ -101,7 +118,14 @@ impl AccessRules {
         Ok(true)
     }
 
-    fn create_token(&mut self, create: CreateToken, now: Timestamp) -> Result<bool, ApiError> {
+    fn may_create_tokens(&self, actor: &Actor) -> bool {
+        self.is_administrator(&actor.user) && actor.key.is_none_or(|key| !self.revoked_keys.contains_key(&key))
+    }
+
+    fn create_token(&mut self, create: CreateToken, actor: Option<Actor>, now: Timestamp) -> Result<bool, ApiError> {
+        // The node that has allowed the call may not have known of a revocation yet.
+        let revoked = || ApiError::unauthenticated("the rights of the token's creator have ended");
+        let creator = actor.filter(|actor| self.may_create_tokens(actor)).ok_or_else(revoked)?;
         let CreateToken { hash, node, hosts, valid_ms } = create;
         if hash.len() != 32 || self.tokens.contains_key(&hash) {
             return Err(ApiError::invalid_argument("hash", "expected the SHA-256 of a new secret"));
@@ -125,7 +149,8 @@ impl AccessRules {
         let ends_at = after(now, "valid_ms", valid_ms, MAX_TOKEN_MS)?;
         at_most("max_join_tokens", MAX_TOKENS, self.tokens.values().filter(|token| now < token.ends_at).count() + 1)?;
         self.tokens.retain(|_, token| now < token.ends_at);
-        self.tokens.insert(owned(&hash), JoinToken { node: NodeId::new(node), hosts, ends_at, redeemed_for: None });
+        let token = JoinToken { node: NodeId::new(node), hosts, creator, ends_at, redeemed_for: None };
+        self.tokens.insert(owned(&hash), token);
         Ok(true)
     }
 
@@ -140,7 +165,9 @@ impl AccessRules {
 impl JoinToken {
     /// The answer to a token that cannot be redeemed.
     pub fn refusal() -> ApiError {
-        ApiError::unauthenticated("the join token is unknown, used or expired: create another with `quipu certs token`")
+        ApiError::unauthenticated(
+            "the join token is unknown, used, revoked or expired: create another with `quipu certs token`",
+        )
     }
 }
 
@@ -153,9 +180,22 @@ impl User {
         Ok(())
     }
 
-    fn grant(&mut self, permissions: BTreeSet<Permission>) -> Result<(), ApiError> {
-        self.permissions.extend(permissions);
-        at_most("max_permissions", MAX_PERMISSIONS, self.permissions.len())
+    /// Adds permissions. Those of a `delegate`, who administers only some logs, have a limit of their own.
+    fn grant(&mut self, permissions: BTreeSet<Permission>, delegate: Option<&UserName>) -> Result<(), ApiError> {
+        for permission in permissions {
+            if let (true, Some(by)) = (self.permissions.insert(permission.clone()), delegate) {
+                self.delegated.insert(permission, by.clone());
+            }
+        }
+        let of_delegate = self.delegated.values().filter(|by| Some(*by) == delegate).count();
+        at_most("max_permissions_by_one_user", MAX_DELEGATED_BY_ONE, of_delegate)?;
+        at_most("max_permissions_by_all_users", MAX_DELEGATED, self.delegated.len())?;
+        at_most("max_permissions", MAX_PERMISSIONS, self.permissions.len().saturating_sub(self.delegated.len()))
+    }
+
+    fn revoke(&mut self, permissions: &BTreeSet<Permission>) {
+        self.permissions.retain(|it| !permissions.contains(it));
+        self.delegated.retain(|it, _| !permissions.contains(it));
     }
 }
 

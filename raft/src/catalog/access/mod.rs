@@ -12,9 +12,11 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_protocol::access::{KeyId, Permission, Quotas, ScramCredentials};
+use quipu_protocol::access::{Action, KeyId, Limit, Permission, Quota, Quotas, ScramCredentials, join_token_id};
 use quipu_protocol::stored::access_rules as stored;
-use quipu_protocol::{NodeId, Timestamp, UserName};
+use quipu_protocol::{LogName, LogPattern, NodeId, Timestamp, UserName};
+
+pub use apply::MAX_PERMISSIONS;
 
 /// The rules of access to a cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -41,6 +43,17 @@ pub struct User {
     pub permissions: BTreeSet<Permission>,
     /// Its quotas.
     pub quotas: Quotas,
+    /// Those of its permissions that a user without `administer` on `*` has granted, with that user.
+    delegated: BTreeMap<Permission, UserName>,
+}
+
+/// The user that makes a change.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Actor {
+    /// Its name.
+    pub user: UserName,
+    /// Key of its certificate; `None` if it has logged in with a secret.
+    pub key: Option<KeyId>,
 }
 
 /// A token for which a node gets one certificate.
@@ -50,11 +63,46 @@ pub struct JoinToken {
     pub node: NodeId,
     /// Host names and IP addresses for the certificate.
     pub hosts: Vec<String>,
-    ends_at: Timestamp,
-    redeemed_for: Option<KeyId>,
+    /// Its creator. Invariant: that may still create tokens, with the same credentials.
+    pub creator: Actor,
+    /// Time at which it ends.
+    pub ends_at: Timestamp,
+    /// The key that it has yielded a certificate for.
+    pub redeemed_for: Option<KeyId>,
+}
+
+impl Actor {
+    /// `key_id` is empty for a login with a secret. `None` if either is invalid.
+    pub(in crate::catalog) fn parse(user: &str, key_id: &[u8]) -> Option<Self> {
+        let key = (!key_id.is_empty()).then(|| KeyId::try_from(key_id)).transpose().ok()?;
+        Some(Self { user: user.parse().ok()?, key })
+    }
 }
 
 impl User {
+    /// Returns true if it has `administer` on `*`.
+    pub fn is_administrator(&self) -> bool {
+        self.permissions.iter().any(|it| it.allows_all(Action::Administer, &LogPattern::all()))
+    }
+
+    /// The administrators of some logs who have allowed it to write to `log`.
+    pub fn sponsors_of(&self, log: &LogName) -> BTreeSet<UserName> {
+        self.delegated.iter().filter(|(permission, _)| writes(permission, log)).map(|(_, by)| by.clone()).collect()
+    }
+
+    /// Returns true if an administrator of the cluster, or one of `sponsors`, has allowed it to write to `log`.
+    pub fn may_write_by(&self, sponsors: &BTreeSet<UserName>, log: &LogName) -> bool {
+        let counts = |permission| self.delegated.get(permission).is_none_or(|by| sponsors.contains(by));
+        self.permissions.iter().any(|permission| writes(permission, log) && counts(permission))
+    }
+
+    /// Its limit of `quota`.
+    pub fn limit(&self, quota: Quota) -> Limit {
+        // Most calls ask for a rate, and need no search of the permissions.
+        let limit = self.quotas.limit(quota, false);
+        if limit == Limit::Unlimited { limit } else { self.quotas.limit(quota, self.is_administrator()) }
+    }
+
     /// Returns the credentials that are valid at `now`, each with its end if it has one.
     pub fn secrets(&self, now: Timestamp) -> impl Iterator<Item = (&ScramCredentials, Option<Timestamp>)> {
         let old = self.old_secret.iter().filter(move |(_, ends_at)| now < *ends_at);
@@ -63,6 +111,10 @@ impl User {
             .map(|(secret, _)| (secret, None))
             .chain(old.map(|(secret, ends_at)| (secret, Some(*ends_at))))
     }
+}
+
+fn writes(permission: &Permission, log: &LogName) -> bool {
+    permission.allows(Action::Append, log) || permission.allows(Action::Checkpoint, log)
 }
 
 impl AccessRules {
@@ -74,6 +126,24 @@ impl AccessRules {
     /// The user of that name.
     pub fn user(&self, name: &UserName) -> Option<&User> {
         self.users.get(name).map(Arc::as_ref)
+    }
+
+    /// Returns true if `name` is the built-in administrator, or has `administer` on `*`.
+    pub fn is_administrator(&self, name: &UserName) -> bool {
+        name.is_admin() || self.user(name).is_some_and(User::is_administrator)
+    }
+
+    /// Returns true if the user `name` exists, and may perform `action` on `log`.
+    pub fn allows(&self, name: &UserName, action: Action, log: &LogName) -> bool {
+        match self.user(name) {
+            Some(user) => user.permissions.iter().any(|permission| permission.allows(action, log)),
+            None => name.is_admin() && Permission::everything().allows(action, log),
+        }
+    }
+
+    /// The limit of `quota` for the user `name`.
+    pub fn limit(&self, name: &UserName, quota: Quota) -> Limit {
+        self.user(name).map_or(Limit::Unlimited, |user| user.limit(quota))
     }
 
     /// The users whose names sort after `after`, in order.
@@ -91,6 +161,14 @@ impl AccessRules {
         self.tokens.get(hash).filter(|token| now < token.ends_at && token.redeemed_for.is_none_or(|it| it == key))
     }
 
+    /// The tokens that have not ended at `now`, each with its id.
+    pub fn tokens(&self, now: Timestamp) -> impl Iterator<Item = (String, &JoinToken)> {
+        self.tokens
+            .iter()
+            .filter(move |(_, token)| now < token.ends_at)
+            .map(|(hash, token)| (join_token_id(hash), token))
+    }
+
     /// Encodes the rules for a snapshot; `None` if they were never changed.
     pub(super) fn to_stored(&self) -> Option<quipu_protocol::stored::AccessRules> {
         let key = |(key, at): (&KeyId, &Timestamp)| stored::RevokedKey { key_id: key.to_bytes(), revoked_at: at.get() };
@@ -100,6 +178,8 @@ impl AccessRules {
             hosts: token.hosts.clone(),
             ends_at: token.ends_at.get(),
             key_id: token.redeemed_for.map(KeyId::to_bytes).unwrap_or_default(),
+            creator: token.creator.user.to_string(),
+            creator_key_id: token.creator.key.map(KeyId::to_bytes).unwrap_or_default(),
         };
         (*self != Self::default()).then(|| quipu_protocol::stored::AccessRules {
             users: self.users.iter().map(|(name, user)| user.to_stored(name)).collect(),
@@ -120,10 +200,11 @@ impl AccessRules {
         for stored::RevokedKey { key_id, revoked_at } in stored.revoked_keys {
             rules.revoked_keys.insert(key(&key_id)?, Timestamp::new(revoked_at));
         }
-        for stored::JoinToken { hash, node, hosts, ends_at, key_id } in stored.tokens {
+        for stored::JoinToken { hash, node, hosts, ends_at, key_id, creator, creator_key_id } in stored.tokens {
+            let creator = Actor::parse(&creator, &creator_key_id).ok_or("the creator of a join token is invalid")?;
             let redeemed_for = (!key_id.is_empty()).then(|| key(&key_id)).transpose()?;
             let (node, ends_at) = (NodeId::new(node), Timestamp::new(ends_at));
-            rules.tokens.insert(hash, JoinToken { node, hosts, ends_at, redeemed_for });
+            rules.tokens.insert(hash, JoinToken { node, hosts, creator, ends_at, redeemed_for });
         }
         Ok(rules)
     }
@@ -141,6 +222,11 @@ impl User {
             old_secret_ends_at: ends_at.unwrap_or_default().get(),
             permissions: self.permissions.iter().map(Into::into).collect(),
             quotas: Some(self.quotas),
+            delegated: self
+                .delegated
+                .iter()
+                .map(|(permission, by)| stored::Delegated { permission: Some(permission.into()), by: by.to_string() })
+                .collect(),
         }
     }
 
@@ -149,7 +235,9 @@ impl User {
         let secrets = user.secret.iter().chain(&user.old_secret).try_for_each(ScramCredentials::check);
         secrets.and(quotas.check()).map_err(|error| error.message)?;
         let permissions = user.permissions.iter().map(Permission::try_from).collect::<Result<_, _>>();
+        let delegated = |it: &stored::Delegated| Some((it.permission.as_ref()?.try_into().ok()?, it.by.parse().ok()?));
         Ok(Self {
+            delegated: user.delegated.iter().map(delegated).collect::<Option<_>>().ok_or("a grant is invalid")?,
             created_at: Timestamp::new(user.created_at),
             secret: user.secret.map(|secret| (secret, Timestamp::new(user.secret_set_at))),
             old_secret: user.old_secret.map(|secret| (secret, Timestamp::new(user.old_secret_ends_at))),

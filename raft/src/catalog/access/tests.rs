@@ -4,14 +4,23 @@ use quipu_protocol::access::Action;
 use quipu_protocol::stored::change_access::{Change, Create, CreateToken, Permissions, RedeemToken, Rotate};
 use quipu_protocol::{ApiError, stored::Blank};
 
-use super::apply::MAX_PERMISSIONS;
+use super::apply::MAX_DELEGATED_BY_ONE;
 use super::*;
 
 const NOW: Timestamp = Timestamp::new(1_000_000);
 
 fn apply(rules: &mut AccessRules, request: u8, change: Change) -> Result<bool, ApiError> {
-    let before = rules.clone();
-    let outcome = rules.apply(&vec![request; 16].into(), "ann", change, NOW);
+    apply_as(rules, ("admin", None), request, change)
+}
+
+fn apply_as(
+    rules: &mut AccessRules,
+    actor: (&str, Option<KeyId>),
+    request: u8,
+    change: Change,
+) -> Result<bool, ApiError> {
+    let (before, actor) = (rules.clone(), Actor { user: actor.0.parse().expect("a name"), key: actor.1 });
+    let outcome = rules.apply(&vec![request; 16].into(), Some(actor), "ann", change, NOW);
     assert!(outcome.is_ok() || *rules == before, "a refused change has an effect");
     assert_eq!(AccessRules::from_stored(rules.to_stored().unwrap_or_default()).as_ref(), Ok(&*rules));
     outcome
@@ -87,6 +96,43 @@ fn join_token_is_redeemed_for_one_key_before_its_end() {
 }
 
 #[test]
+fn join_token_ends_with_the_rights_and_the_credentials_of_its_creator() {
+    let everything = || Permissions { permissions: vec![(&Permission::everything()).into()] };
+    let (hash, key) = (Bytes::from(vec![7; 32]), KeyId::of(b"of ann"));
+    let create = || Change::CreateToken(CreateToken { hash: hash.clone(), node: 4, hosts: Vec::new(), valid_ms: 10 });
+    let rotate = |keep_old_ms| Change::RotateSecret(Rotate { credentials: credentials(2), keep_old_ms });
+    for (login, change, stays) in [
+        (None, Change::DeleteUser(Blank {}), false),
+        (None, Change::Revoke(everything()), false),
+        (None, Change::RevokeToken(join_token_id(&hash)), false),
+        (None, rotate(0), false),
+        (Some(key), Change::RevokeKey(key.to_bytes()), false),
+        (None, Change::RevokeKey(key.to_bytes()), true),
+        (None, rotate(1), false),
+        (Some(key), rotate(0), true),
+    ] {
+        let mut rules = with_ann();
+        apply_as(&mut rules, ("ann", login), 1, create()).expect_err("ann is no administrator");
+        assert_eq!(apply(&mut rules, 2, Change::Grant(everything())), Ok(true));
+        assert_eq!(apply_as(&mut rules, ("ann", login), 3, create()), Ok(true));
+        assert_eq!(apply(&mut rules, 4, change.clone()), Ok(true));
+        assert_eq!(rules.tokens(NOW).count(), usize::from(stays), "{change:?}");
+    }
+}
+
+#[test]
+fn administrator_of_some_logs_has_a_share_of_its_own_in_the_permissions_of_a_user() {
+    let mut rules = with_ann();
+    let grant = |logs| Change::Grant(reading(logs));
+    apply_as(&mut rules, ("lead", None), 1, grant(MAX_DELEGATED_BY_ONE + 1)).expect_err("exceeds its share");
+    assert_eq!(apply_as(&mut rules, ("lead", None), 2, grant(MAX_DELEGATED_BY_ONE)), Ok(true));
+    assert_eq!(apply_as(&mut rules, ("other-lead", None), 3, grant(2 * MAX_DELEGATED_BY_ONE)), Ok(true));
+    assert_eq!(apply(&mut rules, 4, grant(2 * MAX_DELEGATED_BY_ONE + MAX_PERMISSIONS)), Ok(true));
+    assert_eq!(apply(&mut rules, 5, Change::Revoke(reading(1))), Ok(true));
+    assert_eq!(apply_as(&mut rules, ("lead", None), 6, grant(1)), Ok(true));
+}
+
+#[test]
 fn invalid_changes_are_refused() {
     let mut rules = with_ann();
     for change in [
@@ -100,7 +146,9 @@ fn invalid_changes_are_refused() {
     ] {
         apply(&mut rules, 1, change).expect_err("is invalid");
     }
-    rules.apply(&vec![1; 16].into(), "admin", Change::CreateUser(Create::default()), NOW).expect_err("is built in");
+    rules
+        .apply(&vec![1; 16].into(), None, "admin", Change::CreateUser(Create::default()), NOW)
+        .expect_err("is built in");
     assert_eq!(apply(&mut rules, 1, Change::DeleteUser(Blank {})), Ok(true));
     assert_eq!(apply(&mut rules, 2, Change::DeleteUser(Blank {})), Err(ApiError::unknown_user("ann")));
 }

@@ -81,6 +81,7 @@ impl Story {
             Matched { version: catalog.version(), logs, left_out }
         });
         let joining = NewMember {
+            owner: crate::coordinator::Owner::default(),
             group: name(group),
             pattern,
             client: "client".to_owned(),

@@ -3,6 +3,7 @@
 //! ```text
 //!   member misses heartbeats ──▶ removed
 //!   log not returned in time ──▶ taken back
+//!   its owner was deleted ─────▶ a group without members is deleted
 //!   the catalog changed ───────▶ groups share other logs
 //! ```
 //!
@@ -10,7 +11,10 @@
 //! is due decides if this replica may still propose it.
 
 use std::future::pending;
+use std::sync::Arc;
 use std::time::Duration;
+
+use quipu_protocol::UserName;
 
 use super::{CoordinatorError, Shared};
 use crate::catalog::Catalog;
@@ -19,6 +23,9 @@ use crate::coordinator::{GroupCoordinator, commands};
 
 /// Delay before a failed proposal is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Number of groups that one entry deletes.
+const ORPHANS_AT_ONCE: usize = 1_000;
 
 /// Runs until the replica stops.
 pub(in crate::coordinator) async fn run(shared: Shared) {
@@ -83,8 +90,27 @@ impl Maintenance {
             quipu_protocol::point!("reader-assignments-revoked");
             return Ok(Some(shared.now()));
         }
+        let orphans = self.orphans();
+        if !orphans.is_empty() {
+            tracing::info!(groups = orphans.len(), "deleting the reader groups of deleted users");
+            self.shared.done(commands::delete_empty_groups(orphans)).await?;
+            return Ok(Some(self.shared.now()));
+        }
         self.match_logs().await?;
         Ok(due.next)
+    }
+
+    /// Groups without members whose owner does not exist. If this node's copy of the catalog only
+    /// lags, nothing but their patterns is lost.
+    fn orphans(&self) -> Vec<String> {
+        let rules = self.shared.catalog.view(|catalog| Arc::clone(catalog.access()));
+        let is_deleted = |user: UserName| !user.is_admin() && rules.user(&user).is_none();
+        self.shared.group.view(|coordinator| {
+            let empty = coordinator.groups().iter().filter(|(_, group)| group.members.is_empty());
+            let owned = empty.filter(|(_, group)| !group.owner.user().is_empty());
+            let orphans = owned.filter(|(_, group)| group.owner.user().parse().is_ok_and(is_deleted));
+            orphans.map(|(name, _)| name.to_string()).take(ORPHANS_AT_ONCE).collect()
+        })
     }
 
     async fn match_logs(&mut self) -> Result<(), CoordinatorError> {

@@ -12,7 +12,7 @@ use openraft::RaftNetworkFactory;
 use openraft::network::NetSnapshot;
 use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::stored::coordinator_command::Command;
-use quipu_protocol::{Generation, LogId, LogName, MemberId, NodeId, ReaderGroupName, ReplicaId, Term};
+use quipu_protocol::{Generation, LogId, LogName, LogPattern, MemberId, NodeId, ReaderGroupName, ReplicaId, Term};
 use quipu_storage::Kv;
 use quipu_storage::journal::{Journal, ReplicaKey};
 
@@ -197,6 +197,14 @@ impl CoordinatorReplica {
         Ok(left > 0)
     }
 
+    /// Deletes a group with its members, if it still has this `pattern`. Returns true if it did.
+    ///
+    /// # Errors
+    /// Deleting again is harmless, whatever the outcome of the first attempt.
+    pub async fn delete(&self, group: &ReaderGroupName, pattern: &LogPattern) -> Result<bool, CoordinatorError> {
+        Ok(self.inner.shared.done(commands::delete_group(group, pattern)).await? > 0)
+    }
+
     /// Receives a heartbeat of `member`, whose assignment is of the generation `known`, and which
     /// has returned the logs in `returned`.
     ///
@@ -283,7 +291,7 @@ impl CoordinatorReplica {
     ///
     /// # Errors
     /// If there is no such group, or this replica cannot tell.
-    pub async fn pattern(&self, name: &ReaderGroupName) -> Result<quipu_protocol::LogPattern, CoordinatorError> {
+    pub async fn pattern(&self, name: &ReaderGroupName) -> Result<LogPattern, CoordinatorError> {
         let shared = &self.inner.shared;
         shared.barrier().await?;
         Ok(shared.look(name, |group| Ok(group.pattern.clone()))?)
@@ -333,6 +341,8 @@ pub struct GroupSummary {
     pub members: usize,
     /// Number of logs that they share.
     pub logs: usize,
+    /// The user that it counts against; empty if there is none.
+    pub owner: String,
 }
 
 impl GroupSummary {
@@ -342,6 +352,7 @@ impl GroupSummary {
             generation: group.generation,
             members: group.members.len(),
             logs: group.logs.len(),
+            owner: group.owner.user().to_owned(),
         }
     }
 }
@@ -419,7 +430,7 @@ impl Shared {
     }
 
     /// Logs that match, according to this node's copy of the catalog.
-    pub(super) fn matched(&self, pattern: &quipu_protocol::LogPattern) -> Matched {
+    pub(super) fn matched(&self, pattern: &LogPattern) -> Matched {
         self.catalog.view(|catalog| {
             let (logs, left_out) = catalog.logs_matching(pattern, MAX_GROUP_LOGS);
             Matched { version: catalog.version(), logs, left_out }

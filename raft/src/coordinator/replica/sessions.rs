@@ -11,7 +11,7 @@
 //! then waits a whole timeout.
 
 use std::future::pending;
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use quipu_protocol::stored::coordinator_command::Command;
@@ -20,7 +20,7 @@ use quipu_protocol::{Term, point, stored};
 use super::{CoordinatorError, CoordinatorReplica, Shared};
 use crate::coordinator::session_timers::{Confirmation, SessionTimers, Step};
 use crate::coordinator::writer_sessions::WriterSessions;
-use crate::coordinator::{CoordinatorAnswer, WriterSession};
+use crate::coordinator::{CoordinatorAnswer, Owner, Refused, WriterSession};
 
 /// A leader that needs longer to confirm its majority may have been cut off.
 const PROMPT_CONFIRMATION: Duration = Duration::from_millis(100);
@@ -28,20 +28,23 @@ const PROMPT_CONFIRMATION: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl CoordinatorReplica {
-    /// Opens a writer session of an [`owner`](WriterSession::owner), and returns its number.
+    /// Opens a writer session of `owner`, and returns its number and its fence key.
     ///
     /// # Errors
     /// After an unknown outcome, open another one: an unused session expires.
-    pub async fn open_session(&self, timeout_ms: u64, owner: u64) -> Result<u64, CoordinatorError> {
-        match self.inner.shared.propose(Command::OpenSession(stored::OpenWriterSession { timeout_ms, owner })).await? {
-            CoordinatorAnswer::Opened(number) => Ok(number),
+    pub async fn open_session(&self, timeout_ms: u64, owner: &Owner) -> Result<(u64, u64), CoordinatorError> {
+        let shared = &self.inner.shared;
+        let fence_key = shared.environment.random.next();
+        let open = stored::OpenWriterSession { timeout_ms, owner: owner.to_stored(), fence_key };
+        match shared.propose(Command::OpenSession(open)).await? {
+            CoordinatorAnswer::Opened(number) => Ok((number, fence_key)),
             CoordinatorAnswer::Refused(refused) => Err(refused.into()),
             answer => unreachable!("the opening of a session was answered by {answer:?}"),
         }
     }
 
     /// Returns the [`owner`](WriterSession::owner) of a writer session; `None` if it has ended.
-    pub async fn session_owner(&self, number: u64) -> Result<Option<u64>, CoordinatorError> {
+    pub async fn session_owner(&self, number: u64) -> Result<Option<Arc<str>>, CoordinatorError> {
         let shared = &self.inner.shared;
         if shared.session(number).is_none() {
             shared.barrier().await?;
@@ -83,8 +86,14 @@ impl CoordinatorReplica {
     ///
     /// # Errors
     /// Reporting again is harmless, whatever the outcome of the first attempt.
-    pub async fn report_fence(&self, number: u64) -> Result<(), CoordinatorError> {
-        self.change_session(number, Command::ReportFence(stored::ReportFence { number })).await
+    pub async fn report_fence(&self, number: u64, fence_key: u64) -> Result<(), CoordinatorError> {
+        let shared = &self.inner.shared;
+        shared.barrier().await?;
+        match shared.session(number) {
+            Some(session) if session.fence_key != fence_key => Err(Refused::WrongFenceKey.into()),
+            Some(_) => shared.done(Command::ReportFence(stored::ReportFence { number })).await.map(drop),
+            None => Ok(()),
+        }
     }
 
     /// Ends a writer session at once.
@@ -92,16 +101,10 @@ impl CoordinatorReplica {
     /// # Errors
     /// Closing again is harmless, whatever the outcome of the first attempt.
     pub async fn close_session(&self, number: u64) -> Result<(), CoordinatorError> {
-        self.change_session(number, Command::EndSessions(stored::EndWriterSessions { numbers: vec![number], term: 0 }))
-            .await
-    }
-
-    /// Proposes `command`, unless the session has ended.
-    async fn change_session(&self, number: u64, command: Command) -> Result<(), CoordinatorError> {
         let shared = &self.inner.shared;
         shared.barrier().await?;
         if shared.session(number).is_some() {
-            shared.done(command).await?;
+            shared.done(Command::EndSessions(stored::EndWriterSessions { numbers: vec![number], term: 0 })).await?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! `quipu certs token` and `join`: a node gets its certificate from the cluster.
+//! `quipu certs token`, `tokens`, `revoke-token` and `join`: a node gets its certificate from the cluster.
 //!
 //! A token is a secret. It is never an argument, and never part of a message.
 
@@ -7,12 +7,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use quipu_output::{self as output, Table};
 use quipu_sdk::system::tls::{self, AUTHORITIES_FILE, JoinError, JoinToken};
-use quipu_sdk::{Environment, NodeId, Subject};
+use quipu_sdk::{Client, Environment, NodeId, Subject};
+use serde_json::json;
 
 use super::directory::Directory;
 use super::issue::{install, occupied, print_issued};
-use super::{read_certificates, read_text, refused};
+use super::{read_certificates, read_text, refused, utc};
 use crate::connection::ConnectionArguments;
 use crate::failure::Failure;
 use crate::report;
@@ -23,7 +25,8 @@ const TOKEN_VARIABLE: &str = "QUIPU_JOIN_TOKEN";
 ///
 /// Prints the token, which `quipu certs join` redeems once. Until then, anybody with the token can
 /// become this node: treat it as a secret. It also contains the CAs of your ca.crt, by which the
-/// node recognizes the cluster.
+/// node recognizes the cluster. It ends early if you lose the right to create it, or if the key or
+/// the secret that you use now is revoked.
 ///
 /// Only a node with the CA's key redeems tokens: see `quipu certs node --with-ca-key`.
 #[derive(Debug, Args)]
@@ -42,6 +45,29 @@ pub(crate) struct TokenArguments {
     /// Time in which the token can be redeemed, up to 7d. The certificate is valid for a year.
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = humantime::parse_duration)]
     valid: Duration,
+}
+
+/// List the join tokens that have not ended.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quipu certs tokens --json")]
+pub(crate) struct TokensArguments {
+    /// Print one line of JSON for each token.
+    #[arg(long)]
+    json: bool,
+}
+
+/// End a join token.
+///
+/// A certificate that it has yielded stays valid: end that with `quipu certs revoke`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quipu certs revoke-token 3f9c0a1be2d47c58")]
+pub(crate) struct RevokeTokenArguments {
+    /// The token's id, from `quipu certs tokens`.
+    id: String,
 }
 
 /// Redeem a token for the certificate of this node.
@@ -79,6 +105,49 @@ impl TokenArguments {
             connection.addresses()?.join(","),
             self.node
         ));
+        Ok(())
+    }
+}
+
+impl TokensArguments {
+    pub(super) async fn run(self, client: &Client) -> Result<(), Failure> {
+        let tokens = client.access().join_tokens().await.map_err(Failure::from_access_query)?;
+        let mut table = Table::new(["id", " node", "hosts", "creator", "ends", "redeemed for the key"]);
+        for it in &tokens {
+            let key = it.redeemed_for.map(|key| key.to_string());
+            if self.json {
+                output::print_json(&json!({
+                    "id": it.id, "node": it.node.get(), "hosts": it.hosts, "creator": it.creator,
+                    "ends_at_ms": it.ends_at.get(), "key_id": key,
+                }))?;
+            }
+            let (hosts, key) = (it.hosts.join(","), key.unwrap_or_else(|| "-".to_owned()));
+            table.row([&it.id, &it.node, &hosts, &it.creator, &utc(it.ends_at), &key]);
+        }
+        match (self.json, tokens.is_empty()) {
+            (true, _) => {}
+            (false, true) => report("there is no join token"),
+            (false, false) => table.write(&mut output::for_people(), "")?,
+        }
+        Ok(())
+    }
+}
+
+impl RevokeTokenArguments {
+    pub(super) async fn run(self, client: &Client) -> Result<(), Failure> {
+        // The argument may be a token itself, which must reach neither the audit log nor a message.
+        if self.id.len() != 16 || !self.id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Err(Failure::Usage("expected the 16 digits of an id from `quipu certs tokens`".to_owned()));
+        }
+        let (access, id) = (client.access(), self.id.to_lowercase());
+        let known = access.join_tokens().await.map_err(Failure::from_access_query)?.into_iter().find(|it| it.id == id);
+        if !access.revoke_join_token(&id).await? {
+            return Err(Failure::Refused(format!("there is no join token {id}: see `quipu certs tokens`")));
+        }
+        writeln!(std::io::stdout(), "revoked the join token {id}")?;
+        if let Some(key) = known.and_then(|token| token.redeemed_for) {
+            report(&format!("it was redeemed before. To end that certificate: quipu certs revoke {key}"));
+        }
         Ok(())
     }
 }

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quipu_output::{self as output, Table, counted};
-use quipu_sdk::{Client, Environment, GroupDescription, GroupSummary, ReaderGroupName};
+use quipu_sdk::{Client, Environment, GroupDescription, GroupSummary, ReaderGroupName, UserName};
 use serde::Serialize;
 
 use super::failure::Failure;
 
-/// Join, show and list reader groups.
+/// Join, show, list and delete reader groups.
 ///
 /// The members of a group share the logs whose names match a pattern. Each log is read by one
 /// member at a time, from the position that the group committed last.
@@ -21,6 +21,25 @@ pub(crate) enum GroupCommand {
     Join(join::JoinArguments),
     Describe(DescribeArguments),
     List(ListArguments),
+    Delete(DeleteArguments),
+}
+
+/// Delete reader groups.
+///
+/// Their positions are cursors in the logs, and remain. Members that still run lose their logs, and
+/// join again. A group without members ends by itself after a day, or with the user that owns it.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quipu group delete billing
+  quipu group delete --owner reports")]
+pub(crate) struct DeleteArguments {
+    /// Names of the groups.
+    #[arg(required_unless_present = "owner", conflicts_with = "owner")]
+    groups: Vec<ReaderGroupName>,
+    /// Delete all groups that count against the quotas of this user.
+    #[arg(long, value_name = "USER")]
+    owner: Option<UserName>,
 }
 
 /// Show a reader group: its members, and the logs of each member.
@@ -47,6 +66,7 @@ impl GroupCommand {
             Self::Join(arguments) => join::run(arguments, client, environment).await,
             Self::Describe(arguments) => describe(&arguments, client).await,
             Self::List(arguments) => list(&arguments, client).await,
+            Self::Delete(arguments) => delete(arguments, client).await,
         }
     }
 }
@@ -85,6 +105,21 @@ async fn describe(arguments: &DescribeArguments, client: &Client) -> Result<(), 
     Ok(())
 }
 
+async fn delete(DeleteArguments { mut groups, owner }: DeleteArguments, client: &Client) -> Result<(), Failure> {
+    if let Some(owner) = &owner {
+        let listed = client.reader_groups().await?.into_iter();
+        groups.extend(listed.filter(|it| it.owner.as_deref() == Some(owner.as_str())).map(|it| it.name));
+    }
+    let mut deleted = 0;
+    for group in groups {
+        match client.delete_reader_group(&group).await? {
+            true => deleted += 1,
+            false => crate::report(&format!("there is no reader group {group}")),
+        }
+    }
+    Ok(writeln!(std::io::stdout(), "deleted {}", counted(deleted, "reader group", "reader groups"))?)
+}
+
 fn described(assignment: &quipu_sdk::LogAssignment) -> String {
     if assignment.returning {
         format!("{} (moves to another member)", assignment.log)
@@ -101,9 +136,10 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
         }
         return Ok(());
     }
-    let mut table = Table::new(["GROUP", "PATTERN", " MEMBERS", " LOGS", " GENERATION"]);
+    let mut table = Table::new(["GROUP", "PATTERN", " MEMBERS", " LOGS", " GENERATION", "OWNER"]);
     for group in &groups {
-        table.row([&group.name, &group.pattern, &group.members, &group.logs, &group.generation]);
+        let owner = group.owner.as_deref().unwrap_or("-");
+        table.row([&group.name, &group.pattern, &group.members, &group.logs, &group.generation, &owner]);
     }
     let mut output = output::for_people();
     table.write(&mut output, "")?;
@@ -149,6 +185,7 @@ struct JsonSummary<'a> {
     members: u64,
     logs: u64,
     generation: u64,
+    owner: Option<&'a str>,
 }
 
 impl<'a> From<&'a GroupDescription> for JsonGroup<'a> {
@@ -187,6 +224,7 @@ impl<'a> From<&'a GroupSummary> for JsonSummary<'a> {
             members: group.members,
             logs: group.logs,
             generation: group.generation.get(),
+            owner: group.owner.as_deref(),
         }
     }
 }

@@ -13,7 +13,7 @@ use quipu_sdk::{Access, Client, Quotas, TimeSpan, Timestamp, UserDescription, Us
 use serde::Serialize;
 
 use self::new_secret::NewSecret;
-use self::quota::{JsonQuotas, QuotaFlags};
+use self::quota::QuotaFlags;
 use crate::access::JsonPermission;
 use crate::failure::Failure;
 use crate::{hold, report};
@@ -40,7 +40,7 @@ pub(crate) enum UserCommand {
 ///
 /// The secret is the only text on standard output. It cannot be shown again: the cluster stores
 /// only hashes of it. The user has no permission until quipu access grant adds one. Quotas that are
-/// not given are unlimited. Fails if the user exists.
+/// not given have their defaults. Fails if the user exists.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -94,8 +94,8 @@ pub(crate) struct RotateArguments {
 
 /// Show or change a user's quotas.
 ///
-/// Quotas that are not given stay as they are; unlimited removes one. Without a quota flag, nothing
-/// is changed. Users may show their own quotas.
+/// Quotas that are not given stay as they are. A value is a number, such as 20 or 10MB, or unlimited,
+/// or default. Users with administer on * have no default limits. Users may show their own quotas.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -106,15 +106,16 @@ pub(crate) struct QuotaArguments {
     name: UserName,
     #[command(flatten)]
     quotas: QuotaFlags,
-    /// Print one line of JSON.
+    /// Print one line of JSON. Null stands for a quota's default.
     #[arg(long)]
     json: bool,
 }
 
 /// Delete a user with its secrets and permissions, and close its connections.
 ///
-/// Its logs remain. Its certificates would be valid again for a later user of the same name: end
-/// them with quipu certs revoke.
+/// Its join tokens, leaderships and reader groups end. Its logs remain, and so do the users and
+/// permissions that it has created. Its certificates would be valid again for a later user of the
+/// same name: end them with quipu certs revoke. The log _audit names their keys.
 #[derive(Debug, Args)]
 pub(crate) struct DeleteArguments {
     /// The user's name.
@@ -171,15 +172,9 @@ async fn quotas(arguments: &QuotaArguments, access: &Access) -> Result<(), Failu
         access.set_quotas(&user.name, user.quotas).await?;
     }
     if arguments.json {
-        return Ok(output::print_json(&JsonQuotas::from(user.quotas))?);
+        return Ok(output::print_json(&quota::json(user.quotas))?);
     }
-    let Quotas { append_bytes_per_second, read_bytes_per_second, connections, logs } = user.quotas;
-    let mut table = Table::new(["quota", " limit", "unit"]);
-    table.row([&"append-rate", &quota::text(append_bytes_per_second), &"bytes per second and node"]);
-    table.row([&"read-rate", &quota::text(read_bytes_per_second), &"bytes per second and node"]);
-    table.row([&"connections", &quota::text(connections), &"connections per node"]);
-    table.row([&"logs", &quota::text(logs), &format!("logs in the cluster; it has {}", grouped(user.logs))]);
-    Ok(table.write(&mut output::for_people(), "")?)
+    Ok(quota::table(&user).write(&mut output::for_people(), "")?)
 }
 
 async fn list(arguments: &ListArguments, access: &Access) -> Result<(), Failure> {
@@ -214,7 +209,7 @@ struct JsonUser<'a> {
     secret_set_at_ms: Option<i64>,
     old_secret_ends_at_ms: Option<i64>,
     permissions: Vec<JsonPermission<'a>>,
-    quotas: JsonQuotas,
+    quotas: serde_json::Map<String, serde_json::Value>,
     logs: u64,
 }
 
@@ -226,7 +221,7 @@ impl<'a> From<&'a UserDescription> for JsonUser<'a> {
             secret_set_at_ms: user.secret_set_at.map(Timestamp::get),
             old_secret_ends_at_ms: user.old_secret_ends_at.map(Timestamp::get),
             permissions: user.permissions.iter().map(Into::into).collect(),
-            quotas: user.quotas.into(),
+            quotas: quota::json(user.quotas),
             logs: user.logs,
         }
     }
@@ -247,7 +242,7 @@ mod tests {
             secret_set_at: Some(Timestamp::new(60_000)),
             old_secret_ends_at: None,
             permissions: vec![Permission::everything()],
-            quotas: Quotas { logs: Some(9), ..Quotas::default() },
+            quotas: Quotas { logs: Some(9), connections: Some(Quotas::UNLIMITED), ..Quotas::default() },
             logs: 1_200,
         };
         let expected = json!({
@@ -256,7 +251,11 @@ mod tests {
             "secret_set_at_ms": 60_000,
             "old_secret_ends_at_ms": null,
             "permissions": [{"action": "administer", "pattern": "*"}],
-            "quotas": {"append_bytes_per_second": null, "read_bytes_per_second": null, "connections": null, "logs": 9},
+            "quotas": {
+                "append_bytes_per_second": null, "read_bytes_per_second": null, "stored_bytes": null,
+                "audit_bytes_per_day": null, "connections": "unlimited", "logs": 9, "reader_groups": null,
+                "group_members": null, "group_logs": null, "writer_sessions": null,
+            },
             "logs": 1_200,
         });
         assert_eq!(serde_json::to_value(JsonUser::from(&user)).expect("JSON"), expected);

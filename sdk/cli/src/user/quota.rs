@@ -1,88 +1,112 @@
 //! Quotas as flags, as text and as JSON.
 
-use clap::Args;
-use quipu_output::grouped;
-use quipu_sdk::Quotas;
-use serde::Serialize;
+use std::collections::BTreeMap;
+
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+use quipu_output::{Table, grouped};
+use quipu_sdk::{Limit, Permission, Quota, Quotas, UserDescription};
+use serde_json::{Map, Value};
 
 const UNLIMITED: &str = "unlimited";
-const BYTE_UNITS: [(&str, u64); 6] =
-    [("kB", 1_000), ("MB", 1_000_000), ("GB", 1_000_000_000), ("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30)];
+const DEFAULT: &str = "default";
+const BYTE_UNITS: [(&str, u64); 9] = [
+    ("kB", 1_000),
+    ("KB", 1_000),
+    ("MB", 1_000_000),
+    ("GB", 1_000_000_000),
+    ("TB", 1_000_000_000_000),
+    ("KiB", 1 << 10),
+    ("MiB", 1 << 20),
+    ("GiB", 1 << 30),
+    ("TiB", 1 << 40),
+];
 
-/// Quotas that a command sets.
-#[derive(Debug, Default, PartialEq, Eq, Args)]
-pub(super) struct QuotaFlags {
-    /// Bytes per second that each node accepts from the user, such as 500000, 10MB or 8MiB. Faster
-    /// appends are delayed.
-    #[arg(long, value_name = "BYTES|unlimited", value_parser = parse_bytes)]
-    append_rate: Option<Limit>,
-    /// Bytes per second that each node sends to the user. Faster reads are delayed.
-    #[arg(long, value_name = "BYTES|unlimited", value_parser = parse_bytes)]
-    read_rate: Option<Limit>,
-    /// Open connections of the user to each node, from 1. Further ones are rejected.
-    #[arg(long, value_name = "N|unlimited", value_parser = parse_count)]
-    connections: Option<Limit>,
-    /// Existing logs that the user has created, in the whole cluster, from 1. Further ones are
-    /// rejected.
-    #[arg(long, value_name = "N|unlimited", value_parser = parse_count)]
-    logs: Option<Limit>,
-}
-
-/// Value of a quota; `None` for unlimited.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Limit(Option<u64>);
+/// Quotas that a command sets; `None` for the default.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct QuotaFlags(BTreeMap<Quota, Option<u64>>);
 
 impl QuotaFlags {
     /// Returns `quotas` with the values of the flags that are given.
-    pub(super) fn applied_to(&self, quotas: Quotas) -> Quotas {
-        let value = |flag: Option<Limit>, before: Option<u64>| flag.map_or(before, |limit| limit.0);
-        Quotas {
-            append_bytes_per_second: value(self.append_rate, quotas.append_bytes_per_second),
-            read_bytes_per_second: value(self.read_rate, quotas.read_bytes_per_second),
-            connections: value(self.connections, quotas.connections),
-            logs: value(self.logs, quotas.logs),
+    pub(super) fn applied_to(&self, mut quotas: Quotas) -> Quotas {
+        self.0.iter().for_each(|(quota, value)| quotas.set(*quota, *value));
+        quotas
+    }
+}
+
+impl Args for QuotaFlags {
+    fn augment_args(command: Command) -> Command {
+        command.args(Quota::ALL.iter().map(|quota| {
+            let help = format!("{}. Default: {}", quota.about(), text(quota.default_limit()));
+            let flag = Arg::new(quota.flag()).long(quota.flag()).help(help);
+            match quota.is_bytes() {
+                true => flag.value_name("BYTES").value_parser(parse_bytes),
+                false => flag.value_name("N").value_parser(parse_count),
+            }
+        }))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for QuotaFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        Ok(Self(Quota::ALL.iter().filter_map(|quota| Some((*quota, *matches.get_one(quota.flag())?))).collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|given| self.0.extend(given.0))
+    }
+}
+
+fn parse_bytes(text: &str) -> Result<Option<u64>, &'static str> {
+    parse(text, &BYTE_UNITS, "expected a number from 1, such as 500000, 10MB or 8GiB; or unlimited, or default")
+}
+
+fn parse_count(text: &str) -> Result<Option<u64>, &'static str> {
+    parse(text, &[], "expected a number from 1, or unlimited, or default")
+}
+
+fn parse(text: &str, units: &[(&str, u64)], expected: &'static str) -> Result<Option<u64>, &'static str> {
+    let with_unit = units.iter().find_map(|(unit, size)| Some((text.strip_suffix(*unit)?, *size)));
+    match with_unit.unwrap_or((text, 1)) {
+        (UNLIMITED, 1) => Ok(Some(Quotas::UNLIMITED)),
+        (DEFAULT, 1) => Ok(None),
+        (number, size) => {
+            let value = number.parse::<u64>().ok().and_then(|number| number.checked_mul(size));
+            value.filter(|value| *value >= 1).map(Some).ok_or(expected)
         }
     }
 }
 
-fn parse_bytes(text: &str) -> Result<Limit, &'static str> {
-    parse(text, &BYTE_UNITS)
-        .ok_or("expected a number from 1, which may end in kB, MB, GB, KiB, MiB or GiB; or unlimited")
-}
-
-fn parse_count(text: &str) -> Result<Limit, &'static str> {
-    parse(text, &[]).ok_or("expected a number from 1, or unlimited")
-}
-
-fn parse(text: &str, units: &[(&str, u64)]) -> Option<Limit> {
-    if text == UNLIMITED {
-        return Some(Limit(None));
+fn text(limit: Limit) -> String {
+    match limit {
+        Limit::Unlimited => UNLIMITED.to_owned(),
+        Limit::Of(amount) => grouped(amount),
+        Limit::Share(share) => share.to_owned(),
     }
-    let with_unit = units.iter().find_map(|(unit, size)| Some((text.strip_suffix(*unit)?, *size)));
-    let (number, size) = with_unit.unwrap_or((text, 1));
-    let value = number.parse::<u64>().ok()?.checked_mul(size)?;
-    (value >= 1).then_some(Limit(Some(value)))
 }
 
-/// Formats the value of a quota.
-pub(super) fn text(limit: Option<u64>) -> String {
-    limit.map_or_else(|| UNLIMITED.to_owned(), grouped)
-}
-
-/// Quotas in JSON. Null means unlimited.
-#[derive(Serialize)]
-pub(super) struct JsonQuotas {
-    append_bytes_per_second: Option<u64>,
-    read_bytes_per_second: Option<u64>,
-    connections: Option<u64>,
-    logs: Option<u64>,
-}
-
-impl From<Quotas> for JsonQuotas {
-    fn from(quotas: Quotas) -> Self {
-        let Quotas { append_bytes_per_second, read_bytes_per_second, connections, logs } = quotas;
-        Self { append_bytes_per_second, read_bytes_per_second, connections, logs }
+/// The limits of `user`, for people.
+pub(super) fn table(user: &UserDescription) -> Table<4> {
+    let mut table = Table::new(["quota", " limit", "set", "counts"]);
+    for &quota in Quota::ALL {
+        let limit = user.quotas.limit(quota, user.permissions.contains(&Permission::everything()));
+        let used = if quota == Quota::Logs { format!(": it has {}", grouped(user.logs)) } else { String::new() };
+        let origin = if user.quotas.get(quota).is_some() { "yes" } else { DEFAULT };
+        table.row([&quota.flag(), &text(limit), &origin, &format!("{}{used}", quota.about())]);
     }
+    table
+}
+
+/// Each quota as a number, as "unlimited", or as null for its default.
+pub(super) fn json(quotas: Quotas) -> Map<String, Value> {
+    let value = |quota| match quotas.get(quota) {
+        Some(Quotas::UNLIMITED) => UNLIMITED.into(),
+        value => Value::from(value),
+    };
+    Quota::ALL.iter().map(|quota| (quota.name().to_owned(), value(*quota))).collect()
 }
 
 #[cfg(test)]
@@ -90,27 +114,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quota_is_a_positive_number_or_unlimited() {
-        for (text, value) in [("1", Some(1)), ("10MB", Some(10_000_000)), ("8MiB", Some(8 << 20)), ("unlimited", None)]
-        {
-            assert_eq!(parse_bytes(text), Ok(Limit(value)));
+    fn quota_is_a_positive_number_unlimited_or_its_default() {
+        for (text, value) in [("1", 1), ("10MB", 10_000_000), ("8MiB", 8 << 20), ("unlimited", Quotas::UNLIMITED)] {
+            assert_eq!(parse_bytes(text), Ok(Some(value)));
         }
-        for text in ["", "0", "0MB", "-1", "1.5MB", "MB", "1TB", "none", "18446744073709551615kB"] {
+        for text in ["", "0", "0MB", "-1", "1.5MB", "MB", "1PB", "none", "defaultMB", "18446744073709551615kB"] {
             parse_bytes(text).expect_err(text);
         }
-        assert_eq!(parse_count("7"), Ok(Limit(Some(7))));
+        assert_eq!((parse_count("7"), parse_count("default")), (Ok(Some(7)), Ok(None)));
         parse_count("7kB").expect_err("a count has no unit");
     }
 
     #[test]
     fn quotas_without_a_flag_stay() {
-        let before = Quotas {
-            append_bytes_per_second: Some(1),
-            read_bytes_per_second: Some(2),
-            connections: Some(3),
-            logs: None,
-        };
-        let flags = QuotaFlags { read_rate: Some(Limit(None)), logs: Some(Limit(Some(9))), ..QuotaFlags::default() };
+        let before = Quotas { read_bytes_per_second: Some(2), connections: Some(3), ..Quotas::default() };
+        let flags = QuotaFlags([(Quota::ReadRate, None), (Quota::Logs, Some(9))].into());
         assert_eq!(flags.applied_to(before), Quotas { read_bytes_per_second: None, logs: Some(9), ..before });
     }
 }

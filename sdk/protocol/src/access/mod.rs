@@ -1,9 +1,11 @@
 //! Terms of access control: permissions, quotas, secrets, and the identities in certificates.
 
 mod permission;
+mod quota;
 mod secret;
 
 pub use permission::{Action, Permission};
+pub use quota::{Limit, Quota};
 pub use secret::{Secret, basic_header, parse_basic_header};
 
 pub use crate::certificate::{Certificate, KeyId, Subject};
@@ -11,14 +13,11 @@ pub use crate::digest::sha256;
 pub use crate::names::ParseError;
 pub use crate::v1::{Quotas, ScramCredentials};
 
-impl Quotas {
-    /// Checks that every quota is at least 1.
-    pub fn check(&self) -> Result<(), crate::ApiError> {
-        let Self { append_bytes_per_second, read_bytes_per_second, connections, logs } = *self;
-        if [append_bytes_per_second, read_bytes_per_second, connections, logs].contains(&Some(0)) {
-            let reason = "a quota is at least 1: revoke a permission to allow nothing";
-            return Err(crate::ApiError::invalid_argument("quotas", reason));
-        }
-        Ok(())
-    }
+/// Returns the id of the join token whose secret has this `hash`. It reveals nothing of the secret.
+pub fn join_token_id(hash: &[u8]) -> String {
+    hash.iter()
+        .take(8)
+        .flat_map(|byte| [byte >> 4, byte & 15])
+        .filter_map(|it| char::from_digit(it.into(), 16))
+        .collect()
 }

@@ -9,10 +9,12 @@ use crate::{LogName, LogPattern, v1};
 /// Something that a user may do to a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Action {
-    /// Append records, acquire the writer epoch, upload checkpoints, and use cursors.
+    /// Append records, acquire the writer epoch, and use cursors.
     Append,
     /// Read records and checkpoints, join reader groups, and use cursors.
     Read,
+    /// Upload checkpoints. They replace older ones, and may trim the log.
+    Checkpoint,
     /// Create the log.
     Create,
     /// Change the log's configuration.
@@ -27,14 +29,23 @@ pub enum Action {
 
 impl Action {
     /// All actions.
-    pub const ALL: [Self; 7] =
-        [Self::Append, Self::Read, Self::Create, Self::Alter, Self::Delete, Self::Monitor, Self::Administer];
+    pub const ALL: [Self; 8] = [
+        Self::Append,
+        Self::Read,
+        Self::Checkpoint,
+        Self::Create,
+        Self::Alter,
+        Self::Delete,
+        Self::Monitor,
+        Self::Administer,
+    ];
 
     /// Name on the wire and in commands.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Append => "append",
             Self::Read => "read",
+            Self::Checkpoint => "checkpoint",
             Self::Create => "create",
             Self::Alter => "alter",
             Self::Delete => "delete",
@@ -82,11 +93,11 @@ impl Permission {
 
     /// Returns true if it allows `action` on `log`.
     ///
-    /// No permission allows creating, appending to or deleting from the [audit log](LogName::audit).
+    /// No permission allows creating, writing to or deleting from the [audit log](LogName::audit).
     /// The other actions on it need [`everything`](Self::everything), or a permission with its name.
     pub fn allows(&self, action: Action, log: &LogName) -> bool {
         if log.is_audit() {
-            if matches!(action, Action::Append | Action::Create | Action::Delete) {
+            if matches!(action, Action::Append | Action::Checkpoint | Action::Create | Action::Delete) {
                 return false;
             }
             if *self == Self::everything() {

@@ -27,7 +27,7 @@ pub use point::{POINT_TARGET, trace};
 pub use random::Random;
 pub use spans::{Span, Spans};
 pub use tasks::{Spawn, Task};
-pub use tls::{Handshake, OwnCertificate, PeerIdentity, Tls};
+pub use tls::{Handshake, HttpVersion, OwnCertificate, PeerIdentity, Tls};
 
 /// A boxed future that may move between threads.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

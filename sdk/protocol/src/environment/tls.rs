@@ -18,7 +18,12 @@ pub trait Tls: Send + Sync + 'static {
 
     /// Makes the server's handshake on a connection from `from`. If the client does not speak TLS,
     /// returns the connection with all its bytes, and [`PeerIdentity::Plaintext`].
-    fn accept(&self, connection: Box<dyn Connection>, from: SocketAddr) -> BoxFuture<'_, io::Result<Handshake>>;
+    fn accept(
+        &self,
+        connection: Box<dyn Connection>,
+        from: SocketAddr,
+        protocol: HttpVersion,
+    ) -> BoxFuture<'_, io::Result<Handshake>>;
 
     /// Reads the certificates again, for later handshakes.
     ///
@@ -42,6 +47,15 @@ pub trait Tls: Send + Sync + 'static {
     /// [`io::ErrorKind::InvalidInput`] for an invalid key or host. Any other kind if this process
     /// cannot use the CA's key.
     fn sign(&self, node: NodeId, hosts: &[String], public_key: &[u8]) -> io::Result<String>;
+}
+
+/// The protocol that a port speaks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HttpVersion {
+    /// HTTP/1.1, which clients use if the handshake selects nothing.
+    Http1,
+    /// HTTP/2, which the handshake selects (ALPN).
+    Http2,
 }
 
 /// A connection after its handshake.

@@ -437,6 +437,9 @@ pub struct AcquireWriter {
     /// Since rules 6: session of the new lease. Unset: the log's lease stays.
     #[prost(message, optional, tag = "4")]
     pub session: ::core::option::Option<WriterSessionId>,
+    /// User that acquires; empty without a login.
+    #[prost(string, tag = "5")]
+    pub user: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WriterSessionId {
@@ -444,6 +447,8 @@ pub struct WriterSessionId {
     pub shard: u32,
     #[prost(uint64, tag = "2")]
     pub number: u64,
+    #[prost(fixed64, tag = "3")]
+    pub fence_key: u64,
 }
 /// Ends the log's lease, if this request has acquired it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -861,6 +866,8 @@ pub struct WriterLease {
     pub session: ::core::option::Option<WriterSessionId>,
     #[prost(bytes = "bytes", tag = "3")]
     pub request_id: ::prost::bytes::Bytes,
+    #[prost(string, tag = "4")]
+    pub user: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Acquisition {
@@ -982,7 +989,7 @@ pub struct CoordinatorCommand {
     /// Since rules 1. See LogCommand.
     #[prost(uint64, tag = "100")]
     pub steady_ms: u64,
-    #[prost(oneof = "coordinator_command::Command", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "coordinator_command::Command", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub command: ::core::option::Option<coordinator_command::Command>,
 }
 /// Nested message and enum types in `CoordinatorCommand`.
@@ -1005,6 +1012,8 @@ pub mod coordinator_command {
         EndSessions(super::EndWriterSessions),
         #[prost(message, tag = "9")]
         ReportFence(super::ReportFence),
+        #[prost(message, tag = "10")]
+        DeleteGroups(super::DeleteGroups),
     }
 }
 /// Adds a member to a reader group. Creates the group if it does not exist.
@@ -1030,6 +1039,35 @@ pub struct JoinReaders {
     /// True if it may join a group that has no logs.
     #[prost(bool, tag = "7")]
     pub may_wait: bool,
+    /// Unset without a login.
+    #[prost(message, optional, tag = "8")]
+    pub owner: ::core::option::Option<Owner>,
+}
+/// A user, and its quotas at a coordinator when it made a request. 0: unlimited.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Owner {
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub reader_groups: u64,
+    #[prost(uint64, tag = "3")]
+    pub group_members: u64,
+    #[prost(uint64, tag = "4")]
+    pub group_logs: u64,
+    #[prost(uint64, tag = "5")]
+    pub writer_sessions: u64,
+}
+/// Deletes reader groups with their members.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteGroups {
+    #[prost(string, repeated, tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If set, only groups with this pattern are deleted.
+    #[prost(string, optional, tag = "2")]
+    pub pattern: ::core::option::Option<::prost::alloc::string::String>,
+    /// If true, only groups without members are deleted.
+    #[prost(bool, tag = "3")]
+    pub if_empty: bool,
 }
 /// Logs that match a pattern in a version of the catalog.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1089,14 +1127,17 @@ pub struct MatchLogs {
     #[prost(string, tag = "3")]
     pub pattern: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpenWriterSession {
     /// Time without heartbeats after which it expires, ms.
     #[prost(uint64, tag = "1")]
     pub timeout_ms: u64,
-    /// Hash of the name of the user that opens it; 0 without a login.
-    #[prost(uint64, tag = "2")]
-    pub owner: u64,
+    /// Unset without a login.
+    #[prost(message, optional, tag = "2")]
+    pub owner: ::core::option::Option<Owner>,
+    /// See quipu.v1.WriterSessionId.
+    #[prost(fixed64, tag = "3")]
+    pub fence_key: u64,
 }
 /// Ends sessions that were closed, or have expired.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1114,7 +1155,7 @@ pub struct ReportFence {
     #[prost(uint64, tag = "1")]
     pub number: u64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WriterSession {
     #[prost(uint64, tag = "1")]
     pub number: u64,
@@ -1122,8 +1163,11 @@ pub struct WriterSession {
     pub timeout_ms: u64,
     #[prost(uint64, tag = "3")]
     pub fences: u64,
-    #[prost(uint64, tag = "4")]
-    pub owner: u64,
+    /// Empty without a login.
+    #[prost(string, tag = "4")]
+    pub owner: ::prost::alloc::string::String,
+    #[prost(fixed64, tag = "5")]
+    pub fence_key: u64,
 }
 /// State of a coordinator, as in its snapshots.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1168,6 +1212,9 @@ pub struct ReaderGroup {
     /// Time since which it has had no members, in the coordinator's time, ms.
     #[prost(int64, tag = "8")]
     pub empty_since: i64,
+    /// The last user that has joined while it had no members.
+    #[prost(message, optional, tag = "9")]
+    pub owner: ::core::option::Option<Owner>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReaderMember {
@@ -1182,6 +1229,9 @@ pub struct ReaderMember {
     pub joined: u64,
     #[prost(bytes = "bytes", tag = "5")]
     pub request_id: ::prost::bytes::Bytes,
+    /// Empty without a login.
+    #[prost(string, tag = "6")]
+    pub user: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogAssignment {
@@ -1205,7 +1255,12 @@ pub struct ChangeAccess {
     /// The user that is changed; empty for keys and tokens.
     #[prost(string, tag = "2")]
     pub user: ::prost::alloc::string::String,
-    #[prost(oneof = "change_access::Change", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    /// The user that makes the change, and the key of its certificate if it has logged in with one.
+    #[prost(string, tag = "20")]
+    pub actor: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "21")]
+    pub actor_key_id: ::prost::bytes::Bytes,
+    #[prost(oneof = "change_access::Change", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub change: ::core::option::Option<change_access::Change>,
 }
 /// Nested message and enum types in `ChangeAccess`.
@@ -1271,6 +1326,9 @@ pub mod change_access {
         CreateToken(CreateToken),
         #[prost(message, tag = "11")]
         RedeemToken(RedeemToken),
+        /// Id of a join token.
+        #[prost(string, tag = "12")]
+        RevokeToken(::prost::alloc::string::String),
     }
 }
 /// The catalog's state about access. Times are ms since 1970.
@@ -1308,6 +1366,16 @@ pub mod access_rules {
         pub permissions: ::prost::alloc::vec::Vec<super::super::super::v1::Permission>,
         #[prost(message, optional, tag = "8")]
         pub quotas: ::core::option::Option<super::super::super::v1::Quotas>,
+        #[prost(message, repeated, tag = "9")]
+        pub delegated: ::prost::alloc::vec::Vec<Delegated>,
+    }
+    /// A permission that a user without `administer` on `*` has granted.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Delegated {
+        #[prost(message, optional, tag = "1")]
+        pub permission: ::core::option::Option<super::super::super::v1::Permission>,
+        #[prost(string, tag = "2")]
+        pub by: ::prost::alloc::string::String,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct RevokedKey {
@@ -1329,6 +1397,10 @@ pub mod access_rules {
         /// Key for which it was redeemed; empty before.
         #[prost(bytes = "bytes", tag = "5")]
         pub key_id: ::prost::bytes::Bytes,
+        #[prost(string, tag = "6")]
+        pub creator: ::prost::alloc::string::String,
+        #[prost(bytes = "bytes", tag = "7")]
+        pub creator_key_id: ::prost::bytes::Bytes,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Applied {

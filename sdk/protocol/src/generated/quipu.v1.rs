@@ -671,28 +671,46 @@ pub struct UserExists {
 /// Allows an action on the logs of a pattern.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Permission {
-    /// append, read, create, alter, delete, monitor or administer.
+    /// append, read, checkpoint, create, alter, delete, monitor or administer.
     #[prost(string, tag = "1")]
     pub action: ::prost::alloc::string::String,
     /// A log's name, in which `*` stands for any characters and `?` for one.
     #[prost(string, tag = "2")]
     pub pattern: ::prost::alloc::string::String,
 }
-/// Limits of a user. Unset: unlimited. Otherwise at least 1.
+/// Limits of a user, each at least 1. The largest number means unlimited. One that is unset has
+/// its default, which is unlimited for a user with `administer` on `*`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Quotas {
-    /// Bytes of batches and of checkpoints that each node accepts per second.
+    /// Bytes that each node accepts per second, in calls that store something. Default: unlimited.
     #[prost(uint64, optional, tag = "1")]
     pub append_bytes_per_second: ::core::option::Option<u64>,
-    /// Bytes of batches and of checkpoints that each node sends per second.
+    /// Bytes that each node sends per second. Default: unlimited.
     #[prost(uint64, optional, tag = "2")]
     pub read_bytes_per_second: ::core::option::Option<u64>,
-    /// Open connections to each node.
+    /// Open connections to each node. Default: a quarter of those for all users.
     #[prost(uint64, optional, tag = "3")]
     pub connections: ::core::option::Option<u64>,
-    /// Logs that the user has created, in the whole cluster.
+    /// Logs that the user has created, in the whole cluster. Default: 1,000.
     #[prost(uint64, optional, tag = "4")]
     pub logs: ::core::option::Option<u64>,
+    /// Bytes of records and checkpoints on each node, in all logs that the user may write to.
+    /// Default: three quarters of the space that other data leaves.
+    #[prost(uint64, optional, tag = "5")]
+    pub stored_bytes: ::core::option::Option<u64>,
+    /// Bytes of audit records of its administrative calls, per day and node. Default: 32 MiB.
+    #[prost(uint64, optional, tag = "6")]
+    pub audit_bytes_per_day: ::core::option::Option<u64>,
+    /// At each coordinator: reader groups (default: 1,000), members (2,000), logs that its
+    /// groups share (25,000), and writer sessions (2,000).
+    #[prost(uint64, optional, tag = "7")]
+    pub reader_groups: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "8")]
+    pub group_members: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "9")]
+    pub group_logs: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "10")]
+    pub writer_sessions: ::core::option::Option<u64>,
 }
 /// Verifies a secret without containing it (RFC 5802, section 3).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -863,6 +881,39 @@ pub struct CreateJoinTokenRequest {
     #[prost(uint64, tag = "5")]
     pub valid_ms: u64,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListJoinTokensRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListJoinTokensResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub tokens: ::prost::alloc::vec::Vec<JoinToken>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JoinToken {
+    /// The first 8 bytes of its hash, in hexadecimal digits.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
+    #[prost(string, repeated, tag = "3")]
+    pub hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "4")]
+    pub creator: ::prost::alloc::string::String,
+    /// ms since 1970.
+    #[prost(int64, tag = "5")]
+    pub ends_at: i64,
+    /// Key for which it was redeemed; empty before.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub key_id: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevokeJoinTokenRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub request_id: ::prost::bytes::Bytes,
+    /// See JoinToken.
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RedeemJoinTokenRequest {
@@ -998,7 +1049,8 @@ pub mod access_client {
                 .insert(GrpcMethod::new("quipu.v1.Access", "CreateUser"));
             self.inner.unary(req, path, codec).await
         }
-        /// Deletes a user with its permissions, and closes its connections. Its logs remain.
+        /// Deletes a user with its permissions, join tokens and reader groups, and closes its
+        /// connections. Its logs remain.
         pub async fn delete_user(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteUserRequest>,
@@ -1196,7 +1248,8 @@ pub mod access_client {
                 .insert(GrpcMethod::new("quipu.v1.Access", "ListRevokedKeys"));
             self.inner.unary(req, path, codec).await
         }
-        /// Stores a token for which a node gets one certificate.
+        /// Stores a token for which a node gets one certificate. It ends when its creator loses
+        /// `administer` on `*`, or the key or secret that it has logged in with.
         pub async fn create_join_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateJoinTokenRequest>,
@@ -1216,6 +1269,53 @@ pub mod access_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quipu.v1.Access", "CreateJoinToken"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the tokens that have not ended.
+        pub async fn list_join_tokens(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListJoinTokensRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListJoinTokensResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Access/ListJoinTokens",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Access", "ListJoinTokens"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Ends a token. A certificate that it has yielded stays valid.
+        pub async fn revoke_join_token(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RevokeJoinTokenRequest>,
+        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Access/RevokeJoinToken",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Access", "RevokeJoinToken"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the certificate for a token. Needs no login. May be repeated with the same key.
@@ -1264,7 +1364,8 @@ pub mod access_server {
             &self,
             request: tonic::Request<super::CreateUserRequest>,
         ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
-        /// Deletes a user with its permissions, and closes its connections. Its logs remain.
+        /// Deletes a user with its permissions, join tokens and reader groups, and closes its
+        /// connections. Its logs remain.
         async fn delete_user(
             &self,
             request: tonic::Request<super::DeleteUserRequest>,
@@ -1318,10 +1419,24 @@ pub mod access_server {
             tonic::Response<super::ListRevokedKeysResponse>,
             tonic::Status,
         >;
-        /// Stores a token for which a node gets one certificate.
+        /// Stores a token for which a node gets one certificate. It ends when its creator loses
+        /// `administer` on `*`, or the key or secret that it has logged in with.
         async fn create_join_token(
             &self,
             request: tonic::Request<super::CreateJoinTokenRequest>,
+        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        /// Lists the tokens that have not ended.
+        async fn list_join_tokens(
+            &self,
+            request: tonic::Request<super::ListJoinTokensRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListJoinTokensResponse>,
+            tonic::Status,
+        >;
+        /// Ends a token. A certificate that it has yielded stays valid.
+        async fn revoke_join_token(
+            &self,
+            request: tonic::Request<super::RevokeJoinTokenRequest>,
         ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
         /// Returns the certificate for a token. Needs no login. May be repeated with the same key.
         /// Only nodes that have the CA's key can answer.
@@ -1886,6 +2001,96 @@ pub mod access_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CreateJoinTokenSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Access/ListJoinTokens" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListJoinTokensSvc<T: Access>(pub Arc<T>);
+                    impl<
+                        T: Access,
+                    > tonic::server::UnaryService<super::ListJoinTokensRequest>
+                    for ListJoinTokensSvc<T> {
+                        type Response = super::ListJoinTokensResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListJoinTokensRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Access>::list_join_tokens(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListJoinTokensSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Access/RevokeJoinToken" => {
+                    #[allow(non_camel_case_types)]
+                    struct RevokeJoinTokenSvc<T: Access>(pub Arc<T>);
+                    impl<
+                        T: Access,
+                    > tonic::server::UnaryService<super::RevokeJoinTokenRequest>
+                    for RevokeJoinTokenSvc<T> {
+                        type Response = super::AccessChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RevokeJoinTokenRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Access>::revoke_join_token(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RevokeJoinTokenSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -4418,6 +4623,10 @@ pub struct WriterSessionId {
     /// Number within the coordinator, from 1.
     #[prost(uint64, tag = "2")]
     pub number: u64,
+    /// Random number that ReportFence requires. Only the session's client and those that have
+    /// fenced it get it: it is 0 in the description of a writer.
+    #[prost(fixed64, tag = "3")]
+    pub fence_key: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpenWriterSessionRequest {
@@ -4455,6 +4664,9 @@ pub struct WriterSessionState {
     /// leader of any log until DescribeWriter has confirmed its epoch there.
     #[prost(uint64, tag = "2")]
     pub fences: u64,
+    /// Its timeout, ms.
+    #[prost(uint64, tag = "3")]
+    pub timeout_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportFenceRequest {
@@ -5134,6 +5346,10 @@ pub struct WriterLease {
     pub epoch: u64,
     #[prost(message, optional, tag = "2")]
     pub session: ::core::option::Option<WriterSessionId>,
+    /// True if the user that has acquired it may no longer append. A candidate then need not wait
+    /// for its end: it fences the holder, reports that, and waits for one timeout of the session.
+    #[prost(bool, tag = "3")]
+    pub is_revoked: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleaseWriterRequest {
@@ -8342,6 +8558,17 @@ pub struct ReaderMemberDescription {
     pub assignments: ::prost::alloc::vec::Vec<LogAssignment>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteReaderGroupRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteReaderGroupResponse {
+    /// False if there was no such group.
+    #[prost(bool, tag = "1")]
+    pub deleted: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListReaderGroupsRequest {
     /// Number of the coordinator, from 0.
     #[prost(uint32, tag = "1")]
@@ -8376,6 +8603,9 @@ pub struct ReaderGroupSummary {
     pub members: u64,
     #[prost(uint64, tag = "5")]
     pub logs: u64,
+    /// User against whose quotas it counts; empty if there is none.
+    #[prost(string, tag = "6")]
+    pub owner: ::prost::alloc::string::String,
 }
 /// Generated client implementations.
 pub mod reader_groups_client {
@@ -8603,6 +8833,32 @@ pub mod reader_groups_client {
                 .insert(GrpcMethod::new("quipu.v1.ReaderGroups", "List"));
             self.inner.unary(req, path, codec).await
         }
+        /// Deletes a group with its members. Its positions are cursors in the logs, and remain.
+        /// May be repeated.
+        pub async fn delete(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteReaderGroupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteReaderGroupResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.ReaderGroups/Delete",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.ReaderGroups", "Delete"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -8659,6 +8915,15 @@ pub mod reader_groups_server {
             request: tonic::Request<super::ListReaderGroupsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListReaderGroupsResponse>,
+            tonic::Status,
+        >;
+        /// Deletes a group with its members. Its positions are cursors in the logs, and remain.
+        /// May be repeated.
+        async fn delete(
+            &self,
+            request: tonic::Request<super::DeleteReaderGroupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteReaderGroupResponse>,
             tonic::Status,
         >;
     }
@@ -8955,6 +9220,51 @@ pub mod reader_groups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.ReaderGroups/Delete" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteSvc<T: ReaderGroups>(pub Arc<T>);
+                    impl<
+                        T: ReaderGroups,
+                    > tonic::server::UnaryService<super::DeleteReaderGroupRequest>
+                    for DeleteSvc<T> {
+                        type Response = super::DeleteReaderGroupResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteReaderGroupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ReaderGroups>::delete(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -125,6 +125,10 @@ impl Authority {
         validity: Validity,
     ) -> Result<String, TlsError> {
         let key = SubjectPublicKeyInfo::from_der(public_key).map_err(|error| TlsError::invalid("public key", error))?;
+        // Otherwise the certificate's key would have another id than the one that was asked for.
+        if key.subject_public_key_info() != public_key {
+            return Err(TlsError::invalid("public key", "expected a SubjectPublicKeyInfo in DER, and nothing else"));
+        }
         let validity = Validity { until: validity.until.min(self.certificate.expires_at), ..validity };
         let mut parameters = validity.parameters(subject.to_string())?;
         parameters.is_ca = IsCa::ExplicitNoCa;

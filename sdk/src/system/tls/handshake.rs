@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use quipu_protocol::NodeId;
 use quipu_protocol::access::{Certificate, Subject};
-use quipu_protocol::environment::{BoxFuture, Clock, Connection, Handshake, OwnCertificate, PeerIdentity, Tls};
+use quipu_protocol::environment::{
+    BoxFuture, Clock, Connection, Handshake, HttpVersion, OwnCertificate, PeerIdentity, Tls,
+};
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -49,8 +50,8 @@ struct State {
 struct Loaded {
     pem: Pem,
     client: Arc<ClientConfig>,
-    /// `None` without an own certificate.
-    server: Option<Arc<ServerConfig>>,
+    /// For each [`HttpVersion`]; `None` without an own certificate.
+    server: Option<[Arc<ServerConfig>; 2]>,
     verifier: Arc<dyn ClientCertVerifier>,
     own: Option<OwnCertificate>,
 }
@@ -126,15 +127,20 @@ impl Tls for SystemTls {
         })
     }
 
-    fn accept(&self, mut connection: Box<dyn Connection>, _: SocketAddr) -> BoxFuture<'_, io::Result<Handshake>> {
+    fn accept(
+        &self,
+        mut connection: Box<dyn Connection>,
+        _: SocketAddr,
+        protocol: HttpVersion,
+    ) -> BoxFuture<'_, io::Result<Handshake>> {
         Box::pin(async move {
             let first = connection.read_u8().await?;
             let connection = Peeked { first: Some(first), connection };
             if first != HANDSHAKE_RECORD {
                 return Ok(Handshake { connection: Box::new(connection), peer: PeerIdentity::Plaintext });
             }
-            let config =
-                self.loaded().server.clone().ok_or_else(|| io::Error::other("this process has no certificate"))?;
+            let config = self.loaded().server.as_ref().map(|configs| Arc::clone(&configs[protocol as usize]));
+            let config = config.ok_or_else(|| io::Error::other("this process has no certificate"))?;
             let mut stream = TlsAcceptor::from(config).accept(connection).await.map_err(explained)?;
             stream.get_mut().1.set_buffer_limit(Some(SEND_BUFFER_BYTES));
             Ok(Handshake { peer: identity(stream.get_ref().1.peer_certificates())?, connection: Box::new(stream) })
@@ -202,15 +208,18 @@ impl Loaded {
 
         let chain = material::certificates(CERTIFICATE_FILE, chain)?;
         let certificate = material::certificate(&chain)?;
-        let refused = |error: rustls::Error| TlsError::invalid(CERTIFICATE_FILE, explanation(&error));
+        material::check_algorithms(&chain)?;
+        let refused = |error: rustls::Error| {
+            let diagnosis = matches!(error, rustls::Error::InvalidCertificate(_));
+            let diagnosis = diagnosis.then(|| material::check_issuer(&chain, &authorities).err()).flatten();
+            diagnosis.unwrap_or_else(|| TlsError::invalid(CERTIFICATE_FILE, explanation(&error)))
+        };
         verifier.verify_client_cert(&chain[0], &chain[1..], now(&**clock)).map_err(refused)?;
         if let Subject::Node(_) = certificate.subject {
             of_servers.verify_server_cert(&chain[0], &chain[1..], &node_name(), &[], now(&**clock)).map_err(refused)?;
         }
         let own = OwnCertificate { certificate, authority_expires_at: end_of_authorities(&chain, &authorities)? };
-        let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
-            .map_err(|_| TlsError::invalid(KEY_FILE, "expected a key in PEM"))?;
-        let key = CertifiedKey::from_der(chain, key, &provider);
+        let key = CertifiedKey::from_der(chain.clone(), material::private_key(key)?, &provider);
         let key = key.map_err(|error| {
             TlsError::invalid(KEY_FILE, format!("it is not the key of {CERTIFICATE_FILE}: {error}"))
         })?;
@@ -221,12 +230,14 @@ impl Loaded {
             .map_err(refused)?;
         let mut server =
             server.with_client_cert_verifier(Arc::clone(&verifier)).with_cert_resolver(Arc::clone(&key) as _);
-        server.alpn_protocols = vec![b"http/1.1".to_vec(), b"h2".to_vec()];
         // A resumed session would skip the check of the certificate.
         server.send_tls13_tickets = 0;
         server.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
         let client = for_http2(client.with_client_cert_resolver(key));
-        Ok(Self { pem, client, server: Some(Arc::new(server)), verifier, own: Some(own) })
+        let mut of_http2 = server.clone();
+        of_http2.alpn_protocols = vec![b"h2".to_vec()];
+        let server = [server, of_http2].map(Arc::new);
+        Ok(Self { pem, client, server: Some(server), verifier, own: Some(own) })
     }
 }
 
@@ -286,7 +297,13 @@ fn explanation(error: &rustls::Error) -> String {
     use rustls::CertificateError as Defect;
     let rustls::Error::InvalidCertificate(defect) = error else { return error.to_string() };
     match defect {
-        Defect::UnknownIssuer | Defect::BadSignature => format!("no CA in {AUTHORITIES_FILE} has signed it"),
+        Defect::UnknownIssuer | Defect::BadSignature => format!(
+            "no CA in {AUTHORITIES_FILE} has signed it; the certificates of intermediate CAs must follow it in {CERTIFICATE_FILE}"
+        ),
+        Defect::UnsupportedSignatureAlgorithmContext { .. }
+        | Defect::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            format!("its signature is not supported: expected {}, by a key of {}", material::HASHES, material::KEYS)
+        }
         Defect::Expired | Defect::ExpiredContext { .. } => {
             "it has expired: issue a new one with `quipu certs`".to_owned()
         }

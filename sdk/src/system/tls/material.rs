@@ -8,14 +8,21 @@ use std::{fmt, iter};
 use bytes::Bytes;
 use quipu_protocol::Timestamp;
 use quipu_protocol::access::{Certificate, KeyId, Subject};
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::extensions::GeneralName;
+use x509_parser::oid_registry as oid;
+use x509_parser::public_key::PublicKey;
+use x509_parser::x509::SubjectPublicKeyInfo;
 
 use super::{AUTHORITIES_FILE, CERTIFICATE_FILE, KEY_FILE, TlsError};
 
 /// Maximum size of a file with certificates or a key, in bytes.
 const MAX_FILE_BYTES: u64 = 1 << 20;
+
+/// The keys that are supported, and the hashes in signatures.
+pub(super) const KEYS: &str = "P-256, P-384, Ed25519, or RSA with 2048 to 4096 bits";
+pub(super) const HASHES: &str = "SHA-256, SHA-384 or SHA-512";
 
 /// The contents of a directory of certificates, in PEM.
 #[derive(Clone, PartialEq, Eq)]
@@ -89,6 +96,68 @@ pub(super) fn certificates(what: &'static str, pem: &str) -> Result<Vec<Certific
     // An error of the decoder may quote a line, which may be part of a key.
     let found = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>().ok();
     found.filter(|found| !found.is_empty()).ok_or_else(|| TlsError::invalid(what, "expected certificates in PEM"))
+}
+
+/// Decodes the key in `pem`.
+pub(super) fn private_key(pem: &str) -> Result<PrivateKeyDer<'static>, TlsError> {
+    // The label of PKCS #8, or the header of the older formats.
+    if pem.contains("BEGIN ENCRYPTED") || pem.contains(",ENCRYPTED") {
+        return Err(TlsError::invalid(KEY_FILE, "it is encrypted: store it without a passphrase (`openssl pkey`)"));
+    }
+    PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| TlsError::invalid(KEY_FILE, "expected a key in PEM"))
+}
+
+/// Checks the keys and signatures of an own chain. The errors of rustls would blame something else.
+pub(super) fn check_algorithms(chain: &[CertificateDer<'_>]) -> Result<(), TlsError> {
+    let weak = [
+        (oid::OID_PKCS1_SHA1WITHRSA, "SHA-1"),
+        (x509_parser::der_parser::oid!(1.2.840.10045.4.1), "SHA-1"),
+        (oid::OID_PKCS1_MD5WITHRSAENC, "MD5"),
+    ];
+    for (_, it) in chain.iter().filter_map(|der| x509_parser::parse_x509_certificate(der).ok()) {
+        check_key(CERTIFICATE_FILE, &it.subject().to_string(), it.public_key(), it.is_ca())?;
+        // Nobody verifies the signature of a root.
+        let hash = weak.iter().find(|(id, _)| *id == it.signature_algorithm.algorithm && it.issuer() != it.subject());
+        if let Some((_, hash)) = hash {
+            let reason = format!("{} is signed with {hash}: issue it again with {HASHES}", it.subject());
+            return Err(TlsError::invalid(CERTIFICATE_FILE, reason));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the issuer of the last certificate of `chain` is `trusted`, and has a supported key.
+pub(super) fn check_issuer(chain: &[CertificateDer<'_>], trusted: &[CertificateDer<'_>]) -> Result<(), TlsError> {
+    let Some(Ok((_, last))) = chain.last().map(|der| x509_parser::parse_x509_certificate(der)) else { return Ok(()) };
+    let mut roots = trusted.iter().filter_map(|der| x509_parser::parse_x509_certificate(der).ok());
+    let issuer = last.issuer().to_string();
+    let Some((_, root)) = roots.find(|(_, root)| root.subject() == last.issuer()) else {
+        let reason = format!(
+            "no CA in {AUTHORITIES_FILE} has signed it: its issuer is {issuer}. If that is an intermediate CA, add its \
+             certificate to the end of {CERTIFICATE_FILE}"
+        );
+        return Err(TlsError::invalid(CERTIFICATE_FILE, reason));
+    };
+    check_key(AUTHORITIES_FILE, &issuer, root.public_key(), true)
+}
+
+fn check_key(file: &'static str, name: &str, key: &SubjectPublicKeyInfo<'_>, is_ca: bool) -> Result<(), TlsError> {
+    // ring verifies with larger keys than it signs with.
+    let rsa_bits = 2_048..=if is_ca { 8_192 } else { 4_096 };
+    let curve = key.algorithm.parameters.as_ref().and_then(|parameters| parameters.as_oid().ok());
+    let found = match key.parsed() {
+        Ok(PublicKey::RSA(rsa)) => {
+            let bits = 8 * rsa.modulus.iter().skip_while(|byte| **byte == 0).count();
+            (!rsa_bits.contains(&bits)).then(|| format!("RSA with {bits} bits"))
+        }
+        Ok(PublicKey::EC(_)) if curve == Some(oid::OID_NIST_EC_P521) => Some("P-521".to_owned()),
+        Ok(PublicKey::EC(_)) if curve == Some(oid::OID_EC_P256) || curve == Some(oid::OID_NIST_EC_P384) => None,
+        _ if key.algorithm.algorithm == oid::OID_SIG_ED25519 => None,
+        _ => Some(format!("the kind {}", curve.as_ref().unwrap_or(&key.algorithm.algorithm))),
+    };
+    found.map_or(Ok(()), |found| {
+        Err(TlsError::invalid(file, format!("{name} has a key of {found}, which is not supported: use {KEYS}")))
+    })
 }
 
 /// Returns the contents of a chain that rustls has verified.

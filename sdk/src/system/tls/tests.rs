@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quipu_protocol::NodeId;
 use quipu_protocol::access::{Secret, Subject};
-use quipu_protocol::environment::{PeerIdentity, Tls};
+use quipu_protocol::environment::{HttpVersion, PeerIdentity, Tls};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
@@ -38,8 +38,10 @@ fn tls(pem: Pem) -> SystemTls {
 /// Returns the peers that the client and the server see.
 async fn handshake(client: &SystemTls, server: &SystemTls) -> [Result<PeerIdentity, ErrorKind>; 2] {
     let (near, far) = tokio::io::duplex(1 << 16);
-    let both =
-        tokio::join!(client.connect(Box::new(near), ""), server.accept(Box::new(far), ([127, 0, 0, 1], 1).into()));
+    let both = tokio::join!(
+        client.connect(Box::new(near), ""),
+        server.accept(Box::new(far), ([127, 0, 0, 1], 1).into(), HttpVersion::Http2)
+    );
     [both.0, both.1].map(|side| side.map(|handshake| handshake.peer).map_err(|error| error.kind()))
 }
 
@@ -66,7 +68,8 @@ async fn plaintext_connection_keeps_its_first_byte() {
     let (ours, (mut near, far)) = (authority(), tokio::io::duplex(16));
     near.write_all(b"GET ").await.expect("is written");
     let server = tls(pem(&[&ours], Some((&ours, NODE))));
-    let mut accepted = server.accept(Box::new(far), ([127, 0, 0, 1], 1).into()).await.expect("is accepted");
+    let mut accepted =
+        server.accept(Box::new(far), ([127, 0, 0, 1], 1).into(), HttpVersion::Http2).await.expect("is accepted");
     assert_eq!(accepted.peer, PeerIdentity::Plaintext);
     assert_eq!(accepted.connection.read_u32().await.expect("four bytes").to_be_bytes(), *b"GET ");
 }
@@ -107,4 +110,15 @@ fn authority_and_join_token_round_trip_as_text() {
     let token = JoinToken { secret: Secret::generate(&*environment().random), authorities };
     let parsed: JoinToken = token.expose().parse().expect("a token");
     assert_eq!((parsed.secret.expose(), &parsed.authorities), (token.secret.expose(), &token.authorities));
+}
+
+#[test]
+fn public_key_with_other_bytes_than_in_its_certificate_is_not_signed() {
+    use rcgen::PublicKeyData as _;
+    let (ours, key) = (authority(), authority::generate_key().expect("a key").subject_public_key_info());
+    ours.sign(&NODE, &[], &key, valid()).expect("is signed");
+    // Bytes after the key, and a length in its long form.
+    for padded in [[&key[..], &[0]].concat(), [&[key[0], 0x81], &key[1..]].concat()] {
+        ours.sign(&NODE, &[], &padded, valid()).expect_err("would have another id");
+    }
 }

@@ -51,4 +51,11 @@ impl ReaderGroups for Node {
     ) -> Result<Response<v1::ListReaderGroupsResponse>, Status> {
         Err(Status::unimplemented("no test lists the groups"))
     }
+
+    async fn delete(
+        &self,
+        _: Request<v1::DeleteReaderGroupRequest>,
+    ) -> Result<Response<v1::DeleteReaderGroupResponse>, Status> {
+        Err(Status::unimplemented("no test deletes a group"))
+    }
 }

@@ -20,6 +20,7 @@ pub(super) struct SecurityMetrics {
     delayed: u64,
     throttled: u64,
     dropped_audit_records: u64,
+    audit_delay_seconds: f64,
 }
 
 impl SecurityMetrics {
@@ -35,6 +36,7 @@ impl SecurityMetrics {
             delayed: get(&counters.delayed),
             throttled: get(&counters.throttled),
             dropped_audit_records: security.audit.dropped(),
+            audit_delay_seconds: security.audit.delay().as_secs_f64(),
         }
     }
 
@@ -71,6 +73,8 @@ impl SecurityMetrics {
             "Requests and logins that a quota of this node has refused",
             self.throttled,
         )?;
+        let delay = "Time for which the oldest audit record has waited for its append";
+        page.gauge_if_known("quipu_audit_delay_seconds", delay, Some(self.audit_delay_seconds))?;
         page.counter("quipu_audit_records_dropped", "Audit records that exceeded a limit", self.dropped_audit_records)
     }
 }

@@ -4,14 +4,15 @@ use std::time::UNIX_EPOCH;
 
 use futures_util::future::join_all;
 use quipu_protocol::access::Action;
-use quipu_protocol::{LogAlteration, LogName};
+use quipu_protocol::v1::cursors_client::CursorsClient;
+use quipu_protocol::{LogAlteration, LogName, v1};
 use quipu_sdk::ReaderConfig;
 use serde_json::{Value, json};
 
 use super::cluster::Cluster;
 use super::descriptors::{Outcome, calls};
 use super::identity::Identity;
-use super::{eventually, parsed};
+use super::{MINUTE, answer, eventually, parsed, permission};
 use crate::node::{LOG, within};
 
 const AUDIT: &str = "_audit";
@@ -51,15 +52,18 @@ async fn audit_log_records_administrative_calls_denials_and_failed_logins() {
 
     for (user, call, target, result, message) in [
         ("admin", "quipu.v1.Access/CreateUser", "ann", "ok", ""),
+        ("admin", "quipu.v1.Access/Grant", "ann: read on orders", "begun", ""),
         ("admin", "quipu.v1.Access/Grant", "ann: read on orders", "ok", ""),
+        ("ann", DELETE, "", "login", ""),
         ("ann", DELETE, LOG, "denied", "user ann lacks the permission delete"),
         ("ann", STATUS, "", "login_failed", "wrong user name or secret"),
         ("admin", "quipu.v1.Access/DeleteUser", "bob", "failed", "there is no user"),
     ] {
         let found = record(&cluster, call, result).await;
         let (time, text) = (found["time"].as_str().expect("a time"), found["message"].as_str().expect("a message"));
+        let key = (user == "admin").then(|| cluster.admin.key().to_string());
         let expected = json!({
-            "time": time, "node": 1, "user": user, "from": "127.0.0.1:1",
+            "time": time, "node": 1, "user": user, "key": key, "from": "127.0.0.1:1",
             "call": call, "target": target, "result": result, "message": text,
         });
         assert_eq!(found, expected);
@@ -69,6 +73,20 @@ async fn audit_log_records_administrative_calls_denials_and_failed_logins() {
     }
     let all = Value::from(within(records(&cluster)).await.expect("the log exists")).to_string();
     assert!(!all.contains(secret.expose()) && !all.contains(wrong.expose()), "{all}");
+}
+
+#[tokio::test]
+async fn login_is_recorded_once_for_each_secret() {
+    let cluster = Cluster::start().await;
+    let ((first, _), secret) = (cluster.user_with_secret("ann", &[]).await, cluster.access().generate_secret());
+    within(cluster.access().rotate_secret(&parsed("ann"), &secret, MINUTE)).await.expect("is rotated");
+    for identity in [&first, &first, &cluster.anonymous().with_secret("ann", &secret)] {
+        outcome(identity, "quipu.v1.Cluster/Status", LOG).await;
+    }
+    within(cluster.access().delete_user(&parsed("ann"))).await.expect("is deleted");
+    record(&cluster, "quipu.v1.Access/DeleteUser", "ok").await;
+    let all = within(records(&cluster)).await.expect("the log exists");
+    assert_eq!(all.iter().filter(|it| it["user"] == "ann" && it["result"] == "login").count(), 2);
 }
 
 #[tokio::test]
@@ -98,6 +116,56 @@ async fn no_user_appends_to_trims_or_deletes_the_audit_log() {
             assert_eq!(outcome(identity, &format!("quipu.v1.{call}"), AUDIT).await, Outcome::Denied, "{call}");
         }
     }
+}
+
+#[tokio::test]
+async fn node_only_appends_to_the_audit_log() {
+    let cluster = Cluster::start().await;
+    cluster.user("ann", &[]).await;
+    let (link, mut admitted) = (cluster.as_node(99).link(), Vec::new());
+    for call in calls("quipu.v1.") {
+        if call.send(link.clone(), AUDIT).await.outcome() == Outcome::Admitted {
+            admitted.push(call.name.replace("quipu.v1.", ""));
+        }
+    }
+    admitted.sort();
+    assert_eq!(
+        admitted.join(" "),
+        "Cluster/AllocateProducer Cluster/ListLogs Records/Append Records/AppendOne Records/Offsets Records/Resolve"
+    );
+}
+
+#[tokio::test]
+async fn record_has_every_permission_of_a_grant_also_of_a_denied_one() {
+    let cluster = Cluster::start().await;
+    let ann = cluster.user("ann", &[]).await;
+    let long = (0..255).map(|number| permission(Action::Checkpoint, &format!("{number:x<200}")));
+    let permissions: Vec<_> = long.chain([permission(Action::Administer, "*")]).collect();
+    within(ann.client().access().grant(&parsed("ann"), &permissions)).await.expect_err("is denied");
+    within(cluster.access().grant(&parsed("ann"), &permissions)).await.expect("is granted");
+    for result in ["denied", "ok"] {
+        let found = record(&cluster, "quipu.v1.Access/Grant", result).await;
+        let target = found["target"].as_str().expect("a target");
+        assert!(target.starts_with("ann: ") && target.ends_with(", administer on *"), "{target}");
+    }
+}
+
+#[tokio::test]
+async fn flood_of_failing_calls_adds_few_records() {
+    let cluster = Cluster::start().await;
+    let link = cluster.user("ann", &[(Action::Read, LOG)]).await.link();
+    let request = v1::DeleteCursorRequest { log: LOG.to_owned(), cursor: "x".repeat(100_000), log_id: 0 };
+    for _ in 0..200 {
+        answer(CursorsClient::new(link.clone()).delete_cursor(request.clone())).await.expect_err("is invalid");
+    }
+    within(cluster.access().delete_user(&parsed("ann"))).await.expect("is deleted");
+    record(&cluster, "quipu.v1.Access/DeleteUser", "ok").await;
+    let failed = record(&cluster, "quipu.v1.Cursors/DeleteCursor", "failed").await;
+    assert!(failed["target"].as_str().is_some_and(|target| target.ends_with("more bytes]")));
+    let dropped = record(&cluster, "", "dropped").await;
+    assert!(dropped["message"].as_str().is_some_and(|message| message.ends_with(" of ann")), "{dropped}");
+    let bytes = Value::from(within(records(&cluster)).await.expect("the log exists")).to_string().len();
+    assert!(bytes < 1 << 20, "{bytes}");
 }
 
 #[tokio::test]

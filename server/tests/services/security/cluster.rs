@@ -31,6 +31,7 @@ const SETTINGS: [(&str, u64); 3] =
 /// Node N listens at `node:N`, `http:N` and `metrics:N`.
 pub(super) struct Cluster {
     pub(super) servers: Vec<Server>,
+    pub(super) disks: Vec<Arc<MemoryDisk>>,
     pub(super) authority: Authority,
     /// Clock of the nodes.
     pub(super) clock: Arc<MovedClock>,
@@ -63,7 +64,16 @@ impl Cluster {
         let ((clock, environment), authority) = (MovedClock::environment(), authority());
         let admin = Identity::new(&environment, Some(issue(&authority, &Subject::User(UserName::admin()), DAY)));
         let client = admin.client();
-        Self { servers: Vec::new(), authority, clock, environment, admin, client, directories: Vec::new() }
+        Self {
+            servers: Vec::new(),
+            disks: Vec::new(),
+            authority,
+            clock,
+            environment,
+            admin,
+            client,
+            directories: Vec::new(),
+        }
     }
 
     /// Starts `node` with the certificate of `subject`, and with the CA's key.
@@ -90,8 +100,9 @@ impl Cluster {
         let draft = SETTINGS.iter().chain(settings).try_fold(draft, |draft, (key, value)| draft.set(key, *value));
         let config = draft.and_then(Draft::validate).expect("a valid configuration");
         self.directories.push(directory);
-        let server = Server::start(config, outside(&self.environment, Arc::new(MemoryDisk::new(node)))).await?;
-        self.servers.push(server);
+        let disk = Arc::new(MemoryDisk::new(node));
+        self.servers.push(Server::start(config, outside(&self.environment, Arc::clone(&disk))).await?);
+        self.disks.push(disk);
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use quipu_sdk::{LogConfig, ProducerConfig};
 
 use super::cluster::Cluster;
 use super::descriptors::{Outcome, calls};
-use super::parsed;
+use super::{MINUTE, parsed};
 use crate::node::{LOG, within};
 
 #[tokio::test]
@@ -19,6 +19,14 @@ async fn probes_need_neither_tls_nor_a_login() {
         }
     }
     assert_eq!(cluster.metric("quipu_failed_logins_total").await, 0, "a probe is no failed login");
+}
+
+#[tokio::test]
+async fn node_whose_certificate_has_expired_is_not_ready() {
+    let cluster = Cluster::start().await;
+    cluster.clock.pass(25 * 60 * MINUTE);
+    assert_eq!(cluster.plaintext().get("http:1", "/readyz").await.0, 503);
+    assert!(cluster.servers[0].why_not_ready().is_some_and(|why| why.contains("certificate has expired")));
 }
 
 #[tokio::test]
@@ -81,7 +89,12 @@ async fn allowed_plaintext_client_cannot_plant_a_user_by_posing_as_a_node() {
     let mut peers = PeersClient::new(cluster.plaintext().link());
     let from = within(peers.hello(peer::HelloRequest::default())).await.expect("is answered").into_inner().from;
     let change = Some(Change::CreateUser(Default::default()));
-    let change = stored::ChangeAccess { request_id: vec![1; 16].into(), user: "mallory".to_owned(), change };
+    let change = stored::ChangeAccess {
+        request_id: vec![1; 16].into(),
+        user: "mallory".to_owned(),
+        change,
+        ..Default::default()
+    };
     let command = stored::CatalogCommand { command: Some(Command::ChangeAccess(change)), ..Default::default() };
     let reply =
         within(peers.propose(peer::ProposeRequest { from, to: 1, command: command.encode_to_vec().into() })).await;

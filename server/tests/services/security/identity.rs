@@ -82,7 +82,11 @@ impl Identity {
 
     /// Opens a connection, and sends nothing but its handshake.
     pub(super) async fn connect(&self, address: &str) -> Box<dyn Connection> {
-        within(transport::connect(&self.environment, address, None)).await.expect("is accepted")
+        self.try_connect(address).await.expect("is accepted")
+    }
+
+    pub(super) async fn try_connect(&self, address: &str) -> std::io::Result<Box<dyn Connection>> {
+        within(transport::connect(&self.environment, address, None)).await
     }
 
     /// Returns the status and the whole text of the answer to an HTTP request.

@@ -1,9 +1,10 @@
 //! Limits of a connection before its login: time, number, bytes and calls.
 
+use std::time::Duration;
+
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use quipu_protocol::access::Action;
-use quipu_protocol::v1::error::Kind;
 use quipu_protocol::v1::records_client::RecordsClient;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic_health::pb::HealthCheckRequest;
@@ -90,16 +91,17 @@ async fn first_call_of_a_connection_may_exceed_the_bytes_before_a_login() {
 }
 
 #[tokio::test]
-async fn connection_without_a_login_gets_eight_health_checks() {
+async fn connection_without_a_login_gets_any_number_of_health_checks() {
     let cluster = Cluster::start().await;
     for identity in [cluster.plaintext(), cluster.anonymous()] {
         let mut health = HealthClient::new(identity.link());
-        for _ in 0..8 {
+        // They exceed the bytes and the time before a login.
+        for number in 0..3_000 {
             answer(health.check(HealthCheckRequest::default())).await.expect("needs no login");
+            cluster.clock.pass(Duration::from_millis(if number % 100 == 0 { 500 } else { 0 }));
         }
-        let ninth = answer(health.check(HealthCheckRequest::default())).await;
-        assert!(matches!(ninth, Err(Kind::Unavailable(_))), "{ninth:?}");
     }
+    assert_eq!(cluster.metric(CLOSED).await, 0);
 }
 
 #[tokio::test]
@@ -116,7 +118,7 @@ async fn connection_gets_at_most_eight_guesses_of_a_secret() {
 async fn users_leave_connections_for_the_administrator() {
     // 8 are for logins, 2 are reserved.
     let cluster = Cluster::start_with(&[1], &[("server.max_connections", 16)]).await;
-    let ann = cluster.user("ann", &[(Action::Read, LOG)]).await;
+    let ann = cluster.user("ann", &[(Action::Administer, "*")]).await;
     let (status, mut links) = (calls("quipu.v1.Cluster/Status").remove(0), Vec::new());
     let refusal = loop {
         links.push(ann.link());

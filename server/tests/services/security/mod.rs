@@ -9,11 +9,13 @@ mod descriptors;
 mod endpoints;
 mod every_call;
 mod identity;
+mod leases;
 mod limits;
 mod peers;
 mod permissions;
 mod quotas;
 mod revocation;
+mod shares;
 mod streams;
 
 use std::fmt::Debug;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 use quipu_protocol::access::Subject;
-use quipu_protocol::environment::Listener;
+use quipu_protocol::environment::{HttpVersion, Listener};
 use quipu_protocol::peer::{Frame, frame};
 use quipu_protocol::v1::access_client::AccessClient;
 use quipu_protocol::v1::cluster_client::ClusterClient;
@@ -58,7 +58,8 @@ async fn certificate_of_node_2_cannot_act_as_node_3_in_any_call() {
 async fn receives_data(listener: &mut dyn Listener, identity: &Identity) -> bool {
     let (connection, from) = within(listener.accept()).await.expect("a connection");
     let tls = identity.environment.tls.as_ref().expect("a certificate");
-    let mut handshake = within(tls.accept(connection, from)).await.expect("the certificate is valid");
+    let mut handshake =
+        within(tls.accept(connection, from, HttpVersion::Http2)).await.expect("the certificate is valid");
     within(handshake.connection.read_u8()).await.is_ok()
 }
 
@@ -118,7 +119,8 @@ async fn token_for_node_4(cluster: &Cluster) -> JoinToken {
 
 async fn assert_refused(cluster: &Cluster, token: &JoinToken) {
     let joined = within(join(token, &["node:1".to_owned()], cluster.plaintext().environment)).await;
-    let is_refused = matches!(&joined, Err(JoinError::Refused { message, .. }) if message.contains("used or expired"));
+    let is_refused =
+        matches!(&joined, Err(JoinError::Refused { message, .. }) if message.contains("used, revoked or expired"));
     assert!(is_refused, "{joined:?}");
 }
 

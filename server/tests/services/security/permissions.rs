@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
-use quipu_protocol::access::Action::{self, Administer, Alter, Append, Create, Delete, Monitor, Read};
+use quipu_protocol::access::Action::{self, Administer, Alter, Append, Checkpoint, Create, Delete, Monitor, Read};
 use quipu_protocol::access::Quotas;
 use quipu_protocol::v1::cluster_client::ClusterClient;
 use quipu_protocol::v1::error::Kind;
@@ -23,7 +23,7 @@ use crate::batches::batch;
 use crate::node::{LOG, kind, within};
 
 /// Calls, and the actions that allow them besides `administer`. All other calls need `administer` on `*`.
-const ALLOWED: [(&[Action], &str); 8] = [
+const ALLOWED: [(&[Action], &str); 9] = [
     (
         &Action::ALL,
         "Records/Offsets Records/DescribeWriter Cluster/ListLogs Cluster/DescribeLog Cluster/Status \
@@ -33,14 +33,17 @@ const ALLOWED: [(&[Action], &str); 8] = [
     (
         &[Append],
         "Records/Append Records/AppendOne Records/AcquireWriter Records/ReleaseWriter Records/Resolve \
-         Cluster/AllocateProducer Checkpoints/BeginUpload Checkpoints/PutChunks Checkpoints/CommitCheckpoint \
-         Checkpoints/AbortUpload WriterSessions/Open WriterSessions/Heartbeat WriterSessions/ReportFence \
+         Cluster/AllocateProducer WriterSessions/Open WriterSessions/Heartbeat WriterSessions/ReportFence \
          WriterSessions/Close",
+    ),
+    (
+        &[Checkpoint],
+        "Checkpoints/BeginUpload Checkpoints/PutChunks Checkpoints/CommitCheckpoint Checkpoints/AbortUpload",
     ),
     (
         &[Read],
         "Records/Read Records/OffsetAt Checkpoints/ReadChunk ReaderGroups/Join ReaderGroups/Heartbeat \
-         ReaderGroups/Leave",
+         ReaderGroups/Leave ReaderGroups/Delete",
     ),
     (
         &[Append, Read],
@@ -176,6 +179,7 @@ async fn reader_group_of_other_logs_is_neither_usable_nor_visible() {
         within(groups.join(join(LOG, 2))).await.err(),
         within(groups.heartbeat(heartbeat.clone())).await.err(),
         within(groups.leave(v1::LeaveReaderGroupRequest { group: GROUP.to_owned(), member })).await.err(),
+        within(groups.delete(v1::DeleteReaderGroupRequest { group: GROUP.to_owned() })).await.err(),
         within(groups.describe(v1::DescribeReaderGroupRequest { group: GROUP.to_owned() })).await.err(),
     ];
     for refusal in refusals {

@@ -3,16 +3,18 @@
 use std::time::Duration;
 
 use quipu_protocol::access::{Action, Quotas};
+use quipu_protocol::v1::access_client::AccessClient;
 use quipu_protocol::v1::cluster_client::ClusterClient;
+use quipu_protocol::v1::cursors_client::CursorsClient;
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::v1::records_client::RecordsClient;
 use quipu_protocol::{LogName, v1};
-use quipu_sdk::{Compression, ProducerConfig};
+use quipu_sdk::{Compression, Offset, ProducerConfig};
 
 use super::cluster::Cluster;
 use super::identity::{Identity, Link};
 use super::streams::{Appends, append_of, failure, following, read};
-use super::{answer, eventually, parsed};
+use super::{answer, eventually, parsed, permission};
 use crate::batches::{batch, batch_of};
 use crate::node::{LOG, kind, within};
 
@@ -116,6 +118,67 @@ async fn read_quota_ends_a_stream_with_the_time_to_wait() {
     retry_after(again.err(), "read_bytes_per_second", RATE);
     cluster.clock.pass(wait);
     assert_eq!(read(link, rest).await.0.next, 2);
+}
+
+#[tokio::test]
+async fn cursors_count_against_both_rates() {
+    let rates = Quotas { read_bytes_per_second: Some(100), append_bytes_per_second: Some(100), ..Quotas::default() };
+    let (_cluster, ann) = limited(rates).await;
+    let (mut cursors, log) = (CursorsClient::new(ann.link()), || LOG.to_owned());
+    let commit = v1::CursorCommit { cursor: "c".to_owned(), metadata: vec![1; 1_000].into(), ..Default::default() };
+    let commit = v1::CommitCursorRequest { log: log(), commit: Some(commit), ..Default::default() };
+    answer(cursors.commit_cursor(commit.clone())).await.expect("is within the burst");
+    retry_after(answer(cursors.commit_cursor(commit)).await.err(), "append_bytes_per_second", 100);
+    let list = || v1::ListCursorsRequest { log: log(), ..Default::default() };
+    answer(cursors.list_cursors(list())).await.expect("is within the burst");
+    retry_after(answer(cursors.list_cursors(list())).await.err(), "read_bytes_per_second", 100);
+}
+
+#[tokio::test]
+async fn stored_bytes_count_the_logs_of_others_that_a_user_writes_to_until_they_are_trimmed() {
+    let (cluster, ann) = limited(Quotas { stored_bytes: Some(150_000), ..Quotas::default() }).await;
+    let append = async || answer(RecordsClient::new(ann.link()).append_one(append_of(LOG, batch_of(100_000)))).await;
+    append().await.expect("is within the quota");
+    append().await.expect("crosses it");
+    cluster.clock.pass(retry_after(append().await.err(), "stored_bytes", 150_000));
+    retry_after(append().await.err(), "stored_bytes", 150_000);
+    within(ann.client().trim(&parsed::<LogName>(LOG), Offset::new(2))).await.expect("is trimmed");
+    eventually(async || append().await.ok()).await;
+}
+
+#[tokio::test]
+async fn grant_of_another_tenant_does_not_use_up_the_stored_bytes_of_a_user() {
+    let cluster = Cluster::start().await;
+    let ann = cluster.user("ann", &[(Action::Append, LOG)]).await;
+    let quotas = Quotas { stored_bytes: Some(150_000), ..Quotas::default() };
+    within(cluster.access().set_quotas(&parsed("ann"), quotas)).await.expect("is set");
+    let lead = cluster.user("lead", &[(Action::Administer, "junk")]).await;
+    let append = async |who: &Identity, log| {
+        answer(RecordsClient::new(who.link()).append_one(append_of(log, batch_of(200_000)))).await
+    };
+    for log in [LOG, "junk"] {
+        cluster.create_log(log).await;
+    }
+    append(&lead, "junk").await.expect("is appended");
+    within(lead.client().access().grant(&parsed("ann"), &[permission(Action::Append, "junk")]))
+        .await
+        .expect("is granted");
+    retry_after(append(&ann, "junk").await.err(), "stored_bytes", 150_000);
+    append(&ann, LOG).await.expect("the other log does not count");
+}
+
+#[tokio::test]
+async fn used_up_audit_quota_refuses_grants_and_only_slows_revocations() {
+    let (_cluster, ann) = limited(Quotas { audit_bytes_per_day: Some(1), ..Quotas::default() }).await;
+    let (mut access, permissions) = (AccessClient::new(ann.link()), vec![(&permission(Action::Read, LOG)).into()]);
+    let request = |id| v1::ChangePermissionsRequest {
+        request_id: vec![id; 16].into(),
+        user: "ann".to_owned(),
+        permissions: permissions.clone(),
+    };
+    answer(access.grant(request(1))).await.expect("crosses the quota");
+    retry_after(answer(access.grant(request(2))).await.err(), "audit_bytes_per_day", 1);
+    assert!(answer(access.revoke(request(3))).await.expect("is allowed").changed);
 }
 
 async fn log_in(link: &Link) -> Result<(), Kind> {

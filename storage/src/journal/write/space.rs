@@ -4,8 +4,8 @@
 //! program. The journal stops growing before that: below the low-space mark no segment is
 //! prepared ahead, and appends are refused. Accepted writes and garbage collection continue
 //! in the prepared segments. They may use three quarters of the space below the mark, a
-//! segment at a time, if nothing can continue without it. Only writes that were accepted
-//! before the space vanished may use the last quarter: without it, the journal would stop.
+//! segment at a time, if nothing can continue without it. The last quarter is only for writes
+//! that were accepted before the space vanished, and for the relocation of the oldest segment.
 //!
 //! Records from leaders on other nodes have to leave the room that garbage collection needs.
 //! Otherwise no trim could free any space.
@@ -45,7 +45,7 @@ pub(in crate::journal) enum Need {
     Ahead,
     /// For a mark or for garbage collection: three quarters of the reserve.
     Now,
-    /// For writes that were accepted: any space.
+    /// For writes that were accepted, and for the oldest segment of an emergency collection: any space.
     Promised,
 }
 
@@ -86,7 +86,7 @@ impl Shared {
     pub(in crate::journal) fn bytes(&self) -> io::Result<JournalBytes> {
         let files = self.reserve_file_bytes()?;
         let state = self.lock();
-        let (all, unused) = (state.segments.values().map(|it| it.bytes).sum::<u64>(), state.committer.available());
+        let (all, unused) = (state.used_bytes(), state.committer.available());
         Ok(JournalBytes { written: all.saturating_sub(unused), reserved: unused + files })
     }
 
@@ -113,6 +113,7 @@ impl Shared {
         // A file system without a size is known to be full only by that.
         let known = if free == u64::MAX { 0 } else { free };
         let low = (free < bound || state.no_space.is_some()).then_some(LowSpace { free: known, bound });
+        state.capacity = (free < u64::MAX).then(|| state.used_bytes().saturating_add(free).saturating_sub(bound));
         let before = std::mem::replace(&mut state.low_space, low);
         state.has_purged_while_low &= low.is_some();
         // A round that was too large before may be possible now.

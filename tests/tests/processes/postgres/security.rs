@@ -14,7 +14,7 @@ async fn database_survives_with_tls_and_a_login_on_every_connection() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Secured::start(1).await;
     let (mut site, ledger) = (Site::new(postgres, &cluster), Commits::default());
-    let secret = cluster.user_with_secret("database", "create,append,read", LOG).await;
+    let secret = cluster.user_with_secret("database", "create,append,checkpoint,read", LOG).await;
     let (ca, out) = (cluster.path("ca"), cluster.path("database"));
     cluster.succeeds(Command::new(["certs", "node", "9", "--ca", &ca, "--out", &out, "--host", HOST])).await;
     let certs = site.create_directory("certs");

@@ -4,6 +4,8 @@ mod floods;
 mod leaks;
 mod migration;
 mod nodes;
+mod openssl;
 mod permissions;
 mod rotation;
+mod tenants;
 mod up;

@@ -19,7 +19,7 @@ async fn fourth_node_joins_with_a_token_that_works_once() {
     let certificate = certificate_in(&certs);
     assert_eq!(certificate.subject, Some(Subject::Node(NodeId::new(4))));
     assert!(certificate.hosts.iter().any(|host| host == "127.0.0.1"), "{:?}", certificate.hosts);
-    cluster.fails(join(&again)).await.mentions("the join token is unknown, used or expired");
+    cluster.fails(join(&again)).await.mentions("the join token is unknown, used, revoked or expired");
     assert!(!Path::new(&again).join("tls.crt").exists());
 
     let peers: Vec<String> = (0..4).map(|i| format!("{}=127.0.0.1:{}", i + 1, cluster.ports().get(i))).collect();

@@ -121,6 +121,8 @@ pub(in crate::journal) struct JournalState {
     /// Reason why the last attempt to prepare a segment failed.
     pub(in crate::journal) no_space: Option<Arc<str>>,
     pub(in crate::journal) low_space: Option<LowSpace>,
+    /// Size of all segments at which space is low, as of the last check, in bytes; `None` if it is unknown.
+    pub(in crate::journal) capacity: Option<u64>,
     /// True if the reserve files exist, or a task creates them.
     pub(in crate::journal) has_reserve_files: bool,
     /// True if entries were purged, or a replica was retired, since space became low.
@@ -180,6 +182,7 @@ impl JournalState {
             awaits_reads: false,
             no_space: None,
             low_space: None,
+            capacity: None,
             has_reserve_files: false,
             has_purged_while_low: false,
             may_free: true,
@@ -195,6 +198,11 @@ impl JournalState {
         // Without a segment no commit can complete: the disk is busy preparing one.
         let prepared = if self.committer.is_starved() { prepare_writes } else { 0 };
         self.progress.check(now, self.committer.awaits_disk(), self.committer.last_synced() + prepared)
+    }
+
+    /// Size of all segments, in bytes.
+    pub(in crate::journal) fn used_bytes(&self) -> u64 {
+        self.segments.values().map(|segment| segment.bytes).sum()
     }
 
     /// Passes an event to the committer.

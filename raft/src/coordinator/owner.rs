@@ -1,0 +1,61 @@
+//! The user that a group, a member or a session counts against.
+//!
+//! A command carries the quotas of its user, so that all replicas decide alike, whatever their
+//! copies of the catalog say.
+
+use quipu_protocol::access::Quota;
+use quipu_protocol::{UserName, stored};
+
+use super::Refused;
+use crate::catalog::AccessRules;
+
+/// A user with its quotas at a coordinator. The default is a client without a login, and without quotas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Owner(stored::Owner);
+
+impl Owner {
+    /// `user` with its present quotas.
+    pub fn new(user: &UserName, rules: &AccessRules) -> Self {
+        let limit = |quota| rules.limit(user, quota).amount().unwrap_or(0);
+        Self(stored::Owner {
+            user: user.to_string(),
+            reader_groups: limit(Quota::ReaderGroups),
+            group_members: limit(Quota::GroupMembers),
+            group_logs: limit(Quota::GroupLogs),
+            writer_sessions: limit(Quota::WriterSessions),
+        })
+    }
+
+    /// Name of the user; empty without a login.
+    pub fn user(&self) -> &str {
+        &self.0.user
+    }
+
+    pub(super) fn from_stored(stored: Option<stored::Owner>) -> Self {
+        Self(stored.unwrap_or_default())
+    }
+
+    pub(super) fn to_stored(&self) -> Option<stored::Owner> {
+        (*self != Self::default()).then(|| self.0.clone())
+    }
+
+    pub(super) fn limit(&self, quota: Quota) -> usize {
+        let limit = match quota {
+            Quota::ReaderGroups => self.0.reader_groups,
+            Quota::GroupMembers => self.0.group_members,
+            Quota::GroupLogs => self.0.group_logs,
+            Quota::WriterSessions => self.0.writer_sessions,
+            _ => 0,
+        };
+        usize::try_from(limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
+    }
+
+    /// Checks that the user may have the amount that `count` returns. Counts only if it has a limit.
+    pub(super) fn may_have(&self, quota: Quota, count: impl FnOnce() -> usize) -> Result<(), Refused> {
+        let limit = self.limit(quota);
+        if limit < usize::MAX && count() > limit {
+            return Err(Refused::QuotaExceeded { quota, limit: limit as u64 });
+        }
+        Ok(())
+    }
+}

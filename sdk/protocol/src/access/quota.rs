@@ -1,0 +1,120 @@
+//! The quotas of a user, in one table.
+
+use crate::ApiError;
+use crate::v1::Quotas;
+
+/// The amount that a quota allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
+    /// Any amount.
+    Unlimited,
+    /// This amount.
+    Of(u64),
+    /// A share of what each node has, in words.
+    Share(&'static str),
+}
+
+impl Limit {
+    /// The amount, if it is a fixed one.
+    pub const fn amount(self) -> Option<u64> {
+        if let Self::Of(amount) = self { Some(amount) } else { None }
+    }
+}
+
+/// Declares [`Quota`]: `Variant: field, flag, counts bytes, default, meaning;`.
+macro_rules! quotas {
+    ($($quota:ident: $field:ident, $flag:literal, $is_bytes:literal, $default:expr, $about:literal;)*) => {
+        /// Something that is limited for each user.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Quota {
+            $(#[doc = $about] $quota,)*
+        }
+
+        impl Quota {
+            /// All quotas.
+            pub const ALL: &[Self] = &[$(Self::$quota),*];
+
+            /// Name of its field in [`Quotas`], which refusals name.
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$quota => stringify!($field),)* }
+            }
+
+            /// Name of its flag in commands, without dashes.
+            pub const fn flag(self) -> &'static str {
+                match self { $(Self::$quota => $flag,)* }
+            }
+
+            /// Returns true if it counts bytes.
+            pub const fn is_bytes(self) -> bool {
+                match self { $(Self::$quota => $is_bytes,)* }
+            }
+
+            /// Its limit where it is not set, for a user without `administer` on `*`.
+            pub const fn default_limit(self) -> Limit {
+                match self { $(Self::$quota => $default,)* }
+            }
+
+            /// What it counts.
+            pub const fn about(self) -> &'static str {
+                match self { $(Self::$quota => $about,)* }
+            }
+        }
+
+        impl Quotas {
+            /// The value that is set for `quota`, or [`UNLIMITED`](Self::UNLIMITED).
+            pub const fn get(&self, quota: Quota) -> Option<u64> {
+                match quota { $(Quota::$quota => self.$field,)* }
+            }
+
+            /// Sets `quota`; to its default with `None`.
+            pub const fn set(&mut self, quota: Quota, value: Option<u64>) {
+                match quota { $(Quota::$quota => self.$field = value,)* }
+            }
+        }
+    };
+}
+
+quotas! {
+    AppendRate: append_bytes_per_second, "append-rate", true, Limit::Unlimited,
+        "Bytes per second that each node accepts, in calls that store something";
+    ReadRate: read_bytes_per_second, "read-rate", true, Limit::Unlimited,
+        "Bytes per second that each node sends";
+    StoredBytes: stored_bytes, "stored-bytes", true, Limit::Share("3/4 of the space"),
+        "Bytes on each node, of all logs that the user may write to";
+    AuditBytes: audit_bytes_per_day, "audit-bytes", true, Limit::Of(32 << 20),
+        "Bytes per day and node that its administrative calls add to the audit log";
+    Connections: connections, "connections", false, Limit::Share("1/4 of all"),
+        "Open connections to each node";
+    Logs: logs, "logs", false, Limit::Of(1_000),
+        "Existing logs that the user has created";
+    ReaderGroups: reader_groups, "reader-groups", false, Limit::Of(1_000),
+        "Reader groups at each coordinator";
+    GroupMembers: group_members, "group-members", false, Limit::Of(2_000),
+        "Members of reader groups at each coordinator";
+    GroupLogs: group_logs, "group-logs", false, Limit::Of(25_000),
+        "Logs that its reader groups share, at each coordinator";
+    WriterSessions: writer_sessions, "writer-sessions", false, Limit::Of(2_000),
+        "Writer sessions at each coordinator";
+}
+
+impl Quotas {
+    /// The value of a quota without a limit.
+    pub const UNLIMITED: u64 = u64::MAX;
+
+    /// The limit of `quota`. A user with `administer` on `*` has no default limits: it could remove them.
+    pub const fn limit(&self, quota: Quota, is_administrator: bool) -> Limit {
+        match self.get(quota) {
+            Some(Self::UNLIMITED) => Limit::Unlimited,
+            Some(amount) => Limit::Of(amount),
+            None if is_administrator => Limit::Unlimited,
+            None => quota.default_limit(),
+        }
+    }
+
+    /// Checks that every quota is at least 1.
+    pub fn check(&self) -> Result<(), ApiError> {
+        let Some(zero) = Quota::ALL.iter().find(|quota| self.get(**quota) == Some(0)) else { return Ok(()) };
+        let reason = format!("{} is 0: expected at least 1. Revoke a permission to allow nothing", zero.name());
+        Err(ApiError::invalid_argument("quotas", reason))
+    }
+}

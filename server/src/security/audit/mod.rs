@@ -1,0 +1,232 @@
+//! The audit log: JSON records of administrative calls, logins and denials.
+//!
+//! ```text
+//!   a change ─▶ record "begun" ─▶ appended to _audit ─▶ executed ─▶ record of its result
+//!                                  └ not in time: refused                  │
+//!   a change that ends an emergency ───────────────────▶ executed ─────────┤
+//!   a login, a denial ─────────────────────────────────────────────────────┴▶ queue ─▶ _audit
+//!                                                                              └ waits long: spool file
+//! ```
+//!
+//! Each node appends its own records, as a client of its cluster.
+
+mod queue;
+mod record;
+mod spool;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quipu_protocol::environment::{Clock, Environment};
+use quipu_protocol::{LogAlteration, LogConfig, LogName, NodeId, UserName, v1};
+use quipu_raft::RaftNode;
+use quipu_sdk::{AppendError, BoxError, Client, ClientConfig, Producer, ProducerConfig};
+use quipu_storage::Disk;
+use tokio::sync::watch;
+
+use self::queue::Queue;
+pub(super) use self::record::{Event, Outcome};
+use self::spool::Spool;
+use super::lock;
+
+/// Longest wait of a change for its first record. Once any record has waited so long, changes are
+/// refused at once.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// Pause before a failed append is repeated, and between two records with the number of dropped ones.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Time after which waiting records are written to the disk.
+const SPOOL_AFTER: Duration = Duration::from_millis(500);
+/// Retention of a new audit log. Its size is unlimited, so that a flood cannot displace older records.
+const RETENTION_MS: u64 = 90 * 24 * 3_600_000;
+/// Least retention that an administrator can set.
+const MIN_RETENTION_MS: u64 = 24 * 3_600_000;
+
+/// The records of this node that are not appended yet.
+pub(crate) struct Audit {
+    node: NodeId,
+    clock: Arc<dyn Clock>,
+    queue: Mutex<Queue>,
+    /// Notified after each change of the queue.
+    changed: watch::Sender<()>,
+    spool: tokio::sync::Mutex<Spool>,
+    /// Error of the last append, if that has failed.
+    failure: Mutex<Option<String>>,
+}
+
+impl Audit {
+    /// Continues with the records that the node's last process has left on `disk`.
+    pub(super) fn new(node: NodeId, clock: Arc<dyn Clock>, disk: Arc<dyn Disk>) -> Self {
+        let (spool, left) = Spool::open(disk);
+        let queue = Mutex::new(Queue::of(left, clock.monotonic()));
+        Self { node, clock, queue, changed: watch::Sender::default(), spool: spool.into(), failure: Mutex::default() }
+    }
+
+    /// Adds a record. Returns its size in bytes; 0 if a limit has dropped it.
+    pub(super) fn record(&self, event: &Event<'_>, outcome: Outcome, message: &str) -> u64 {
+        let record = record::encode(self.node, self.clock.wall(), Some(event), outcome, message);
+        let is_queued = lock(&self.queue).push(event, outcome, record.clone(), self.clock.monotonic());
+        if matches!(outcome, Outcome::Ok | Outcome::Unknown) || (is_queued && outcome == Outcome::Failed) {
+            // A second copy, which needs no space in the data directory.
+            tracing::info!(record = %String::from_utf8_lossy(&record), "audit");
+        }
+        self.changed.send_replace(());
+        if is_queued { record.len() as u64 } else { 0 }
+    }
+
+    /// Records a successful login, unless the same user has a recent record with the same `credential`.
+    pub(super) fn record_login(&self, event: &Event<'_>, credential: Bytes) {
+        let Some(login) = event.user().map(|user| (user.clone(), credential)) else { return };
+        let now = self.clock.monotonic();
+        if !lock(&self.queue).knows_login(&login, now) && self.record(event, Outcome::Login, "") > 0 {
+            lock(&self.queue).remember_login(login, now);
+        }
+    }
+
+    /// Counts an administrative call of `user` until [`release`](Self::release), so that its records
+    /// have room.
+    pub(super) fn reserve(&self, user: &UserName) -> Result<(), v1::Error> {
+        lock(&self.queue).reserve(user)
+    }
+
+    pub(super) fn release(&self, user: &UserName) {
+        lock(&self.queue).release(user, 1);
+    }
+
+    /// Checks that records reach the log.
+    pub(super) fn check_progress(&self) -> Result<(), v1::Error> {
+        if self.delay() >= PATIENCE { Err(self.refusal()) } else { Ok(()) }
+    }
+
+    /// Time for which the oldest record has waited.
+    pub(crate) fn delay(&self) -> Duration {
+        lock(&self.queue).waiting_since().map_or(Duration::ZERO, |since| self.clock.monotonic().saturating_sub(since))
+    }
+
+    /// Waits for a short time until all records so far are appended.
+    pub(super) async fn confirm(&self) -> Result<(), v1::Error> {
+        let pushed = lock(&self.queue).progress().1;
+        let appended = self.clock.timeout(PATIENCE, self.until(|queue| queue.progress().0 >= pushed));
+        appended.await.map_err(|_| self.refusal())
+    }
+
+    /// The answer to a change that cannot be recorded.
+    pub(super) fn refusal(&self) -> v1::Error {
+        let why = lock(&self.failure).clone().unwrap_or_else(|| "it may lack a majority, or disk space".to_owned());
+        v1::Error::unavailable(format!(
+            "the change cannot be audited, because _audit accepts no records ({why}): see `quipu status`. Trims, \
+             deletions and revocations still work"
+        ))
+    }
+
+    /// Size of the waiting records, each in whole KiB, and its limit.
+    pub(crate) fn waiting(&self) -> (u64, u64) {
+        (lock(&self.queue).units(), queue::MAX_UNITS)
+    }
+
+    /// Number of records that were dropped since the node started.
+    pub(crate) fn dropped(&self) -> u64 {
+        lock(&self.queue).dropped()
+    }
+
+    /// Waits up to `limit` until all records so far are appended, and as long to save the others.
+    pub(crate) async fn flush(&self, limit: Duration) {
+        let _ = self
+            .clock
+            .timeout(limit, self.until(|queue| queue.waiting_since().is_none() && !queue.has_unreported()))
+            .await;
+        let _ = self.clock.timeout(limit, self.save()).await;
+    }
+
+    async fn until(&self, holds: impl Fn(&Queue) -> bool) {
+        // The sender lives as long as `self`.
+        let _ = self.changed.subscribe().wait_for(|()| holds(&lock(&self.queue))).await;
+    }
+
+    /// Appends the records through the nodes at `addresses`, and saves those that wait. Never returns.
+    pub(super) async fn run(&self, node: &RaftNode, addresses: Vec<String>, environment: Environment) {
+        futures_util::future::join(self.append_records(node, addresses, environment), self.save_records()).await;
+    }
+
+    async fn append_records(&self, node: &RaftNode, addresses: Vec<String>, environment: Environment) {
+        let (mut producer, mut next_report) = (None, Duration::ZERO);
+        loop {
+            self.until(|queue| queue.waiting_since().is_some() || queue.has_unreported()).await;
+            // Otherwise, a flood would add a record of dropped ones as fast as appends complete.
+            let pause = next_report.saturating_sub(self.clock.monotonic());
+            let _ = self.clock.timeout(pause, self.until(|queue| queue.waiting_since().is_some())).await;
+            let (mut records, unreported) = lock(&self.queue).next_batch();
+            let (count, reported) = (records.len(), if self.clock.monotonic() >= next_report { unreported } else { 0 });
+            if reported > 0 {
+                let message = format!("{reported} records were dropped{}", lock(&self.queue).take_dropped_users());
+                records.push(record::encode(self.node, self.clock.wall(), None, Outcome::Dropped, &message));
+                next_report = self.clock.monotonic() + RETRY_DELAY;
+            }
+            let appended = async {
+                let producer = match &producer {
+                    Some(producer) => producer,
+                    None => {
+                        let client = Client::new(ClientConfig::new(addresses.clone()), environment.clone())?;
+                        producer.insert(client.producer(&LogName::audit(), ProducerConfig::default())?)
+                    }
+                };
+                append(node, producer, &records).await
+            };
+            let failure = Box::pin(appended).await.err().map(|error| error.to_string());
+            lock(&self.failure).clone_from(&failure);
+            if let Some(error) = failure {
+                tracing::warn!(error, "cannot append to the audit log: trying again");
+                producer = None;
+                self.clock.sleep(RETRY_DELAY).await;
+            } else {
+                lock(&self.queue).on_appended(count, reported);
+                self.changed.send_replace(());
+            }
+        }
+    }
+
+    /// Keeps the spool file equal to the queue, while that has old records or the file exists.
+    async fn save_records(&self) {
+        loop {
+            if self.spool.lock().await.is_empty() {
+                self.until(|queue| queue.waiting_since().is_some()).await;
+            }
+            self.clock.sleep(SPOOL_AFTER).await;
+            if self.delay() >= SPOOL_AFTER || !self.spool.lock().await.is_empty() {
+                self.save().await;
+            }
+        }
+    }
+
+    async fn save(&self) {
+        let mut spool = self.spool.lock().await;
+        let (progress, records) = {
+            let queue = lock(&self.queue);
+            (queue.progress(), queue.records().collect())
+        };
+        spool.replace(progress, records).await;
+    }
+}
+
+/// Appends `records`. Creates the log if it does not exist.
+async fn append(node: &RaftNode, producer: &Producer, records: &[Bytes]) -> Result<(), BoxError> {
+    let append = || producer.append_settled(records.iter().map(|record| producer.record(record.clone())).collect());
+    match append().await {
+        Err(AppendError::UnknownLog { .. }) => {
+            let config =
+                LogConfig { retention_ms: Some(RETENTION_MS), max_batch_bytes: Some(4 << 20), ..LogConfig::default() };
+            node.create_log(&LogName::audit(), config).await?;
+            Ok(append().await.map(drop)?)
+        }
+        appended => Ok(appended.map(drop)?),
+    }
+}
+
+/// Checks a change of the audit log's configuration. Others could delete recent records, or block new ones.
+pub(crate) fn check_alteration(change: LogAlteration) -> Result<(), v1::Error> {
+    let keeps_a_day = change.retention_ms.flatten().is_none_or(|ms| ms >= MIN_RETENTION_MS);
+    if keeps_a_day && change == (LogAlteration { retention_ms: change.retention_ms, ..LogAlteration::default() }) {
+        return Ok(());
+    }
+    Err(v1::Error::invalid_argument("change", "only retention_ms of the audit log can be changed, to a day or more"))
+}

@@ -1,0 +1,192 @@
+//! The records that wait for their append, and the limits that keep one user from displacing others.
+//!
+//! | record of | is accepted |
+//! |---|---|
+//! | a denial, a failed call, a failed login | within a rate for each user, and up to half of the queue |
+//! | a login | up to seven eighths |
+//! | a call that has or may have an effect | always, unless the queue is full. The call itself needs room in its user's share |
+//!
+//! Sizes are counted in units of 1 KiB, at least one for each record.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quipu_protocol::{UserName, v1};
+
+use super::record::{Event, Outcome};
+use crate::security::quotas::Bucket;
+
+/// Size of the queue.
+pub(super) const MAX_UNITS: u64 = 8_192;
+/// Share of a user without `administer` on `*`, and of all such users.
+const USER_UNITS: u64 = 1_024;
+const ALL_USERS_UNITS: u64 = MAX_UNITS / 8 * 7;
+/// Size of one append. The largest record is smaller.
+const BATCH_UNITS: u64 = 512;
+/// A node records one unit of rejections per second and user, after a burst of the seconds in this time.
+const REJECTION_BURST: Duration = Duration::from_secs(600);
+/// Time in which further logins of the same user with the same key or secret get no record.
+const LOGIN_INTERVAL: Duration = Duration::from_secs(3_600);
+/// Number of logins that are remembered for that.
+const REMEMBERED_LOGINS: usize = 16_384;
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Queue {
+    waiting: VecDeque<Waiting>,
+    units: u64,
+    /// Units of each user's administrative calls: waiting records, and one for each running call.
+    shares: BTreeMap<UserName, u64>,
+    /// Number of records that were appended.
+    appended: u64,
+    /// Keyed by the user; `None` for other principals, and for all failed logins.
+    rejections: BTreeMap<Option<UserName>, Bucket>,
+    /// Time of the last record of each login.
+    logins: BTreeMap<Login, Duration>,
+    dropped_by_user: BTreeMap<UserName, u64>,
+    /// Records that were dropped since the node started, and how many of them the log reports.
+    dropped: u64,
+    reported: u64,
+}
+
+/// A user, and the id of its key or of its secret.
+type Login = (UserName, Bytes);
+
+struct Waiting {
+    record: Bytes,
+    since: Duration,
+    share: Option<UserName>,
+}
+
+impl Queue {
+    pub(super) fn of(records: Vec<Bytes>, now: Duration) -> Self {
+        let units = records.iter().map(units_of).sum();
+        let waiting = records.into_iter().map(|record| Waiting { record, since: now, share: None }).collect();
+        Self { waiting, units, ..Self::default() }
+    }
+
+    /// Adds a record. Returns false if it is dropped.
+    pub(super) fn push(&mut self, event: &Event<'_>, outcome: Outcome, record: Bytes, now: Duration) -> bool {
+        let (units, user) = (units_of(&record), event.user().cloned());
+        let (has_room, share) = match outcome {
+            Outcome::LoginFailed => (self.admits_rejection(None, units, now), None),
+            Outcome::Denied | Outcome::Failed => (self.admits_rejection(user, units, now), None),
+            Outcome::Login => (self.units < ALL_USERS_UNITS, None),
+            Outcome::Begun | Outcome::Ok | Outcome::Unknown | Outcome::Dropped => {
+                (self.units + units <= MAX_UNITS, user)
+            }
+        };
+        if !has_room {
+            self.dropped += 1;
+            // The name in a failed login proves nothing, and may be any.
+            if let Some(user) = event.user().filter(|_| outcome != Outcome::LoginFailed) {
+                *self.dropped_by_user.entry(user.clone()).or_default() += 1;
+            }
+            return false;
+        }
+        if let Some(user) = &share {
+            *self.shares.entry(user.clone()).or_default() += units;
+        }
+        self.units += units;
+        self.waiting.push_back(Waiting { record, since: now, share });
+        true
+    }
+
+    fn admits_rejection(&mut self, user: Option<UserName>, units: u64, now: Duration) -> bool {
+        if !self.rejections.contains_key(&user) {
+            // A bucket without a debt equals a new one.
+            self.rejections.retain(|_, bucket| !bucket.wait(now, Duration::ZERO).is_zero());
+        }
+        let bucket = self.rejections.entry(user).or_default();
+        let admits = self.units + units <= MAX_UNITS / 2 && bucket.wait(now, REJECTION_BURST).is_zero();
+        if admits {
+            bucket.charge(now, units, 1);
+        }
+        admits
+    }
+
+    /// Returns true if `login` has a recent record.
+    pub(super) fn knows_login(&self, login: &Login, now: Duration) -> bool {
+        self.logins.get(login).is_some_and(|at| now < *at + LOGIN_INTERVAL)
+    }
+
+    pub(super) fn remember_login(&mut self, login: Login, now: Duration) {
+        if self.logins.len() >= REMEMBERED_LOGINS {
+            self.logins.clear();
+        }
+        self.logins.insert(login, now);
+    }
+
+    /// Names the users whose records were dropped since the last call, for the end of a sentence.
+    pub(super) fn take_dropped_users(&mut self) -> String {
+        let users = std::mem::take(&mut self.dropped_by_user).into_iter();
+        users.flat_map(|(user, count)| [format!(", {count} of "), user.to_string()]).collect()
+    }
+
+    /// Counts a running call in the share of `user`, if that has room.
+    pub(super) fn reserve(&mut self, user: &UserName) -> Result<(), v1::Error> {
+        if self.units >= ALL_USERS_UNITS || self.shares.get(user).is_some_and(|units| *units >= USER_UNITS) {
+            return Err(v1::Error::overloaded("the user's waiting audit records", USER_UNITS));
+        }
+        *self.shares.entry(user.clone()).or_default() += 1;
+        Ok(())
+    }
+
+    pub(super) fn release(&mut self, user: &UserName, units: u64) {
+        if let Some((user, before)) = self.shares.remove_entry(user).filter(|(_, before)| *before > units) {
+            self.shares.insert(user, before - units);
+        }
+    }
+
+    /// Returns the records of the next append, and the number of dropped ones that the log does not report yet.
+    pub(super) fn next_batch(&self) -> (Vec<Bytes>, u64) {
+        let mut units = 0;
+        let fits = |record: &Bytes| {
+            units += units_of(record);
+            units <= BATCH_UNITS || units == units_of(record)
+        };
+        (self.records().take_while(fits).collect(), self.dropped - self.reported)
+    }
+
+    /// Removes the first `count` records. The log reports `reported` more dropped ones.
+    pub(super) fn on_appended(&mut self, count: usize, reported: u64) {
+        for Waiting { record, share, .. } in self.waiting.drain(..count).collect::<Vec<_>>() {
+            self.units -= units_of(&record);
+            if let Some(user) = share {
+                self.release(&user, units_of(&record));
+            }
+        }
+        (self.appended, self.reported) = (self.appended + count as u64, self.reported + reported);
+    }
+
+    pub(super) fn records(&self) -> impl Iterator<Item = Bytes> {
+        self.waiting.iter().map(|waiting| waiting.record.clone())
+    }
+
+    /// Numbers of the records that were appended, and that were accepted.
+    pub(super) fn progress(&self) -> (u64, u64) {
+        (self.appended, self.appended + self.waiting.len() as u64)
+    }
+
+    /// Time since which the oldest record waits.
+    pub(super) fn waiting_since(&self) -> Option<Duration> {
+        self.waiting.front().map(|waiting| waiting.since)
+    }
+
+    pub(super) const fn has_unreported(&self) -> bool {
+        self.dropped > self.reported
+    }
+
+    pub(super) const fn units(&self) -> u64 {
+        self.units
+    }
+
+    pub(super) const fn dropped(&self) -> u64 {
+        self.dropped
+    }
+}
+
+fn units_of(record: &Bytes) -> u64 {
+    record.len().div_ceil(1 << 10).max(1) as u64
+}

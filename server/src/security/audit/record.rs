@@ -1,0 +1,96 @@
+//! One record of the audit log.
+
+use std::borrow::Cow;
+use std::net::SocketAddr;
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use quipu_protocol::access::KeyId;
+use quipu_protocol::{NodeId, Timestamp, UserName};
+use serde::Serialize;
+
+use crate::security::Principal;
+
+/// Maximum length of a target, in bytes. That of every valid call fits.
+const MAX_TARGET_BYTES: usize = 64 << 10;
+/// Maximum length of a message, in bytes.
+const MAX_MESSAGE_BYTES: usize = 1_024;
+/// Maximum length of a call's name, in bytes. Clients without a login choose it.
+const MAX_CALL_BYTES: usize = 64;
+
+/// A call that is recorded.
+pub(in crate::security) struct Event<'a> {
+    pub(in crate::security) principal: Option<&'a Principal>,
+    /// Key of the connection's certificate.
+    pub(in crate::security) key: Option<KeyId>,
+    pub(in crate::security) from: SocketAddr,
+    pub(in crate::security) call: &'a str,
+    /// The call's arguments. Never contains a secret.
+    pub(in crate::security) target: &'a str,
+}
+
+/// Result of a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(in crate::security) enum Outcome {
+    /// The call is allowed, and about to be executed.
+    Begun,
+    Ok,
+    Failed,
+    /// The call may have taken effect.
+    Unknown,
+    Denied,
+    Login,
+    LoginFailed,
+    /// No call: the number of dropped records.
+    Dropped,
+}
+
+#[derive(Serialize)]
+struct Record<'a> {
+    time: String,
+    node: u64,
+    user: Option<String>,
+    key: Option<String>,
+    from: Option<SocketAddr>,
+    call: Cow<'a, str>,
+    target: Cow<'a, str>,
+    result: Outcome,
+    message: Cow<'a, str>,
+}
+
+impl Event<'_> {
+    pub(super) const fn user(&self) -> Option<&UserName> {
+        if let Some(Principal::User(user)) = self.principal { Some(user) } else { None }
+    }
+}
+
+/// Returns a record as one line of JSON.
+pub(super) fn encode(node: NodeId, now: Timestamp, event: Option<&Event<'_>>, result: Outcome, message: &str) -> Bytes {
+    // The formatter takes times up to the year 9999.
+    let ms = now.get().clamp(0, 253_402_300_799_000).unsigned_abs();
+    let record = Record {
+        time: humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms)).to_string(),
+        node: node.get(),
+        user: event.and_then(|event| match event.principal? {
+            Principal::Plaintext => None,
+            Principal::Node(node) => Some(format!("node/{node}")),
+            Principal::User(user) => Some(user.to_string()),
+        }),
+        key: event.and_then(|event| Some(event.key?.to_string())),
+        from: event.map(|event| event.from),
+        call: shortened(event.map_or("", |event| event.call), MAX_CALL_BYTES),
+        target: shortened(event.map_or("", |event| event.target), MAX_TARGET_BYTES),
+        result,
+        message: shortened(message, MAX_MESSAGE_BYTES),
+    };
+    serde_json::to_vec(&record).unwrap_or_default().into()
+}
+
+/// Cuts `text` after `max_bytes`, and says so.
+fn shortened(text: &str, max_bytes: usize) -> Cow<'_, str> {
+    match (0..=max_bytes.min(text.len())).rev().find_map(|end| text.split_at_checked(end)) {
+        None | Some((_, "")) => text.into(),
+        Some((kept, cut)) => format!("{kept} [and {} more bytes]", cut.len()).into(),
+    }
+}

@@ -1,0 +1,81 @@
+//! The quota of stored bytes, for each user on this node.
+//!
+//! A user is charged for all logs that it may write to, whoever has created or filled them. A grant needs
+//! no consent, so the logs of an administrator of some logs count only for writes that this one has allowed.
+//!
+//! Logs are counted at most once a second, and only if everything on the node together exceeds the quota. In
+//! between, the user's accepted bytes are added.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use quipu_protocol::access::{Limit, Quota};
+use quipu_protocol::{LogName, UserName, v1};
+use quipu_raft::catalog::User;
+
+use super::{Security, count, lock};
+
+/// Time for which a count is used, in ms.
+const COUNT_MS: u64 = 1_000;
+
+/// The counts of the users that have written since the rules last changed.
+#[derive(Default)]
+pub(super) struct StoredBytes(Mutex<BTreeMap<Account, Count>>);
+
+/// A user, and the [sponsors](User::sponsors_of) of a log.
+type Account = (UserName, BTreeSet<UserName>);
+
+#[derive(Clone, Copy)]
+struct Count {
+    valid_until: Duration,
+    /// False if `stored` began as the size of all logs.
+    is_exact: bool,
+    stored: u64,
+    limit: u64,
+}
+
+impl StoredBytes {
+    /// Forgets all counts: quotas or permissions may have changed.
+    pub(super) fn clear(&self) {
+        lock(&self.0).clear();
+    }
+}
+
+impl Security {
+    /// Charges `bytes` that the user `name` is about to store in `log`. The request that crosses the limit still passes.
+    pub(super) fn charge_stored(&self, name: &UserName, log: &LogName, bytes: u64) -> Result<(), v1::Error> {
+        let rules = self.rules();
+        let limited = rules.user(name).map(|user| (user, user.limit(Quota::StoredBytes)));
+        let Some((user, limit)) = limited.filter(|(_, limit)| *limit != Limit::Unlimited) else { return Ok(()) };
+        let account = (name.clone(), user.sponsors_of(log));
+        let known =
+            lock(&self.stored_bytes.0).get(&account).copied().filter(|it| self.clock.monotonic() < it.valid_until);
+        let fresh = match known {
+            Some(known) if known.is_exact || known.stored < known.limit => None,
+            _ => Some(self.count_stored(user, &account.1, limit, known.is_some())),
+        };
+        let mut counts = lock(&self.stored_bytes.0);
+        counts.extend(fresh.map(|fresh| (account.clone(), fresh)));
+        let Some(Count { stored, limit, .. }) = counts.get_mut(&account) else { return Ok(()) };
+        if *stored >= *limit {
+            count(&self.counters.throttled);
+            return Err(v1::Error::too_many_stored_bytes(*stored, *limit, COUNT_MS));
+        }
+        *stored = stored.saturating_add(bytes);
+        Ok(())
+    }
+
+    fn count_stored(&self, user: &User, sponsors: &BTreeSet<UserName>, limit: Limit, must_be_exact: bool) -> Count {
+        let (used, spare) = self.node.used_and_spare_bytes();
+        let valid_until = self.clock.monotonic() + Duration::from_millis(COUNT_MS);
+        // A full disk has its own refusal, which says more.
+        let share = |stored: u64| spare.filter(|spare| *spare > 0).map(|spare| stored.saturating_add(spare) / 4 * 3);
+        let limit = |stored| limit.amount().or_else(|| share(stored)).unwrap_or(u64::MAX);
+        if !must_be_exact && used < limit(used) {
+            return Count { valid_until, is_exact: false, stored: used, limit: limit(used) };
+        }
+        let stored = self.node.stored_bytes(|log| user.may_write_by(sponsors, log));
+        Count { valid_until, is_exact: true, stored, limit: limit(stored) }
+    }
+}
