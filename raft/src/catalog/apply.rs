@@ -395,10 +395,18 @@ impl Catalog {
     }
 
     /// Founds all coordinators again on the node `here` alone, creating them if there are none. Their
-    /// state is lost. Not a command: only a [recovery](crate::node::recover) calls this.
-    pub(super) fn refound_coordinators(&mut self, here: NodeId) {
+    /// state is lost. An audit log without a replica there is replaced by an empty one, since changes
+    /// wait for their records. Not a command: only a [recovery](crate::node::recover) calls this.
+    pub(super) fn refound_internal_groups(&mut self, here: NodeId) {
         self.create_coordinators(&stored::CreateCoordinators::default());
-        for id in self.coordinators() {
+        let (name, mut groups) = (LogName::audit(), self.coordinators());
+        let lost = self.log_named(&name).filter(|(_, log)| log.replica_on(here).is_none());
+        if let Some((id, config)) = lost.map(|(id, log)| (id, log.config)) {
+            self.delete_log(&stored::DeleteLog { log: id.get(), name: name.to_string() });
+            self.add_log(name.clone(), config, None, &[]);
+            groups.extend(self.names.get(&name));
+        }
+        for id in groups {
             let founder = Place { replica: self.next_replica(), node: here };
             let Some(log) = self.logs.get_mut(&id) else { continue };
             self.loads.remove(log);

@@ -58,6 +58,6 @@ impl Catalog {
             node.address = here.address;
         }
         Arc::make_mut(&mut self.access).remove_tokens();
-        self.refound_coordinators(here.node);
+        self.refound_internal_groups(here.node);
     }
 }

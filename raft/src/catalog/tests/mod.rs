@@ -180,7 +180,7 @@ fn coordinators_restart_from_one_node_after_a_recovery() {
     let mut story = Story::founded(5);
     story.apply(create_coordinators([2, 3, 4].map(NodeId::new)));
     let before: Vec<Place> = coordinators(&story).flat_map(|log| log.wanted.clone()).collect();
-    story.catalog.refound_coordinators(NodeId::new(1));
+    story.catalog.refound_internal_groups(NodeId::new(1));
     for log in coordinators(&story) {
         assert_eq!((log.wanted.len(), nodes_of(&log.founders)), (5, vec![1]));
         assert!(log.wanted.contains(&log.founders[0]) && !before.contains(&log.founders[0]), "{log:?}");
