@@ -1,7 +1,7 @@
 //! The quota of stored bytes, for each user on this node.
 //!
-//! A user is charged for all logs that it may write to, whoever has created or filled them. A grant needs
-//! no consent, so the logs of an administrator of some logs count only for writes that this one has allowed.
+//! A user is charged for the whole size of each log that it may write to. A grant needs no consent. Logs
+//! that a [sponsor](User::sponsors_of) has opened to the user therefore count only for writes to such logs.
 //!
 //! Logs are counted at most once a second, and only if everything on the node together exceeds the quota. In
 //! between, the user's accepted bytes are added.

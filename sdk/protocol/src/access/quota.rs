@@ -54,7 +54,7 @@ macro_rules! quotas {
                 match self { $(Self::$quota => $default,)* }
             }
 
-            /// What it counts.
+            /// Description of the counted resource, for help texts.
             pub const fn about(self) -> &'static str {
                 match self { $(Self::$quota => $about,)* }
             }

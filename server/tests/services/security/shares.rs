@@ -23,7 +23,7 @@ use super::{answer, at_leader, eventually, parsed, permission};
 use crate::batches::{batch, batch_of};
 use crate::node::within;
 
-/// What keeps one user from taking all of a limit.
+/// Protection of a shared limit against a single user.
 enum Share {
     /// A quota with a finite default.
     Of(Quota),

@@ -1,4 +1,4 @@
-//! What a user leaves behind, what a weak right can do, and an audit log that accepts no records.
+//! Tokens and groups of deleted users, the action `checkpoint`, and an unavailable audit log.
 
 use quipu_tests::{Cluster, Command, Secured, certificate_in, eventually};
 use serde_json::Value;
