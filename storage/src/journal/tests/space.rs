@@ -434,6 +434,19 @@ fn collection_outlasts_another_program_that_takes_the_free_space_at_any_moment()
     }
 }
 
+#[test]
+fn full_disk_keeps_the_committed_entry_in_memory_without_a_write() {
+    let memory = Memory::new(3);
+    let (journal, _) = memory.open(JournalConfig { low_space_bytes: 0, ..config() });
+    journal.append(key(2), entries(1, 0..2, 10)).wait().unwrap();
+    memory.disk.limit_bytes(Some(memory.disk.size()));
+    (0..).find(|index| journal.append(key(1), vec![entry(1, *index, ENTRY_BYTES)]).wait().is_err());
+    let staged = journal.0.footprint().staged_bytes;
+    journal.0.save_committed(key(2), id(1, 1));
+    assert_eq!(journal.0.replica(key(2)).unwrap().committed, Some(id(1, 1)));
+    assert_eq!(journal.0.footprint().staged_bytes, staged);
+}
+
 /// A journal with a log that stays and, behind it, a log with `dead` entries that is deleted later.
 /// Another program has left no byte.
 fn without_a_free_byte(memory: &Memory, live: u64, dead: u64) -> TestJournal {

@@ -26,7 +26,9 @@ impl JournalState {
             let (Some(limit), Some(newest)) = (replica.hinted.take(), replica.committed) else { continue };
             if newest.index <= limit {
                 item.frame = Frame::Committed(newest);
-            } else if let Some(last) = replica.tail.last().filter(|_| newest.index > staged.index) {
+            } else if let Some(last) = replica.tail.last().filter(|_| newest.index > staged.index)
+                && self.no_space.is_none()
+            {
                 // The newest committed entry is staged after this frame, so another frame
                 // must be staged for it.
                 replica.hinted = Some(last.index);

@@ -325,8 +325,7 @@ impl JournalState {
     }
 
     pub(in crate::journal) fn save_committed(&mut self, key: ReplicaKey, committed: EntryId) {
-        // A hint is not worth the last bytes of a full disk.
-        if self.check(key).is_err() || self.no_space.is_some() {
+        if self.check(key).is_err() {
             return;
         }
         let Some(replica) = self.replicas.get_mut(&key) else { return };
@@ -334,7 +333,8 @@ impl JournalState {
         // Entries that were refused for lack of space do not exist.
         let Some(last) = replica.tail.last().filter(|last| !known && last.index >= committed.index) else { return };
         replica.committed = Some(committed);
-        if replica.hinted.is_none() {
+        // A hint is not worth the last bytes of a full disk. A replica that wakes up reads the value in memory.
+        if replica.hinted.is_none() && self.no_space.is_none() {
             replica.hinted = Some(last.index);
             self.stage_hint(key, committed);
         }
