@@ -114,7 +114,7 @@ impl Health {
             let foreign_peers = self.node.foreign_peers().borrow().clone();
             return Some(foreign_peers.unwrap_or_else(|| "the node does not take part in its cluster".to_owned()));
         }
-        let absent = self.node.absences().absent;
+        let absent = self.node.readiness().absences().absent;
         let mut why = match absent.count {
             _ if self.node.journal().low_space().is_some() => "the disk is too full for appends".to_owned(),
             0 => return None,
@@ -141,7 +141,7 @@ impl Health {
         disk_works
             && self.certificate_defect().is_none()
             && self.node.lost_majority().is_none()
-            && !self.node.has_absent_replicas()
+            && !self.node.readiness().has_absent_replicas()
     }
 
     /// Reports changes only, because each report is a message to all that watch.

@@ -33,7 +33,10 @@ use quipu_protocol::v1::reader_groups_server::ReaderGroupsServer;
 use quipu_protocol::v1::records_server::RecordsServer;
 use quipu_protocol::v1::resync_server::ResyncServer;
 use quipu_protocol::v1::writer_sessions_server::WriterSessionsServer;
-use quipu_raft::node::{self, Fatal, Gauge, NodeStartError, Recovered, RecoveryError, RecoveryMode};
+use quipu_raft::node::{
+    self, BootstrapOptions, Fatal, Gauge, NodeStartError, ProcessInfo, Recovered, RecoveryError, RecoveryMode,
+    SleepOptions, StorageOptions,
+};
 use quipu_raft::{GroupOptions, LogOptions, NodeConfig, RaftNode};
 use quipu_storage::journal::JournalConfig;
 use quipu_storage::{Disk, Kv, KvError};
@@ -183,12 +186,13 @@ impl Server {
         let open_metrics = listen_for_http(&environment, config.metrics()).await?;
         let metrics = Arc::new(Metrics::default());
         let (counted, reported) = (Arc::clone(&metrics), secured.clone());
-        let node_config = NodeConfig {
+        let process = ProcessInfo {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
             cpu_micros: Arc::clone(&cpu_micros),
             services: Arc::new(move || counted.counters()),
             security: Arc::new(move || reported.as_ref()?.report()),
-            ..node_config(&config)
         };
+        let node_config = NodeConfig { process, ..node_config(&config) };
         let node = RaftNode::start(node_config, environment.clone(), Arc::clone(&disk), || kv()).await?;
         security::downgrade::mark(&*disk, secured.is_some());
 
@@ -340,7 +344,9 @@ impl Server {
         if let Some(security) = self.shared.security.as_ref().filter(|_| !has_failed) {
             security.audit.flush(LAST_AUDIT_RECORDS.min(self.grace / 4)).await;
         }
-        if !has_failed && clock.timeout(self.grace / HAND_OVER_SHARE, self.shared.node.leave()).await.is_err() {
+        if !has_failed
+            && clock.timeout(self.grace / HAND_OVER_SHARE, self.shared.node.leadership().leave()).await.is_err()
+        {
             tracing::warn!("leaderships were not handed over in time: the followers will elect new leaders");
         }
         self.shared.shutdown.cancel();
@@ -506,30 +512,38 @@ pub fn recover(
 
 fn node_config(config: &ServerConfig) -> NodeConfig {
     let settings = config.settings();
+    let defaults = NodeConfig::new(config.node(), config.advertised());
+    // The upper bounds of these settings are far below `u32::MAX`.
+    let count = |setting: u64| usize::try_from(setting).unwrap_or(usize::MAX);
     NodeConfig {
-        peers: config.peers().clone(),
+        bootstrap: BootstrapOptions {
+            peers: config.peers().clone(),
+            replaces_disk: settings.replaces_lost_disk == 1,
+            founding_delay: Duration::from_millis(settings.founding_delay_ms),
+        },
         group: group_options(settings),
         log: log_options(settings),
-        journal: JournalConfig {
-            segment_bytes: settings.segment_bytes,
-            tail_cache_bytes: settings.tail_cache_bytes,
-            low_space_bytes: settings.low_space_bytes,
-            allocates_reserve: true,
-            ..JournalConfig::default()
+        sleep: SleepOptions {
+            after: Some(Duration::from_millis(settings.sleep_after_ms)).filter(|after| !after.is_zero()),
+            background_wake_ups: count(settings.background_wake_ups),
+            concurrent_wake_ups: count(settings.concurrent_wake_ups),
+            max_awake_logs: count(settings.max_awake_logs),
         },
-        scrub_bytes_per_second: settings.scrub_bytes_per_second,
-        scrub_interval: Duration::from_millis(settings.scrub_interval_ms),
+        storage: StorageOptions {
+            journal: JournalConfig {
+                segment_bytes: settings.segment_bytes,
+                tail_cache_bytes: settings.tail_cache_bytes,
+                low_space_bytes: settings.low_space_bytes,
+                allocates_reserve: true,
+                ..JournalConfig::default()
+            },
+            scrub_bytes_per_second: settings.scrub_bytes_per_second,
+            scrub_interval: Duration::from_millis(settings.scrub_interval_ms),
+            ..defaults.storage
+        },
         max_clock_skew: Duration::from_millis(settings.max_clock_skew_ms),
-        sleep_after: Some(Duration::from_millis(settings.sleep_after_ms)).filter(|after| !after.is_zero()),
-        background_wake_ups: usize::try_from(settings.background_wake_ups).unwrap_or(NodeConfig::BACKGROUND_WAKE_UPS),
-        concurrent_wake_ups: usize::try_from(settings.concurrent_wake_ups).unwrap_or(NodeConfig::CONCURRENT_WAKE_UPS),
-        max_awake_logs: usize::try_from(settings.max_awake_logs).unwrap_or(NodeConfig::MAX_AWAKE_LOGS),
-        replaces_disk: settings.replaces_lost_disk == 1,
-        founding_delay: Duration::from_millis(settings.founding_delay_ms),
-        // In range of u32: the setting's upper bound is 64 MiB.
         default_batch_bytes: u32::try_from(settings.max_batch_bytes).unwrap_or(u32::MAX),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        ..NodeConfig::new(config.node(), config.advertised())
+        ..defaults
     }
 }
 

@@ -59,3 +59,17 @@ fn first_entry(founders: &BTreeMap<ReplicaId, NodeId>) -> Entry {
     let log_id = types::log_id(EntryId { term: Term::new(0), index: Index::new(0) });
     Entry { log_id, payload: EntryPayload::Membership(Membership::from(members)) }
 }
+
+/// Appends the entry `first`, which makes `key` on `node` the only member of its group. `command`
+/// follows, if there is one.
+pub(crate) async fn restart_alone(
+    journal: &Journal,
+    key: ReplicaKey,
+    node: NodeId,
+    first: EntryId,
+    command: Option<types::Command>,
+) -> std::io::Result<()> {
+    let membership = Entry { log_id: types::log_id(first), ..first_entry(&BTreeMap::from([(key.replica, node)])) };
+    let command = command.map(|command| types::command_entry(EntryId { index: first.index.next(), ..first }, command));
+    log_store::append_durably(journal, key, [membership].into_iter().chain(command).collect()).await
+}

@@ -7,8 +7,10 @@
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
+use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{RaftMetrics, ServerState};
-use quipu_protocol::Term;
+use quipu_protocol::{NodeId, Term};
 
 use super::{Group, POISONED};
 use crate::machine::Machine;
@@ -57,6 +59,10 @@ impl<M: Machine> Group<M> {
         while !self.knows_leader(&metrics.borrow_and_update()) && metrics.changed().await.is_ok() {}
     }
 
+    pub(crate) fn watch_roles(&self) -> RoleWatch {
+        RoleWatch(self.inner.raft.server_metrics())
+    }
+
     /// Records that the process of the leader of `term` has ended.
     pub(crate) fn on_leader_lost(&self, term: Term) {
         let deadline = Some((term.get(), self.inner.environment.clock.monotonic() + MAX_WAIT));
@@ -70,6 +76,23 @@ impl<M: Machine> Group<M> {
             ServerState::Leader => metrics.local_committed.is_some_and(|entry| entry.leader_id.term == term),
             _ => metrics.current_leader.is_some() && self.inner.leader_wait.lock().expect(POISONED).lost != Some(term),
         }
+    }
+}
+
+/// Follows the role and the leader of a replica. Does not keep the replica running.
+pub(crate) struct RoleWatch(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
+
+impl RoleWatch {
+    /// Term and node of the leader, if one is known.
+    pub(crate) fn leader(&self) -> Option<(Term, NodeId)> {
+        let metrics = self.0.borrow_watched();
+        let member = metrics.membership_config.membership().get_node(metrics.current_leader.as_ref()?)?;
+        Some((Term::new(metrics.vote.leader_id.term), member.node))
+    }
+
+    /// Waits for a change. Returns false once the replica has stopped.
+    pub(crate) async fn changed(&mut self) -> bool {
+        self.0.changed().await.is_ok()
     }
 }
 

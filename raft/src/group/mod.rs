@@ -56,6 +56,7 @@ use purges::PendingPurge;
 
 pub(crate) use admission::MAX_TERM_STEP;
 pub use bootstrap::bootstrap;
+pub(crate) use bootstrap::restart_alone;
 pub use errors::{BarrierError, ProposeError, StartError, StopReason};
 pub(crate) use membership_change::MembershipChange;
 pub use options::{GroupOptions, OptionsError};
@@ -117,7 +118,7 @@ impl<M: Machine> Group<M> {
     /// [`StartError::Damaged`] and
     /// [`LoadError::MetadataAhead`](crate::machine::LoadError::MetadataAhead) are permanent:
     /// the replica has to be replaced by one with a new id.
-    pub async fn start<N>(
+    pub async fn start<N: Transport>(
         key: ReplicaKey,
         machine: M,
         journal: Journal,
@@ -125,11 +126,7 @@ impl<M: Machine> Group<M> {
         environment: &Environment,
         network: N,
         options: GroupOptions,
-    ) -> Result<Self, StartError>
-    where
-        N: RaftNetworkFactory<TypeConfig>,
-        N::Network: NetSnapshot<TypeConfig, SnapshotData = Bytes>,
-    {
+    ) -> Result<Self, StartError> {
         let config = Arc::new(options.config()?);
         if let Some(damage) = journal.damage(key) {
             return Err(StartError::Damaged(damage));
@@ -408,6 +405,11 @@ impl<M: Machine> Group<M> {
         }
     }
 }
+
+/// Connections of a replica to the other members of its group.
+pub trait Transport: RaftNetworkFactory<TypeConfig, Network: NetSnapshot<TypeConfig, SnapshotData = Bytes>> {}
+
+impl<N: RaftNetworkFactory<TypeConfig, Network: NetSnapshot<TypeConfig, SnapshotData = Bytes>>> Transport for N {}
 
 /// Waits until openraft's core has ended, and reports the reason.
 async fn supervise(raft: Raft, key: ReplicaKey, sender: watch::Sender<Option<StopReason>>) {

@@ -32,7 +32,7 @@ const MAX_ID: u64 = 1 << 62;
 
 /// The checkpoints and uploads of one log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Checkpoints {
+pub(crate) struct LogCheckpoints {
     last_id: CheckpointId,
     /// Sorted by offset, and then by id.
     kept: Vec<Checkpoint>,
@@ -48,7 +48,7 @@ struct Upload {
     until: Timestamp,
 }
 
-impl Checkpoints {
+impl LogCheckpoints {
     /// Id of the last upload; 0 if the log never had one.
     pub(crate) fn last_id(&self) -> CheckpointId {
         self.last_id

@@ -34,8 +34,6 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::RaftNetworkFactory;
-use openraft::network::NetSnapshot;
 use quipu_protocol::batch::Producer;
 use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::stored::log_command::Command as LogCommand;
@@ -48,15 +46,18 @@ use tokio::sync::{Notify, RwLock};
 
 use self::commands::Commands;
 use crate::clocks::NodeClock;
-use crate::group::{BarrierError, Group, GroupOptions, ProposeError, Role, Staleness, StartError, StopReason};
+use crate::group::{
+    BarrierError, Group, GroupOptions, ProposeError, Role, Staleness, StartError, StopReason, Transport,
+};
 use crate::machine::GroupTime;
 use crate::rounds::Round;
 use crate::traces::Traces;
-use crate::types::{CheckpointAnswer, CheckpointRefusal, CursorAnswer, Reply, Resolution, Trimmed, TypeConfig};
+use crate::types::{CheckpointAnswer, CheckpointRefusal, CursorAnswer, Reply, Resolution, Trimmed};
+
 pub use crate::types::{Cursor, CursorHold, Hold, HoldState};
 
 pub(crate) use activity::{Activity, KeepAwake};
-pub(crate) use checkpoints::Checkpoints;
+pub(crate) use checkpoints::LogCheckpoints;
 pub(crate) use commands::recovery_command;
 pub use commands::{IssuedProducers, ProducerBounds};
 pub use cursors::{
@@ -179,7 +180,7 @@ impl LogReplica {
     ///
     /// # Errors
     /// See [`Group::start`].
-    pub async fn start<N>(
+    pub async fn start<N: Transport>(
         key: ReplicaKey,
         journal: Journal,
         kv: Arc<dyn Kv>,
@@ -187,11 +188,7 @@ impl LogReplica {
         network: N,
         group: GroupOptions,
         log: LogOptions,
-    ) -> Result<Self, StartError>
-    where
-        N: RaftNetworkFactory<TypeConfig>,
-        N::Network: NetSnapshot<TypeConfig, SnapshotData = Bytes>,
-    {
+    ) -> Result<Self, StartError> {
         let clock = log.clock.clone().unwrap_or_else(|| NodeClock::alone(Arc::clone(&environment.clock)));
         let machine = LogMachine::with_exclusive(log.exclusive);
         let group = Group::start(key, machine, journal.clone(), Arc::clone(&kv), environment, network, group).await?;

@@ -12,7 +12,7 @@ use quipu_protocol::{
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 use quipu_storage::{Kv, KvError};
 
-use super::checkpoints::Checkpoints;
+use super::checkpoints::LogCheckpoints;
 use super::offsets::RowsError;
 use super::{
     CursorView, Hold, HoldUsage, LogMachine, ReadChunk, ReadError, Retained, Retention, SeekResult, WriterStatus, read,
@@ -123,17 +123,17 @@ impl LogView {
     }
 
     /// Checkpoints and uploads of the log as of the last entry applied here.
-    pub(crate) fn local_checkpoints(&self) -> Checkpoints {
+    pub(crate) fn local_checkpoints(&self) -> LogCheckpoints {
         self.state.view(|log| log.checkpoints().clone())
     }
 
     /// Like [`local_checkpoints`](Self::local_checkpoints), or as the leader has reported them to a
     /// replica that has no space for its entries.
-    pub(crate) fn newest_checkpoints(&self) -> Checkpoints {
+    pub(crate) fn newest_checkpoints(&self) -> LogCheckpoints {
         let newer = self.state.reported().filter(|it| Some(it.applied) > self.applied().map(|id| id.index.get()));
         let state = newer.and_then(|newer| stored::LogState::decode(newer.checkpoints).ok());
         state
-            .and_then(|mut state| Checkpoints::from_snapshot(&mut state).ok())
+            .and_then(|mut state| LogCheckpoints::from_snapshot(&mut state).ok())
             .unwrap_or_else(|| self.local_checkpoints())
     }
 

@@ -12,44 +12,26 @@ use crate::catalog::FIRST_ALLOTTED_REPLICA;
 use crate::group::{GroupOptions, OptionsError};
 use crate::log::LogOptions;
 
+/// Shortest time between the starts of two scrubs, even if the interval is shorter.
+pub(crate) const MIN_SCRUB_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Configuration of a node.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct NodeConfig {
     /// Its number.
     pub node: NodeId,
     /// Address at which peers and clients reach the node, `host:port`.
     pub address: String,
-    /// Nodes with which this node creates a cluster, or through which it joins one. May include
-    /// the node itself. A new node without peers creates a cluster of one.
-    pub peers: BTreeMap<NodeId, String>,
-    /// True if the operator has confirmed that the node's former disk is lost. The new disk
-    /// then replaces it even while another node's disk is still being replaced.
-    pub replaces_disk: bool,
-    /// Time for which a new node without peers waits for calls of an existing cluster, before it
-    /// creates one.
-    pub founding_delay: Duration,
+    /// Options for finding its cluster.
+    pub bootstrap: BootstrapOptions,
     /// Timing and limits of its groups.
     pub group: GroupOptions,
     /// Limits of its logs.
     pub log: LogOptions,
-    /// Time without requests after which a log sleeps; `None` keeps all logs awake.
-    pub sleep_after: Option<Duration>,
-    /// Largest number of logs that the node wakes at a time for resyncs and retention.
-    pub background_wake_ups: usize,
-    /// Largest number of logs that the node wakes at a time for clients.
-    pub concurrent_wake_ups: usize,
-    /// Number of awake replicas from which on only logs in constant use stay awake, and further
-    /// wake-ups wait.
-    pub max_awake_logs: usize,
-    /// Layout of its journal.
-    pub journal: JournalConfig,
-    /// Bytes of sealed segments that are read per second to find corruption; 0 disables this.
-    pub scrub_bytes_per_second: u64,
-    /// Shortest time between the starts of two passes over all sealed segments.
-    pub scrub_interval: Duration,
-    /// Interval between two checks of the disk's free space. At each check, the node also
-    /// restarts failed replicas that are due.
-    pub space_check_interval: Duration,
+    /// Limits of sleeping and waking logs.
+    pub sleep: SleepOptions,
+    /// Layout and checks of its disk.
+    pub storage: StorageOptions,
     /// Largest accepted difference between this node's clock and the median of its peers'
     /// clocks. While the difference may be larger, the node trims nothing by age, and stamps
     /// commands with the median's time.
@@ -59,30 +41,77 @@ pub struct NodeConfig {
     /// Longest time for a change of the catalog. After that, the caller gets an error that the
     /// catalog is unavailable.
     pub catalog_deadline: Duration,
-    /// Version of the software, for [`status`](super::RaftNode::status).
+    /// Sources of the parts of its status that lie outside this crate.
+    pub process: ProcessInfo,
+}
+
+/// Options of a node for finding its cluster.
+#[derive(Clone, Debug)]
+pub struct BootstrapOptions {
+    /// Nodes with which this node creates a cluster, or through which it joins one. May include
+    /// the node itself. A new node without peers creates a cluster of one.
+    pub peers: BTreeMap<NodeId, String>,
+    /// True if the operator has confirmed that the node's former disk is lost. The new disk
+    /// then replaces it even while another node's disk is still being replaced.
+    pub replaces_disk: bool,
+    /// Time for which a new node without peers waits for calls of an existing cluster, before it
+    /// creates one.
+    pub founding_delay: Duration,
+}
+
+/// Limits of sleeping and waking logs.
+#[derive(Clone, Copy, Debug)]
+pub struct SleepOptions {
+    /// Time without requests after which a log sleeps; `None` keeps all logs awake.
+    pub after: Option<Duration>,
+    /// Largest number of logs that the node wakes at a time for resyncs and retention.
+    pub background_wake_ups: usize,
+    /// Largest number of logs that the node wakes at a time for clients.
+    pub concurrent_wake_ups: usize,
+    /// Number of awake replicas from which on only logs in constant use stay awake, and further
+    /// wake-ups wait.
+    pub max_awake_logs: usize,
+}
+
+/// Layout and checks of a node's disk.
+#[derive(Clone, Copy, Debug)]
+pub struct StorageOptions {
+    /// Layout of its journal.
+    pub journal: JournalConfig,
+    /// Bytes of sealed segments that are read per second to find corruption; 0 disables this.
+    pub scrub_bytes_per_second: u64,
+    /// Shortest time between the starts of two passes over all sealed segments.
+    pub scrub_interval: Duration,
+    /// Interval between two checks of the disk's free space. At each check, the node also
+    /// restarts failed replicas that are due.
+    pub space_check_interval: Duration,
+}
+
+/// Facts about the process around a node, for its [status](super::Reports::cluster_status).
+#[derive(Clone)]
+pub struct ProcessInfo {
+    /// Version of the software.
     pub version: String,
     /// Returns the CPU time that this process has used so far, in microseconds.
     pub cpu_micros: Arc<dyn Fn() -> u64 + Send + Sync>,
-    /// Returns counters of the requests that the services above the node have handled so far,
-    /// for [`status`](super::RaftNode::status).
+    /// Returns counters of the requests that the services above the node have handled so far.
     pub services: Arc<dyn Fn() -> peer::ServiceCounters + Send + Sync>,
-    /// Returns the state of the node's TLS, for [`status`](super::RaftNode::status).
+    /// Returns the state of the node's TLS.
     pub security: Arc<dyn Fn() -> Option<peer::SecurityReport> + Send + Sync>,
 }
 
-/// Defaults, also of the settings of a node.
 impl NodeConfig {
-    /// See [`sleep_after`](Self::sleep_after).
+    /// See [`SleepOptions::after`].
     pub const SLEEP_AFTER: Duration = Duration::from_secs(30);
-    /// See [`background_wake_ups`](Self::background_wake_ups).
+    /// See [`SleepOptions::background_wake_ups`].
     pub const BACKGROUND_WAKE_UPS: usize = 4;
-    /// See [`concurrent_wake_ups`](Self::concurrent_wake_ups).
+    /// See [`SleepOptions::concurrent_wake_ups`].
     pub const CONCURRENT_WAKE_UPS: usize = 16;
-    /// See [`max_awake_logs`](Self::max_awake_logs).
+    /// See [`SleepOptions::max_awake_logs`].
     pub const MAX_AWAKE_LOGS: usize = 1_024;
-    /// See [`scrub_bytes_per_second`](Self::scrub_bytes_per_second).
+    /// See [`StorageOptions::scrub_bytes_per_second`].
     pub const SCRUB_BYTES_PER_SECOND: u64 = 8 << 20;
-    /// See [`scrub_interval`](Self::scrub_interval).
+    /// See [`StorageOptions::scrub_interval`].
     pub const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
     /// See [`max_clock_skew`](Self::max_clock_skew).
     pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(10);
@@ -90,40 +119,46 @@ impl NodeConfig {
     pub const DEFAULT_BATCH_BYTES: u32 = 1 << 20;
     /// Default of `founding_delay`: longer than a peer's pause between two attempts to connect.
     pub const FOUNDING_DELAY: Duration = Duration::from_millis(1_500);
-}
 
-impl NodeConfig {
     /// Configuration of `node` at `address`, with defaults for everything else.
     pub fn new(node: NodeId, address: impl Into<String>) -> Self {
         Self {
             node,
             address: address.into(),
-            peers: BTreeMap::new(),
-            replaces_disk: false,
-            founding_delay: Self::FOUNDING_DELAY,
+            bootstrap: BootstrapOptions {
+                peers: BTreeMap::new(),
+                replaces_disk: false,
+                founding_delay: Self::FOUNDING_DELAY,
+            },
             group: GroupOptions::default(),
             log: LogOptions::default(),
-            sleep_after: Some(Self::SLEEP_AFTER),
-            background_wake_ups: Self::BACKGROUND_WAKE_UPS,
-            concurrent_wake_ups: Self::CONCURRENT_WAKE_UPS,
-            max_awake_logs: Self::MAX_AWAKE_LOGS,
-            journal: JournalConfig::default(),
-            scrub_bytes_per_second: Self::SCRUB_BYTES_PER_SECOND,
-            scrub_interval: Self::SCRUB_INTERVAL,
-            space_check_interval: Duration::from_secs(1),
+            sleep: SleepOptions {
+                after: Some(Self::SLEEP_AFTER),
+                background_wake_ups: Self::BACKGROUND_WAKE_UPS,
+                concurrent_wake_ups: Self::CONCURRENT_WAKE_UPS,
+                max_awake_logs: Self::MAX_AWAKE_LOGS,
+            },
+            storage: StorageOptions {
+                journal: JournalConfig::default(),
+                scrub_bytes_per_second: Self::SCRUB_BYTES_PER_SECOND,
+                scrub_interval: Self::SCRUB_INTERVAL,
+                space_check_interval: Duration::from_secs(1),
+            },
             max_clock_skew: Self::MAX_CLOCK_SKEW,
             default_batch_bytes: Self::DEFAULT_BATCH_BYTES,
             catalog_deadline: Duration::from_secs(10),
-            version: String::new(),
-            cpu_micros: Arc::new(|| 0),
-            services: Arc::new(peer::ServiceCounters::default),
-            security: Arc::new(|| None),
+            process: ProcessInfo {
+                version: String::new(),
+                cpu_micros: Arc::new(|| 0),
+                services: Arc::new(peer::ServiceCounters::default),
+                security: Arc::new(|| None),
+            },
         }
     }
 
     /// Nodes with which this node creates a cluster, itself included.
     pub(crate) fn members(&self) -> BTreeMap<NodeId, String> {
-        let mut members = self.peers.clone();
+        let mut members = self.bootstrap.peers.clone();
         members.insert(self.node, self.address.clone());
         members
     }
@@ -134,7 +169,7 @@ impl NodeConfig {
                 return Err(ConfigError::NodeNumber { node });
             }
         }
-        if self.peers.get(&self.node).is_some_and(|listed| *listed != self.address) {
+        if self.bootstrap.peers.get(&self.node).is_some_and(|listed| *listed != self.address) {
             return Err(ConfigError::OtherAddress { node: self.node });
         }
         Ok(self.group.config().map(drop)?)
@@ -161,12 +196,8 @@ pub enum ConfigError {
     Group(#[from] OptionsError),
 }
 
-impl fmt::Debug for NodeConfig {
+impl fmt::Debug for ProcessInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NodeConfig")
-            .field("node", &self.node)
-            .field("address", &self.address)
-            .field("peers", &self.peers)
-            .finish_non_exhaustive()
+        f.debug_struct("ProcessInfo").field("version", &self.version).finish_non_exhaustive()
     }
 }

@@ -5,7 +5,7 @@ use quipu_storage::KvError;
 use quipu_storage::identity::IdentityError;
 use quipu_storage::journal::OpenError;
 
-use super::ConfigError;
+use super::config::ConfigError;
 
 /// A node could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -228,7 +228,7 @@ pub enum LogLookupError {
     /// The log sleeps, and has waited too long for its turn to wake up.
     #[error("the log sleeps, and {limit} others are being woken")]
     WakeUpsExhausted {
-        /// See [`NodeConfig::concurrent_wake_ups`](super::NodeConfig::concurrent_wake_ups).
+        /// See [`SleepOptions::concurrent_wake_ups`](super::SleepOptions::concurrent_wake_ups).
         limit: u64,
     },
     /// This node's replica is not running yet, or not any more.
@@ -251,7 +251,7 @@ fn subject(nodes: &[NodeId]) -> String {
 }
 
 /// An error and its causes, in one line.
-pub(super) fn chain(error: &dyn std::error::Error) -> String {
+pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

@@ -95,3 +95,8 @@ pub(crate) fn entry_id(id: &RaftLogId) -> EntryId {
 pub(crate) fn range(base: Offset, count: u64) -> OffsetRange {
     OffsetRange::new(base, base.advance(count))
 }
+
+/// The entry `id` with `command`.
+pub(crate) fn command_entry(id: EntryId, command: Command) -> Entry {
+    Entry { log_id: log_id(id), payload: openraft::EntryPayload::Normal(command) }
+}

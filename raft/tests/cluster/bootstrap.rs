@@ -15,7 +15,7 @@ async fn founds(nodes: u64) {
     for id in cluster.ids() {
         let status = cluster
             .eventually("every node is up", async || {
-                let status = cluster.node(id).status().await;
+                let status = cluster.node(id).reports().cluster_status().await;
                 let all_are_up = status.nodes.len() as u64 == nodes && status.nodes.iter().all(is_up);
                 (all_are_up && status.catalog_leader.is_some()).then_some(status)
             })
@@ -48,7 +48,7 @@ async fn cluster_is_created_only_after_every_listed_node_has_answered() {
     cluster.start(2).await;
     let waiting = cluster.environment.clock.timeout(Duration::from_secs(1), cluster.node(1).ready()).await;
     waiting.expect_err("node 3 has not spoken");
-    assert_eq!(cluster.node(1).status().await.cluster, None);
+    assert_eq!(cluster.node(1).reports().cluster_status().await.cluster, None);
     cluster.start(3).await;
     cluster.all_ready().await;
 }
@@ -135,7 +135,7 @@ async fn producer_ids_are_unique_whichever_node_issues_them() {
 async fn all_records_survive_a_kill_of_all_nodes() {
     let mut cluster = Cluster::founded(3).await;
     cluster.create(1, "orders", v1::LogConfig::default()).await;
-    let before = cluster.node(1).status().await.cluster;
+    let before = cluster.node(1).reports().cluster_status().await.cluster;
     for number in 0..10 {
         cluster.append("orders", &format!("before {number}")).await;
     }
@@ -144,7 +144,7 @@ async fn all_records_survive_a_kill_of_all_nodes() {
     }
     cluster.start_all().await;
     cluster.all_ready().await;
-    assert_eq!(cluster.node(2).status().await.cluster, before);
+    assert_eq!(cluster.node(2).reports().cluster_status().await.cluster, before);
     let range = cluster.append("orders", "after").await;
     let mut expected: Vec<String> = (0..10).map(|number| format!("before {number}")).collect();
     expected.push("after".to_owned());
@@ -159,7 +159,7 @@ async fn leadership_is_handed_over_before_a_shutdown() {
     cluster.create(1, "orders", v1::LogConfig::default()).await;
     cluster.append("orders", "first").await;
     let (before, _) = cluster.leader("orders").await;
-    cluster.node(before).hand_over().await;
+    cluster.node(before).leadership().hand_over().await;
     let (after, leader) = cluster.leader("orders").await;
     assert_ne!(after, before);
     assert_eq!(leader.group().status().leader.map(|(_, node)| node), Some(NodeId::new(after)));

@@ -95,7 +95,7 @@ async fn leader_whose_clock_is_an_hour_ahead_trims_nothing_by_age_until_it_is_ri
     assert!(held);
     cluster
         .eventually("the others know which of them is wrong", async || {
-            let status = cluster.node(1).status().await;
+            let status = cluster.node(1).reports().cluster_status().await;
             let holds = |node: &&NodeStatus| node.report.as_ref().is_some_and(|report| report.age_retention_held);
             let held = status.nodes.iter().filter(holds).map(|node| node.node.get());
             (held.collect::<Vec<_>>() == [leader]).then_some(())
@@ -200,7 +200,7 @@ async fn node_that_starts_with_a_clock_a_year_ahead_keeps_and_reports_old_record
     assert!((year..=year + 600_000).contains(&leader.uncounted_ms), "{leader:?}");
     let now = cluster.environment.clock.wall().get() + YEAR_MS;
     assert!((now..=now + 600_000).contains(&leader.trimmed_at), "{leader:?}");
-    let status = cluster.node(1).status().await;
+    let status = cluster.node(1).reports().cluster_status().await;
     let report = status.nodes[0].report.as_ref().expect("the node is up");
     assert!(report.largest_logs[0].uncounted_ms.abs_diff(leader.uncounted_ms) < 600_000, "{report:?}");
 }

@@ -182,15 +182,15 @@ impl Cluster {
         let number = NodeId::new(self.nodes[&id].number);
         let mut config = NodeConfig::new(number, address(id));
         let own = self.nodes.iter().filter(|(id, node)| **id == node.number);
-        config.peers = own.map(|(id, _)| (NodeId::new(*id), address(*id))).collect();
-        config.peers.insert(number, address(id));
+        config.bootstrap.peers = own.map(|(id, _)| (NodeId::new(*id), address(*id))).collect();
+        config.bootstrap.peers.insert(number, address(id));
         let (segment_bytes, tail_cache_bytes) = (self.segment_bytes, self.tail_cache_bytes);
-        config.journal = JournalConfig { segment_bytes, tail_cache_bytes, ..JournalConfig::default() };
-        config.scrub_interval = self.scrub_interval;
-        config.space_check_interval = self.space_check_interval;
+        config.storage.journal = JournalConfig { segment_bytes, tail_cache_bytes, ..JournalConfig::default() };
+        config.storage.scrub_interval = self.scrub_interval;
+        config.storage.space_check_interval = self.space_check_interval;
         config.group = self.group.clone();
-        config.sleep_after = self.sleep_after;
-        config.replaces_disk = self.nodes[&id].replaces_disk;
+        config.sleep.after = self.sleep_after;
+        config.bootstrap.replaces_disk = self.nodes[&id].replaces_disk;
         config
     }
 

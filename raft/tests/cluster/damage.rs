@@ -112,7 +112,7 @@ async fn scrub_finds_damage_on_a_follower_which_repairs_it_from_a_peer() {
     let after = refetched(&cluster, follower).await;
     assert_eq!(after.replica, before.replica.get(), "it is the same replica");
     assert_eq!(own_copy(&cluster, follower).await, all);
-    let status = cluster.node(leader).status().await;
+    let status = cluster.node(leader).reports().cluster_status().await;
     let node = status.nodes.into_iter().find(|it| it.node.get() == follower).expect("the node");
     let node = node.report.expect("the node is up");
     assert_eq!((node.damaged_replicas, node.refetched_entries > 0), (0, true));

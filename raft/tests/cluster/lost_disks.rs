@@ -21,7 +21,7 @@ async fn described_replicas(cluster: &Cluster, through: u64, name: &str) -> Vec<
 async fn wait_until_settled(cluster: &Cluster, through: u64, name: &str) -> BTreeSet<ReplicaId> {
     cluster
         .eventually("the memberships have settled", async || {
-            let status = cluster.node(through).status().await;
+            let status = cluster.node(through).reports().cluster_status().await;
             if !status.nodes.iter().all(is_up) {
                 return None;
             }
@@ -37,7 +37,7 @@ async fn wait_until_settled(cluster: &Cluster, through: u64, name: &str) -> BTre
 /// new replica ids and with all records.
 async fn lose_disk_and_rejoin(cluster: &mut Cluster, lost: u64, other: u64) {
     let before = described_replicas(cluster, other, "orders").await;
-    let id = cluster.node(other).status().await.cluster;
+    let id = cluster.node(other).reports().cluster_status().await.cluster;
     let catalog_before = cluster.node(other).catalog_replicas();
 
     cluster.wipe(lost);
@@ -46,7 +46,7 @@ async fn lose_disk_and_rejoin(cluster: &mut Cluster, lost: u64, other: u64) {
     cluster.ready(lost).await;
     let voters = wait_until_settled(cluster, other, "orders").await;
 
-    assert_eq!(cluster.node(lost).status().await.cluster, id, "it joined the cluster there was");
+    assert_eq!(cluster.node(lost).reports().cluster_status().await.cluster, id, "it joined the cluster there was");
     let after = described_replicas(cluster, other, "orders").await;
     for ((node, old), (_, new)) in before.iter().zip(&after) {
         assert_eq!(old == new, *node != lost, "node {node}: {old}, then {new}");
@@ -110,7 +110,7 @@ async fn each_node_may_lose_its_disk_in_turn() {
 async fn two_lost_disks_of_three_do_not_make_a_new_cluster() {
     let mut cluster = Cluster::founded(3).await;
     cluster.create(1, "orders", v1::LogConfig::default()).await;
-    let id = cluster.node(3).status().await.cluster;
+    let id = cluster.node(3).reports().cluster_status().await.cluster;
     for lost in [1, 2] {
         cluster.kill(lost);
     }
@@ -122,9 +122,9 @@ async fn two_lost_disks_of_three_do_not_make_a_new_cluster() {
     for lost in [1, 2] {
         let waiting = cluster.environment.clock.timeout(Duration::from_secs(3), cluster.node(lost).ready()).await;
         waiting.expect_err("a majority is gone: nobody can take it in");
-        assert_eq!(cluster.node(lost).status().await.cluster, None);
+        assert_eq!(cluster.node(lost).reports().cluster_status().await.cluster, None);
     }
-    assert_eq!(cluster.node(3).status().await.cluster, id);
+    assert_eq!(cluster.node(3).reports().cluster_status().await.cluster, id);
     let loss = cluster.eventually("node 3 says what is lost", async || cluster.node(3).lost_majority()).await;
     assert!(loss.starts_with("nodes 1, 2 have lost their data directories"), "{loss}");
 
@@ -280,7 +280,9 @@ async fn running_node_is_not_replaced_by_another_process_under_its_number() {
 async fn running_leader_of_the_catalog_is_not_replaced_even_if_it_cannot_reach_itself() {
     let mut cluster = Cluster::founded(3).await;
     let leader = cluster
-        .eventually("the catalog has a leader", async || cluster.node(1).status().await.catalog_leader.map(NodeId::get))
+        .eventually("the catalog has a leader", async || {
+            cluster.node(1).reports().cluster_status().await.catalog_leader.map(NodeId::get)
+        })
         .await;
     cluster.wires.cut_between(&address(leader), &address(leader));
     let second = cluster.add_process_as(leader);
@@ -322,7 +324,7 @@ async fn second_lost_disk_is_replaced_early_only_if_an_operator_confirms_it() {
     cluster.start(4).await;
     cluster
         .eventually("node 4 votes again", async || {
-            let status = cluster.node(1).status().await;
+            let status = cluster.node(1).reports().cluster_status().await;
             status.nodes.iter().all(is_up).then_some(())
         })
         .await;
@@ -537,7 +539,7 @@ async fn journal_older_than_at_the_last_start_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wiped_node_waits_for_the_cluster_it_cannot_reach() {
     let mut cluster = Cluster::founded(3).await;
-    let id = cluster.node(1).status().await.cluster;
+    let id = cluster.node(1).reports().cluster_status().await.cluster;
     for node in cluster.ids() {
         cluster.kill(node);
     }
@@ -548,7 +550,7 @@ async fn wiped_node_waits_for_the_cluster_it_cannot_reach() {
     cluster.start(1).await;
     cluster.start(2).await;
     cluster.all_ready().await;
-    assert_eq!(cluster.node(3).status().await.cluster, id);
+    assert_eq!(cluster.node(3).reports().cluster_status().await.cluster, id);
     cluster
         .eventually("the catalog has three replicas again", async || {
             (cluster.node(1).catalog_replicas().len() == 3).then_some(())

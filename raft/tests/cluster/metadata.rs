@@ -34,7 +34,7 @@ async fn all_have_all(cluster: &Cluster, end: u64) {
     for node in cluster.ids() {
         assert_eq!(own_copy(cluster, node, end).await, (0..end).map(value).collect::<Vec<_>>(), "node {node}");
         assert_eq!(cluster.node(node).failed_replicas(), [], "node {node}");
-        let stopped = cluster.node(node).journal().replicas().into_iter().map(|key| cluster.node(node).recoveries(key));
+        let stopped = cluster.node(node).journal().replicas().into_iter().map(|key| cluster.node(node).restarts(key));
         assert_eq!(stopped.sum::<u64>(), 0, "a replica on node {node} has stopped");
     }
 }

@@ -57,11 +57,11 @@ async fn request_to_any_node_has_the_last_leader_elected_in_the_next_term() {
         all_sleep(&cluster, 1).await;
         let key = cluster.node(node).sleeping_replicas()[0].key;
         let vote = || cluster.node(node).journal().replica(key).and_then(|held| held.vote).expect("a vote");
-        let (term, changes) = (vote().term.get(), cluster.node(node).leader_changes());
+        let (term, changes) = (vote().term.get(), cluster.node(node).leadership().leader_changes());
         cluster.node(node).log(&name).await.expect("it wakes up");
         all_sleep(&cluster, 1).await;
         assert_eq!((vote().term.get(), vote().voted_for), (term + 1, Some(leader)));
-        assert_eq!(cluster.node(node).leader_changes(), changes);
+        assert_eq!(cluster.node(node).leadership().leader_changes(), changes);
     }
 }
 
@@ -70,7 +70,7 @@ async fn node_that_shuts_down_is_not_elected_by_a_log_that_wakes_up() {
     let cluster = sleeping(Cluster::new(3).with_stable_leaders(), 1).await;
     let (leaving, _) = cluster.leader("log-0").await;
     all_sleep(&cluster, 1).await;
-    cluster.node(leaving).leave().await;
+    cluster.node(leaving).leadership().leave().await;
     assert_ne!(cluster.leader("log-0").await.0, leaving);
 }
 
@@ -84,8 +84,11 @@ async fn local_reads_descriptions_and_metrics_wake_nothing() {
         assert_eq!(handle.confirm_newest().await, Ok(()));
         let described = node.describe_log(&log_name("log-0"), None).await.expect("a description");
         assert_eq!((described.leader, described.foremost.end), (None, 1));
-        assert_eq!(node.observe_logs(10).await[0].range.end(), Offset::new(1));
-        assert_eq!(cluster.eventually("its size is known", async || node.largest_logs().pop()).await.log, "log-0");
+        assert_eq!(node.reports().observe_logs(10).await[0].range.end(), Offset::new(1));
+        assert_eq!(
+            cluster.eventually("its size is known", async || node.reports().largest_logs().pop()).await.log,
+            "log-0"
+        );
     }
     assert_eq!(wake_ups(&cluster), before);
 }
@@ -191,7 +194,7 @@ async fn waiting_reader_wakes_a_replica_that_is_behind_before_its_turn() {
     cluster.start(3).await;
     cluster.ready(3).await;
     // Ends the queue of wake-ups.
-    cluster.node(3).leave().await;
+    cluster.node(3).leadership().leave().await;
     let mut handle = local(&cluster, 3).await;
     assert_eq!(cluster.within("the reader gets the record", handle.wait_past(Offset::new(1))).await, Ok(()));
 }
@@ -234,7 +237,7 @@ async fn new_disk_gets_sleeping_logs_a_few_at_a_time() {
     let resynced = async || {
         let learners = node.replicas().into_iter().skip(1).filter(|(_, id, status)| !status.membership.is_voter(*id));
         assert!(learners.count() <= NodeConfig::BACKGROUND_WAKE_UPS);
-        let reported = node.status().await.nodes.pop()?.report?;
+        let reported = node.reports().cluster_status().await.nodes.pop()?.report?;
         (!reported.resyncing).then_some(())
     };
     cluster.eventually("the node has resynced", resynced).await;

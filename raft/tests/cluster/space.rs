@@ -37,7 +37,7 @@ async fn leader_on_a_full_disk_refuses_appends_serves_reads_and_recovers_by_itse
     assert!(refused.has_no_side_effects());
     let usage = cluster
         .eventually("the status names the hold that keeps the space", async || {
-            let status = cluster.node(leader).status().await;
+            let status = cluster.node(leader).reports().cluster_status().await;
             let node = status.nodes.into_iter().find(|node| node.node.get() == leader)?.report?;
             assert!(node.low_space.is_some_and(|low| low.free_bytes < low.needed_bytes), "{:?}", node.low_space);
             node.largest_logs.into_iter().find(|usage| !usage.hold_cursor.is_empty())

@@ -94,7 +94,7 @@ impl Cluster for ClusterService {
         let (node, (caller, request)) = (&self.shared.node, split(request)?);
         let mut answer = match request.addresses_only {
             true => reports::addresses(node.cluster(), node.addresses()),
-            false => reports::cluster(node.status().await),
+            false => reports::cluster(node.reports().cluster_status().await),
         };
         answer.nodes.iter_mut().for_each(|node| node.largest_logs.retain(|usage| caller.sees(&usage.log)));
         let absent = answer.nodes.iter_mut().flat_map(|node| &mut node.absent_replicas);

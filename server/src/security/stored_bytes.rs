@@ -67,7 +67,7 @@ impl Security {
     }
 
     fn count_stored(&self, user: &User, sponsors: &BTreeSet<UserName>, limit: Limit, must_be_exact: bool) -> Count {
-        let (used, spare) = self.node.used_and_spare_bytes();
+        let (used, spare) = self.node.reports().used_and_spare_bytes();
         let valid_until = self.clock.monotonic() + Duration::from_millis(COUNT_MS);
         // A full disk has its own refusal, which says more.
         let share = |stored: u64| spare.filter(|spare| *spare > 0).map(|spare| stored.saturating_add(spare) / 4 * 3);
@@ -75,7 +75,7 @@ impl Security {
         if !must_be_exact && used < limit(used) {
             return Count { valid_until, is_exact: false, stored: used, limit: limit(used) };
         }
-        let stored = self.node.stored_bytes(|log| user.may_write_by(sponsors, log));
+        let stored = self.node.reports().stored_bytes(|log| user.may_write_by(sponsors, log));
         Count { valid_until, is_exact: true, stored, limit: limit(stored) }
     }
 }

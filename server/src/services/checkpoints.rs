@@ -20,7 +20,7 @@ pub(crate) async fn begin(
     request: stored::BeginUpload,
 ) -> Result<(LogId, CheckpointId), v1::Error> {
     let log = Log::find(shared, log).await?;
-    match shared.node.begin_upload(log.replica()?, request).await {
+    match shared.node.checkpoints().begin_upload(log.replica()?, request).await {
         Ok(upload) => Ok((log.id(), upload)),
         Err(CheckpointError::Refused(CheckpointRefusal::OutOfRange(range))) => {
             Err(v1::Error::out_of_range(Offset::new(request.offset), range))
@@ -43,7 +43,12 @@ pub(crate) async fn put(
         return Err(v1::Error::too_large("max_chunks_per_call", MAX_CHUNKS_PER_CALL as u64, chunks.len() as u64));
     }
     let log = Log::find(shared, log).await?;
-    shared.node.put_chunks(log.replica()?, upload, chunks).await.map_err(|error| refused(Some(&log), upload, error))
+    shared
+        .node
+        .checkpoints()
+        .put_chunks(log.replica()?, upload, chunks)
+        .await
+        .map_err(|error| refused(Some(&log), upload, error))
 }
 
 /// Turns `upload` into a checkpoint with this root and size; `None` if the call has to be repeated.
@@ -54,14 +59,19 @@ pub(crate) async fn commit(
     content: (Digest, u64),
 ) -> Result<Option<Checkpoint>, v1::Error> {
     let log = Log::find(shared, log).await?;
-    let committed = shared.node.commit_checkpoint(log.replica()?, upload, content).await;
+    let committed = shared.node.checkpoints().commit_checkpoint(log.replica()?, upload, content).await;
     committed.map_err(|error| refused(Some(&log), upload, error))
 }
 
 /// Ends `upload`. Returns true if it was running.
 pub(crate) async fn abort(shared: &SharedNode, log: LogRef, upload: CheckpointId) -> Result<bool, v1::Error> {
     let log = Log::find(shared, log).await?;
-    shared.node.abort_upload(log.replica()?, upload).await.map_err(|error| refused(Some(&log), upload, error))
+    shared
+        .node
+        .checkpoints()
+        .abort_upload(log.replica()?, upload)
+        .await
+        .map_err(|error| refused(Some(&log), upload, error))
 }
 
 /// Returns a log's checkpoints and its readable range.
@@ -74,7 +84,12 @@ pub(crate) async fn list(shared: &SharedNode, log: LogRef) -> Result<(LogId, Vec
 /// Deletes a checkpoint. Returns true if it existed.
 pub(crate) async fn delete(shared: &SharedNode, log: LogRef, id: CheckpointId) -> Result<bool, v1::Error> {
     let log = Log::find(shared, log).await?;
-    shared.node.delete_checkpoint(log.replica()?, id).await.map_err(|error| refused(Some(&log), id, error))
+    shared
+        .node
+        .checkpoints()
+        .delete_checkpoint(log.replica()?, id)
+        .await
+        .map_err(|error| refused(Some(&log), id, error))
 }
 
 /// Returns a chunk of `checkpoint`, as a background read.
@@ -89,7 +104,7 @@ pub(crate) async fn read_chunk(
     let replica = found.map_err(|error| error_mapping::of_lookup_for_replica(shared, &log.name, error))?;
     let session = session.and_then(|report| SessionRead::open(shared, caller, report, log.name, Phase::Checkpoint));
     let buffer = shared.read_buffers.reserve(MAX_CHUNK_BYTES as u64).await;
-    let data = shared.node.read_chunk(replica.view(), checkpoint, hash);
+    let data = shared.node.checkpoints().read_chunk(replica.view(), checkpoint, hash);
     let data = super::unless_disk_hangs(shared, async { data.await.map_err(|error| refused(None, checkpoint, error)) })
         .await?;
     let buffer = shared.read_buffers.resize(buffer, data.len() as u64);

@@ -106,7 +106,7 @@ pub(super) fn of_command(node: &RaftNode, log: &LogName, error: CommandError) ->
         }
         CommandError::NoSpace { follower: None, free, bound } => {
             // The caller may not be allowed to see these logs. `quipu status` shows those that it is.
-            let largest = if node.uses_tls() { Vec::new() } else { node.largest_logs() };
+            let largest = if node.uses_tls() { Vec::new() } else { node.reports().largest_logs() };
             v1::Error::no_space(node.id(), free, bound, largest.into_iter().map(Into::into).collect())
         }
         error @ CommandError::Unavailable => v1::Error::unavailable(error),

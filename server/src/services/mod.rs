@@ -89,7 +89,7 @@ pub(crate) async fn unless_disk_hangs<T>(
     tokio::select! {
         biased;
         done = work => done,
-        () = shared.node.disk_hangs() => Err(v1::Error::unavailable("the node's disk completes no writes")),
+        () = shared.node.leadership().disk_hangs() => Err(v1::Error::unavailable("the node's disk completes no writes")),
     }
 }
 

@@ -251,7 +251,7 @@ impl Node {
             }
             loop {
                 self.hand_over.notified().await;
-                server.node().hand_over().await;
+                server.node().leadership().hand_over().await;
             }
         };
         tokio::select! {

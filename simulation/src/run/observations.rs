@@ -44,7 +44,7 @@ impl Run<'_> {
                     let is_there = |segment| raft.journal().damage(key).is_none_or(|it| it.segment == segment);
                     self.rotted.iter().any(|(number, segment)| *number == node.number && is_there(*segment))
                 },
-                recoveries: &|key| raft.recoveries(key),
+                restarts: &|key| raft.restarts(key),
                 entries: &|key, index| raft.journal().entry_id(key, index),
                 dropped: &|key| {
                     let state = raft.journal().replica(key);

@@ -11,7 +11,7 @@ use crate::checkers::always::Always;
 /// Reason for which `raft` must not be ready, by what all replicas of its groups have seen. Visits
 /// these only if `may_have_new_replicas`, which saves time.
 pub(super) fn obstacle(raft: &RaftNode, always: &Always, may_have_new_replicas: bool) -> Option<String> {
-    if raft.absences().lost.count > 0 {
+    if raft.readiness().absences().lost.count > 0 {
         // Lost logs do not count. That none is lost is checked at the end.
         return None;
     }
@@ -43,7 +43,8 @@ impl Run<'_> {
         let complaint = |run: &Self| {
             run.cluster.nodes.values().find_map(|node| {
                 let server = node.server()?;
-                let lost = server.node().absences().lost.first.pop().map(|it| format!("{} is lost", it.name));
+                let lost =
+                    server.node().readiness().absences().lost.first.pop().map(|it| format!("{} is lost", it.name));
                 Some(format!("node {}: {}", node.number, server.why_not_ready().or(lost)?))
             })
         };

@@ -7,9 +7,6 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
-use openraft::RaftNetworkFactory;
-use openraft::network::NetSnapshot;
 use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::stored::coordinator_command::Command;
 use quipu_protocol::{Generation, LogId, LogName, LogPattern, MemberId, NodeId, ReaderGroupName, ReplicaId, Term};
@@ -24,8 +21,8 @@ use super::{
 };
 use crate::catalog::Catalog;
 use crate::clocks::NodeClock;
-use crate::group::{BarrierError, Group, GroupOptions, ProposeError, Role, StartError, StopReason};
-use crate::types::{Reply, TypeConfig};
+use crate::group::{BarrierError, Group, GroupOptions, ProposeError, Role, StartError, StopReason, Transport};
+use crate::types::Reply;
 
 /// Maximum time to wait until this node's copy of the catalog has the logs that the coordinator
 /// refers to.
@@ -126,7 +123,7 @@ impl CoordinatorReplica {
     /// # Errors
     /// See [`Group::start`].
     #[expect(clippy::too_many_arguments, reason = "each of them is another part of the node")]
-    pub async fn start<N>(
+    pub async fn start<N: Transport>(
         key: ReplicaKey,
         journal: Journal,
         kv: Arc<dyn Kv>,
@@ -135,11 +132,7 @@ impl CoordinatorReplica {
         options: GroupOptions,
         catalog: Group<Catalog>,
         stamps: NodeClock,
-    ) -> Result<Self, StartError>
-    where
-        N: RaftNetworkFactory<TypeConfig>,
-        N::Network: NetSnapshot<TypeConfig, SnapshotData = Bytes>,
-    {
+    ) -> Result<Self, StartError> {
         let group = Group::start(key, GroupCoordinator::default(), journal, kv, environment, network, options).await?;
         let environment = environment.clone();
         let shared = Shared { group, catalog, environment, stamps, heartbeats: Arc::default(), timers: Arc::default() };

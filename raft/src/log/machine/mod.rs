@@ -27,7 +27,7 @@ use quipu_protocol::{Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence, T
 use quipu_storage::Kv;
 use quipu_storage::journal::{EntryId, ReplicaKey};
 
-use super::checkpoints::Checkpoints;
+use super::checkpoints::LogCheckpoints;
 use super::commands::{
     RULES, RULES_IGNORING_CLOCK_JUMPS, RULES_REFUSING_UNISSUED_IDS, RULES_WITH_HOLDS, RULES_WITH_ISSUED_IDS,
 };
@@ -51,7 +51,7 @@ pub struct LogMachine {
     writer: Writer,
     cursors: Cursors,
     leases: Leases,
-    checkpoints: Checkpoints,
+    checkpoints: LogCheckpoints,
     /// Uploads get higher ids, since the cluster was recovered.
     numbered_after: u64,
     /// True if appends require a writer epoch. Set when the log is created, and therefore equal on
@@ -107,7 +107,7 @@ impl LogMachine {
     }
 
     /// Checkpoints and uploads of the log.
-    pub(crate) fn checkpoints(&self) -> &Checkpoints {
+    pub(crate) fn checkpoints(&self) -> &LogCheckpoints {
         &self.checkpoints
     }
 
@@ -499,7 +499,7 @@ impl Machine for LogMachine {
             return Err(refuse(format!("{} bytes are more than there can be", state.bytes)));
         }
         let cursors = Cursors::from_snapshot(&mut state)?;
-        let checkpoints = Checkpoints::from_snapshot(&mut state)?;
+        let checkpoints = LogCheckpoints::from_snapshot(&mut state)?;
         let leases = Leases::from_snapshot(&mut state)?;
         *self = Self {
             start: Offset::new(state.start),

@@ -34,7 +34,8 @@ use futures_util::stream::FuturesUnordered;
 use quipu_protocol::peer::Introduction;
 use quipu_protocol::{ClusterId, NodeId};
 
-use crate::node::{Fatal, Inner};
+use crate::node::context::NodeContext;
+use crate::node::errors::Fatal;
 
 /// Longest time for which a start waits for the answers of peers.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -66,27 +67,27 @@ enum PeerClusters {
 ///
 /// # Errors
 /// If the peers belong to another cluster, or one of them was recovered.
-pub(crate) async fn check_peer_clusters(node: &Inner) -> Result<(), Fatal> {
-    ask_until(node, Wait::UntilSame, |clusters| !matches!(clusters, PeerClusters::Other { .. })).await
+pub(crate) async fn check_peer_clusters(context: &NodeContext) -> Result<(), Fatal> {
+    ask_until(context, Wait::UntilSame, |clusters| !matches!(clusters, PeerClusters::Other { .. })).await
 }
 
 /// Returns once a peer of this node's cluster has answered, or if there are no peers.
 ///
 /// # Errors
 /// If the peers belong to another cluster, or one of them was recovered.
-pub(crate) async fn wait_for_peer(node: &Inner) -> Result<(), Fatal> {
-    ask_until(node, Wait::ForAll, |clusters| *clusters == PeerClusters::Same).await
+pub(crate) async fn wait_for_peer(context: &NodeContext) -> Result<(), Fatal> {
+    ask_until(context, Wait::ForAll, |clusters| *clusters == PeerClusters::Same).await
 }
 
 /// Ends this node if `caller` was recovered from its cluster, and answers at a peer's address.
-pub(crate) async fn check_caller(node: &Inner, caller: &Introduction) {
-    let (peers, by) = (node.peers(), NodeId::new(caller.node));
+pub(crate) async fn check_caller(context: &NodeContext, caller: &Introduction) {
+    let (peers, by) = (context.peers(), NodeId::new(caller.node));
     let Some(own) = peers.cluster().filter(|own| caller.recovered_from.contains(&own.get())) else { return };
     let Some(address) = peers.address(by).filter(|_| by != peers.node()) else { return };
     if let Ok(answer) = peers.hello(by, &address, ANSWER_TIMEOUT).await
         && let Err(fatal) = check_not_recovered(own, by, &answer)
     {
-        node.fail(fatal);
+        context.progress().fail(fatal);
     }
 }
 
@@ -107,13 +108,13 @@ enum Wait {
     ForAll,
 }
 
-async fn ask_until(node: &Inner, wait: Wait, enough: impl Fn(&PeerClusters) -> bool) -> Result<(), Fatal> {
-    let clock = &node.environment().clock;
-    let own = node.peers().cluster().unwrap_or_default();
-    let (origins, mut reported) = (node.peers().me().recovered_from, BTreeMap::new());
+async fn ask_until(context: &NodeContext, wait: Wait, enough: impl Fn(&PeerClusters) -> bool) -> Result<(), Fatal> {
+    let clock = context.clock();
+    let own = context.peers().cluster().unwrap_or_default();
+    let (origins, mut reported) = (context.peers().me().recovered_from, BTreeMap::new());
     let mut suspected: Option<(ClusterId, Duration)> = None;
-    while !node.peers().others().is_empty() {
-        let mut answers = ask(node, own, wait).await;
+    while !context.peers().others().is_empty() {
+        let mut answers = ask(context, own, wait).await;
         answers.iter().try_for_each(|(by, answer)| check_not_recovered(own, *by, answer))?;
         let mut former = foreign(own, &answers);
         former.retain(|_, cluster| origins.contains(&cluster.get()));
@@ -121,21 +122,21 @@ async fn ask_until(node: &Inner, wait: Wait, enough: impl Fn(&PeerClusters) -> b
         if wait == Wait::ForAll && !former.is_empty() && former != reported {
             let named = list(former.iter().map(|(other, cluster)| (*other, *cluster)));
             tracing::error!(
-                node = node.config().node.get(),
+                node = context.config().node.get(),
                 "cluster {own} was recovered, but listed peers still belong to its former cluster: {named}. Records \
                  that they accept do not reach this cluster. Stop them, and start them with empty data directories"
             );
             reported = former;
         }
-        let clusters = classify(own, node.peers().others().len(), &answers);
+        let clusters = classify(own, context.peers().others().len(), &answers);
         let report = report(own, &foreign(own, &answers));
         if clusters == PeerClusters::Same {
-            node.report_foreign_peers(None);
+            context.progress().report_foreign_peers(None);
             if let Some(report) = report.filter(|_| wait == Wait::ForAll) {
-                tracing::error!(node = node.config().node.get(), "{report}");
+                tracing::error!(node = context.config().node.get(), "{report}");
             }
         } else {
-            node.report_foreign_peers(report);
+            context.progress().report_foreign_peers(report);
         }
         if enough(&clusters) {
             return Ok(());
@@ -158,8 +159,8 @@ async fn ask_until(node: &Inner, wait: Wait, enough: impl Fn(&PeerClusters) -> b
 
 /// Asks every other known node at its last known address. Returns the answers for which the round
 /// has waited.
-async fn ask(node: &Inner, own: ClusterId, wait: Wait) -> BTreeMap<NodeId, Introduction> {
-    let peers = node.peers();
+async fn ask(context: &NodeContext, own: ClusterId, wait: Wait) -> BTreeMap<NodeId, Introduction> {
+    let peers = context.peers();
     let others = peers.others();
     let mut asked: FuturesUnordered<_> = others
         .iter()
@@ -190,7 +191,7 @@ fn report(own: ClusterId, foreign: &BTreeMap<NodeId, ClusterId>) -> Option<Strin
 }
 
 /// `node 2 to 00000000000000aa, node 3 to 00000000000000bb`
-pub(super) fn list(members: impl Iterator<Item = (NodeId, ClusterId)>) -> String {
+pub(crate) fn list(members: impl Iterator<Item = (NodeId, ClusterId)>) -> String {
     members.map(|(node, cluster)| format!("node {node} to {cluster}")).collect::<Vec<_>>().join(", ")
 }
 

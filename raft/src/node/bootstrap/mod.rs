@@ -31,13 +31,12 @@ use quipu_protocol::peer::{self, Founder, Introduction, JoinReply, Joined, join_
 use quipu_protocol::{ClusterId, Incarnation, NodeId, stored};
 
 use crate::catalog::bootstrap_nodes;
-use crate::node::{Fatal, Inner};
-
+use crate::node::context::NodeContext;
+use crate::node::errors::Fatal;
 use cluster_check::MERGE;
+
 pub(crate) use cluster_check::{check_caller, check_peer_clusters, wait_for_peer};
-pub(crate) use old_disk::{
-    ask_peers, ask_silent_peers, check_not_refused, find_original, forget_refusal, keep_refusal,
-};
+pub(crate) use old_disk::{check_disk, check_not_refused, forget_refusal};
 
 /// Pause before the peers are asked again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -71,22 +70,22 @@ enum Decision {
 }
 
 /// Returns once the node has a cluster, and its IDENTITY file names it.
-pub(crate) async fn find_cluster(inner: &Inner) -> Result<(), Fatal> {
-    let members = inner.config().members();
-    let clock = &inner.environment().clock;
-    if members.len() == 1 && inner.peers().cluster().is_none() {
-        wait_for_callers(inner).await?;
+pub(crate) async fn find_cluster(context: &NodeContext) -> Result<(), Fatal> {
+    let members = context.config().members();
+    let clock = context.clock();
+    if members.len() == 1 && context.peers().cluster().is_none() {
+        wait_for_callers(context).await?;
     }
     let mut in_use_since = None;
     let mut round: u64 = 0;
-    while inner.peers().cluster().is_none() {
-        let (answers, silent) = ask(inner, &members).await;
-        let decision = decide(&inner.peers().me(), &answers);
-        inner.report_foreign_peers(foreign_peers(&decision));
+    while context.peers().cluster().is_none() {
+        let (answers, silent) = ask(context, &members).await;
+        let decision = decide(&context.peers().me(), &answers);
+        context.progress().report_foreign_peers(foreign_peers(&decision));
         let reason = match decision {
-            Decision::Create { cluster, founders } => return create_cluster(inner, cluster, &founders),
-            Decision::Join { via } => match join(inner, via, &members[&via]).await? {
-                JoinOutcome::Joined(joined) => return joined_as(inner, joined),
+            Decision::Create { cluster, founders } => return create_cluster(context, cluster, &founders),
+            Decision::Join { via } => match join(context, via, &members[&via]).await? {
+                JoinOutcome::Joined(joined) => return joined_as(context, joined),
                 JoinOutcome::NotNow(reason) => format!("node {via} cannot add this node yet: {reason}"),
                 JoinOutcome::DiskInUse(reason) => {
                     // A process that is about to end still answers.
@@ -101,21 +100,21 @@ pub(crate) async fn find_cluster(inner: &Inner) -> Result<(), Fatal> {
         };
         if round.is_multiple_of(ROUNDS_PER_MESSAGE) {
             let silent = silent.join("; ");
-            tracing::info!(node = inner.config().node.get(), %reason, silent, "waiting for a cluster");
+            tracing::info!(node = context.config().node.get(), %reason, silent, "waiting for a cluster");
         }
         round += 1;
-        inner.environment().clock.sleep(RETRY_DELAY).await;
+        context.clock().sleep(RETRY_DELAY).await;
     }
     Ok(())
 }
 
 /// Fails if a member of a cluster calls this node within the founding delay.
-async fn wait_for_callers(inner: &Inner) -> Result<(), Fatal> {
-    let delay = inner.config().founding_delay;
+async fn wait_for_callers(context: &NodeContext) -> Result<(), Fatal> {
+    let delay = context.config().bootstrap.founding_delay;
     if delay.is_zero() {
         return Ok(());
     }
-    match inner.environment().clock.timeout(delay, inner.peers().first_caller()).await {
+    match context.clock().timeout(delay, context.peers().first_caller()).await {
         Ok(Introduction { node, cluster_id, address, .. }) => {
             Err(Fatal::Expected { cluster: ClusterId::new(cluster_id), by: NodeId::new(node), address })
         }
@@ -126,12 +125,12 @@ async fn wait_for_callers(inner: &Inner) -> Result<(), Fatal> {
 /// Asks every other node for its introduction; `None` if it did not answer. Also returns the
 /// errors, for the operator.
 async fn ask(
-    inner: &Inner,
+    context: &NodeContext,
     members: &BTreeMap<NodeId, String>,
 ) -> (BTreeMap<NodeId, Option<Introduction>>, Vec<String>) {
-    let others = members.iter().filter(|(node, _)| **node != inner.config().node);
+    let others = members.iter().filter(|(node, _)| **node != context.config().node);
     let answers = others.map(|(node, address)| async move {
-        let answer = inner.peers().hello(*node, address, HELLO_TIMEOUT).await;
+        let answer = context.peers().hello(*node, address, HELLO_TIMEOUT).await;
         (*node, answer.map_err(|error| format!("node {node} at {address}: {error}")))
     });
     let answers = futures_util::future::join_all(answers).await;
@@ -208,11 +207,11 @@ fn cluster_id(founders: &Founders) -> ClusterId {
     ClusterId::new(hash.max(1))
 }
 
-fn create_cluster(inner: &Inner, cluster: ClusterId, founders: &Founders) -> Result<(), Fatal> {
+fn create_cluster(context: &NodeContext, cluster: ClusterId, founders: &Founders) -> Result<(), Fatal> {
     quipu_protocol::point!("cluster-bootstrapped");
     let nodes = bootstrap_nodes(founders);
     tracing::info!(%cluster, founders = founders.len(), "creating a cluster");
-    inner.remember_cluster(|identity| {
+    context.remember_cluster(|identity| {
         identity.cluster_id = cluster.get();
         identity.catalog_replica = identity.node;
         let peer = |it: &stored::Node| stored::NodeAddress { node: it.id, address: it.address.clone() };
@@ -231,8 +230,8 @@ enum JoinOutcome {
 }
 
 /// Asks the node `via` to add this node to its cluster.
-async fn join(inner: &Inner, via: NodeId, address: &str) -> Result<JoinOutcome, Fatal> {
-    match inner.peers().join(via, address, JOIN_TIMEOUT).await {
+async fn join(context: &NodeContext, via: NodeId, address: &str) -> Result<JoinOutcome, Fatal> {
+    match context.peers().join(via, address, JOIN_TIMEOUT).await {
         Ok(JoinReply { outcome: Some(join_reply::Outcome::Joined(joined)) }) => Ok(JoinOutcome::Joined(joined)),
         Ok(JoinReply { outcome: Some(join_reply::Outcome::Refusal(refusal)) }) => match refusal.reason() {
             refusal::Reason::OlderDisk | refusal::Reason::OtherCluster | refusal::Reason::Malformed => {
@@ -246,14 +245,14 @@ async fn join(inner: &Inner, via: NodeId, address: &str) -> Result<JoinOutcome, 
     }
 }
 
-fn joined_as(inner: &Inner, joined: Joined) -> Result<(), Fatal> {
+fn joined_as(context: &NodeContext, joined: Joined) -> Result<(), Fatal> {
     quipu_protocol::point!("cluster-joined");
     tracing::info!(
         cluster = %ClusterId::new(joined.cluster_id),
         replica = joined.catalog_replica,
         "joining a cluster with a new disk"
     );
-    inner.remember_cluster(|identity| {
+    context.remember_cluster(|identity| {
         identity.cluster_id = joined.cluster_id;
         identity.catalog_replica = joined.catalog_replica;
         let peer = |it: peer::NodeAddress| stored::NodeAddress { node: it.node, address: it.address };

@@ -15,12 +15,16 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::join;
 use quipu_protocol::NodeId;
 use quipu_storage::disk::{read_whole_file, write_whole_file};
 
-use crate::node::{Fatal, Inner};
+use crate::node::context::NodeContext;
+use crate::node::errors::Fatal;
 
 /// File with the reason for which a peer has refused the directory.
 const REFUSAL_FILE: &str = "REFUSED";
@@ -33,44 +37,73 @@ const FIRST_PAUSE: Duration = Duration::from_millis(500);
 /// See [`FIRST_PAUSE`].
 const MAX_PAUSE: Duration = Duration::from_secs(30);
 
+/// Asks the peers if this node's disk is an old copy, before any replica votes.
+pub(crate) async fn check_disk(context: &Arc<NodeContext>) -> Result<(), Fatal> {
+    let (silent, original) = match context.identity().boot_count {
+        0 | 1 => (Vec::new(), None),
+        _ => join(ask_peers(context), find_original(context)).await,
+    };
+    if let Some(address) = original {
+        let id = context.config().node;
+        let reason = format!(
+            "node {id} is running at {address} on the data directory of which this one is a copy; stop that \
+                 process before this directory is used"
+        );
+        return Err(Fatal::OldDisk { by: id, reason });
+    }
+    let refused = context.peers().disk_refused();
+    if let Some((by, reason)) = refused.now_or_never() {
+        quipu_protocol::point!("old-disk-refused");
+        return Err(keep_refusal(context, by, reason));
+    }
+    let of_task = Arc::clone(context);
+    context.spawn("silent-peers", async move { ask_silent_peers(&of_task, silent).await });
+    let of_task = Arc::clone(context);
+    context.spawn("disk-refused", async move {
+        let (by, reason) = of_task.peers().disk_refused().await;
+        of_task.progress().fail(keep_refusal(&of_task, by, reason));
+    });
+    Ok(())
+}
+
 /// Makes a peer's refusal of this disk permanent. Returns it.
-pub(crate) fn keep_refusal(node: &Inner, by: NodeId, reason: String) -> Fatal {
-    if let Err(error) = write_whole_file(&*node.disk, REFUSAL_FILE, format!("{reason}\n").as_bytes()) {
+fn keep_refusal(context: &NodeContext, by: NodeId, reason: String) -> Fatal {
+    if let Err(error) = write_whole_file(&**context.disk(), REFUSAL_FILE, format!("{reason}\n").as_bytes()) {
         tracing::warn!(%error, "cannot record that this data directory is refused");
     }
     Fatal::OldDisk { by, reason }
 }
 
 /// Fails if a peer has refused this disk at an earlier start.
-pub(crate) fn check_not_refused(node: &Inner) -> Result<(), Fatal> {
-    let read = read_whole_file(&*node.disk, REFUSAL_FILE);
+pub(crate) fn check_not_refused(context: &NodeContext) -> Result<(), Fatal> {
+    let read = read_whole_file(&**context.disk(), REFUSAL_FILE);
     let Some(content) = read.map_err(|error| Fatal::Storage { reason: error.to_string() })? else { return Ok(()) };
     let text = String::from_utf8_lossy(&content);
     let reason = format!("a peer has refused this data directory before: {}", text.trim_end_matches(['\0', '\n']));
-    Err(Fatal::OldDisk { by: node.config.node, reason })
+    Err(Fatal::OldDisk { by: context.config().node, reason })
 }
 
 /// Removes the refusal from a directory that has left its cluster.
-pub(crate) fn forget_refusal(node: &Inner) -> io::Result<()> {
-    match node.disk.remove(REFUSAL_FILE) {
+pub(crate) fn forget_refusal(context: &NodeContext) -> io::Result<()> {
+    match context.disk().remove(REFUSAL_FILE) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| node.disk.sync_directory("")),
+        removed => removed.and_then(|()| context.disk().sync_directory("")),
     }
 }
 
 /// Asks every peer once. Returns those that did not answer.
-pub(crate) async fn ask_peers(node: &Inner) -> Vec<NodeId> {
-    ask(node, node.peers().others()).await
+async fn ask_peers(context: &NodeContext) -> Vec<NodeId> {
+    ask(context, context.peers().others()).await
 }
 
 /// Address of another process that runs on this disk, or on one of which this disk is a copy.
 /// The peers cannot tell the copy of an idle node's disk from the original.
-pub(crate) async fn find_original(node: &Inner) -> Option<String> {
-    let me = &node.peers().me();
-    let known = node.identity().peers.into_iter().filter(|peer| peer.node == me.node).map(|peer| peer.address);
+async fn find_original(context: &NodeContext) -> Option<String> {
+    let me = &context.peers().me();
+    let known = context.identity().peers.into_iter().filter(|peer| peer.node == me.node).map(|peer| peer.address);
     let addresses: BTreeSet<String> = known.chain([me.address.clone()]).collect();
     let asked = addresses.into_iter().map(|address| async move {
-        let answer = node.peers().hello(node.peers().node(), &address, ANSWER_TIMEOUT).await.ok()?;
+        let answer = context.peers().hello(context.peers().node(), &address, ANSWER_TIMEOUT).await.ok()?;
         // Usually this process itself answers.
         let is_same_disk = (answer.cluster_id, answer.incarnation) == (me.cluster_id, me.incarnation);
         (is_same_disk && answer.boot != me.boot).then_some(address)
@@ -79,19 +112,19 @@ pub(crate) async fn find_original(node: &Inner) -> Option<String> {
 }
 
 /// Asks `silent` peers until each has answered.
-pub(crate) async fn ask_silent_peers(node: &Inner, mut silent: Vec<NodeId>) {
+async fn ask_silent_peers(context: &NodeContext, mut silent: Vec<NodeId>) {
     let mut pause = FIRST_PAUSE;
     while !silent.is_empty() {
-        node.environment().clock.sleep(pause).await;
-        silent = ask(node, silent).await;
+        context.clock().sleep(pause).await;
+        silent = ask(context, silent).await;
         pause = MAX_PAUSE.min(pause * 2);
     }
 }
 
-async fn ask(node: &Inner, peers: Vec<NodeId>) -> Vec<NodeId> {
+async fn ask(context: &NodeContext, peers: Vec<NodeId>) -> Vec<NodeId> {
     let asked = peers.into_iter().map(|peer| async move {
-        let address = node.peers().address(peer)?;
-        node.peers().hello(peer, &address, ANSWER_TIMEOUT).await.err().map(|_| peer)
+        let address = context.peers().address(peer)?;
+        context.peers().hello(peer, &address, ANSWER_TIMEOUT).await.err().map(|_| peer)
     });
     futures_util::future::join_all(asked).await.into_iter().flatten().collect()
 }

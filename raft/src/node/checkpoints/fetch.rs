@@ -8,9 +8,8 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use quipu_protocol::{CheckpointId, Digest, LogId, NodeId, point};
 
-use super::CheckpointError;
+use super::{CheckpointError, Checkpoints};
 use crate::log::LogView;
-use crate::node::{Inner, RaftNode};
 use crate::types::CheckpointRefusal;
 
 /// Longest wait for one chunk from one peer.
@@ -18,7 +17,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Fetches chunks of one log. Asks the peer that had the last one, or else all peers at once.
 pub(super) struct Fetcher<'a> {
-    pub(super) node: &'a Inner,
+    pub(super) owner: &'a Checkpoints,
     pub(super) log: LogId,
     pub(super) source: Option<NodeId>,
 }
@@ -27,14 +26,14 @@ impl Fetcher<'_> {
     /// Reads a chunk from this node's disk. New damage schedules a pass, which replaces it.
     pub(super) async fn read_here(&self, hash: Digest) -> Result<Option<Bytes>, CheckpointError> {
         let log = self.log;
-        let read = self.node.chunks.on_disk(move |store| {
+        let read = self.owner.chunks.on_disk(move |store| {
             let before = store.damaged_count();
             let data = store.read(log, hash)?;
             Ok((store.damaged_count() > before, data))
         });
         let (is_damaged, data) = read.await?;
         if is_damaged {
-            self.node.chunks.check_soon(log);
+            self.owner.chunks.check_soon(log);
         }
         Ok(data)
     }
@@ -42,16 +41,17 @@ impl Fetcher<'_> {
     /// Reads a chunk from this node's disk, for a caller that replaces it if it is damaged.
     pub(super) async fn read_quietly(&self, hash: Digest) -> Result<Option<Bytes>, CheckpointError> {
         let log = self.log;
-        Ok(self.node.chunks.on_disk(move |store| store.read(log, hash)).await?)
+        Ok(self.owner.chunks.on_disk(move |store| store.read(log, hash)).await?)
     }
 
     /// Gets a chunk from a peer.
-    pub(super) async fn fetch(&mut self, hash: Digest) -> Result<Bytes, CheckpointError> {
-        let Self { node, log, .. } = *self;
-        let ask = |peer| async move { (peer, node.peers.fetch_chunk(peer, log, hash, FETCH_TIMEOUT).await) };
-        let replicas = node.catalog_log(log).ok_or(CheckpointRefusal::Gone)?.wanted;
+    pub(crate) async fn fetch(&mut self, hash: Digest) -> Result<Bytes, CheckpointError> {
+        let Self { owner, log, .. } = *self;
+        let ask = |peer| async move { (peer, owner.context.peers().fetch_chunk(peer, log, hash, FETCH_TIMEOUT).await) };
+        let replicas = owner.catalog.log(log).ok_or(CheckpointRefusal::Gone)?.wanted;
         let first = self.source.take();
-        let others = replicas.iter().map(|place| place.node).filter(|peer| !node.is_me(*peer) && Some(*peer) != first);
+        let others =
+            replicas.iter().map(|place| place.node).filter(|peer| !owner.context.is_me(*peer) && Some(*peer) != first);
         let answers =
             futures_util::stream::iter(first).then(ask).chain(others.map(ask).collect::<FuturesUnordered<_>>());
         let mut answers = std::pin::pin!(answers);
@@ -60,7 +60,7 @@ impl Fetcher<'_> {
             match answer {
                 Ok(Some(data)) => {
                     self.source = Some(peer);
-                    node.chunks.fetched_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
+                    owner.chunks.fetched_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
                     return Ok(data);
                 }
                 Ok(None) => {}
@@ -73,18 +73,12 @@ impl Fetcher<'_> {
     }
 }
 
-impl Inner {
+impl Checkpoints {
     /// Answers a peer that fetches a chunk.
-    pub(in crate::node) async fn chunk_for_peer(
-        &self,
-        log: LogId,
-        hash: &[u8],
-    ) -> Result<Option<Bytes>, CheckpointError> {
-        Fetcher { node: self, log, source: None }.read_here(hash.try_into()?).await
+    pub(crate) async fn chunk_for_peer(&self, log: LogId, hash: &[u8]) -> Result<Option<Bytes>, CheckpointError> {
+        Fetcher { owner: self, log, source: None }.read_here(hash.try_into()?).await
     }
-}
 
-impl RaftNode {
     /// Returns a chunk of `checkpoint` of the log of `view`. Gets it from a peer if this node has no
     /// intact copy. Does not wake the log.
     ///
@@ -96,7 +90,7 @@ impl RaftNode {
         checkpoint: CheckpointId,
         hash: Digest,
     ) -> Result<Bytes, CheckpointError> {
-        let mut fetcher = Fetcher { node: self.inner(), log: view.key().group, source: None };
+        let mut fetcher = Fetcher { owner: self, log: view.key().group, source: None };
         if let Ok(Some(data)) = fetcher.read_here(hash).await {
             return Ok(data);
         }

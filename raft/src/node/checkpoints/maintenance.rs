@@ -19,11 +19,10 @@ use quipu_protocol::chunk_list::{ChunkList, ChunkRef, Level};
 use quipu_protocol::{CheckpointId, Digest, LogId, point};
 
 use super::fetch::Fetcher;
-use super::{CheckpointError, Chunks};
-use crate::log::{Checkpoints, LogView};
-use crate::node::Inner;
-
-const POISONED: &str = "a holder of this lock panicked";
+use super::{CheckpointError, Checkpoints, Chunks};
+use crate::log::{LogCheckpoints, LogView};
+use crate::node::POISONED;
+use crate::node::config::MIN_SCRUB_INTERVAL;
 
 /// Interval at which the running replicas are checked for changes of their checkpoints.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
@@ -51,7 +50,7 @@ pub(super) struct Schedule {
 #[derive(Default)]
 struct Tracked {
     /// The state as this node last saw it.
-    state: Checkpoints,
+    state: LogCheckpoints,
     /// Checkpoints of which this node has fsynced every chunk that any replica has.
     checked: Vec<CheckpointId>,
     /// Number of chunks that the last pass has found missing, and has not fetched yet.
@@ -73,7 +72,7 @@ impl Schedule {
     }
 
     /// Begins the next pass, or returns the time until one is due.
-    fn take(&mut self, now: Duration) -> Result<(LogId, Checkpoints), Option<Duration>> {
+    fn take(&mut self, now: Duration) -> Result<(LogId, LogCheckpoints), Option<Duration>> {
         (self.now, self.current) = (now, None);
         let (at, log) = self.due.first().copied().ok_or(None)?;
         if at > now {
@@ -105,7 +104,7 @@ impl Drop for Pinning<'_> {
 
 impl Chunks {
     /// Schedules a pass if the checkpoints or uploads of `view` have changed.
-    pub(in crate::node) fn follow(&self, view: &LogView) {
+    pub(crate) fn follow(&self, view: &LogView) {
         let (log, state) = (view.key().group, view.newest_checkpoints());
         if state.last_id().get() == 0 {
             return;
@@ -117,7 +116,7 @@ impl Chunks {
     }
 
     /// Schedules a pass if `log` has checkpoints or chunks.
-    pub(in crate::node) fn check_soon(&self, log: LogId) {
+    pub(crate) fn check_soon(&self, log: LogId) {
         let mut schedule = self.schedule();
         if schedule.logs.contains_key(&log) {
             let now = schedule.now;
@@ -133,7 +132,7 @@ impl Chunks {
     }
 
     /// Same as [`has_checked`](Self::has_checked) for all checkpoints that were [followed](Self::follow).
-    pub(in crate::node) fn has_checked_all(&self, log: LogId) -> bool {
+    pub(crate) fn has_checked_all(&self, log: LogId) -> bool {
         let is_checked = |it: &Tracked| it.state.kept().iter().all(|checkpoint| it.checked.contains(&checkpoint.id));
         self.schedule().logs.get(&log).is_none_or(is_checked)
     }
@@ -164,92 +163,135 @@ impl Chunks {
     }
 }
 
-/// Follows the checkpoints of the running replicas. Those of sleeping ones come from their checks.
-/// Ends uploads that only take space.
-pub(super) async fn watch(node: Arc<Inner>) {
-    loop {
-        node.environment.clock.sleep(WATCH_INTERVAL).await;
-        let running: Vec<_> = node.logs.lock().active().values().filter_map(|it| it.state.log().cloned()).collect();
-        running.iter().for_each(|replica| node.chunks.follow(replica));
-        // The next round repeats what has not been committed by then.
-        let ended = join_all(running.iter().map(super::upload::end_futile_uploads));
-        let _ = node.environment.clock.timeout(WATCH_INTERVAL, ended).await;
+impl Checkpoints {
+    /// Follows the checkpoints of the running replicas. Those of sleeping ones come from their checks.
+    /// Ends uploads that only take space.
+    pub(crate) async fn watch(self: Arc<Self>) {
+        loop {
+            self.context.clock().sleep(WATCH_INTERVAL).await;
+            let running: Vec<_> =
+                self.table.lock().active().values().filter_map(|it| it.state.log().cloned()).collect();
+            running.iter().for_each(|replica| self.chunks.follow(replica));
+            // The next round repeats what has not been committed by then.
+            let ended = join_all(running.iter().map(super::upload::end_futile_uploads));
+            let _ = self.context.clock().timeout(WATCH_INTERVAL, ended).await;
+        }
     }
-}
 
-/// Makes the passes that are due, one at a time.
-pub(super) async fn run(node: Arc<Inner>) {
-    let (chunks, clock) = (&node.chunks, &node.environment.clock);
-    match chunks.on_disk(|store| store.logs()).await {
-        Ok(logs) => logs.into_iter().for_each(|log| chunks.track(log)),
-        Err(error) => tracing::warn!(%error, "cannot list the directories of chunks"),
-    }
-    loop {
-        let next = chunks.schedule().take(clock.monotonic());
-        match next {
-            Ok((log, state)) => match measured_pass(&node, log, &state).await {
-                Ok(()) => chunks.update(log, |tracked| tracked.retry_delay = Duration::ZERO),
-                Err(error) => {
-                    let mut delay = Duration::ZERO;
-                    chunks.update(log, |tracked| {
-                        delay = (tracked.retry_delay * 2).clamp(RETRY_DELAY.0, RETRY_DELAY.1);
-                        tracked.retry_delay = delay;
-                    });
-                    // At first, the usual reason is a state that is behind.
-                    if delay == RETRY_DELAY.1 {
-                        tracing::warn!(log = node.log_name(log), %error, "cannot complete the checkpoints of a log");
+    /// Makes the passes that are due, one at a time.
+    pub(super) async fn run_passes(self: Arc<Self>) {
+        let (chunks, clock) = (&self.chunks, self.context.clock());
+        match chunks.on_disk(|store| store.logs()).await {
+            Ok(logs) => logs.into_iter().for_each(|log| chunks.track(log)),
+            Err(error) => tracing::warn!(%error, "cannot list the directories of chunks"),
+        }
+        loop {
+            let next = chunks.schedule().take(clock.monotonic());
+            match next {
+                Ok((log, state)) => match self.measured_pass(log, &state).await {
+                    Ok(()) => chunks.update(log, |tracked| tracked.retry_delay = Duration::ZERO),
+                    Err(error) => {
+                        let mut delay = Duration::ZERO;
+                        chunks.update(log, |tracked| {
+                            delay = (tracked.retry_delay * 2).clamp(RETRY_DELAY.0, RETRY_DELAY.1);
+                            tracked.retry_delay = delay;
+                        });
+                        // At first, the usual reason is a state that is behind.
+                        if delay == RETRY_DELAY.1 {
+                            tracing::warn!(log = self.catalog.log_name(log), %error, "cannot complete the checkpoints of a log");
+                        }
+                        chunks.schedule().add(log, clock.monotonic() + delay);
                     }
-                    chunks.schedule().add(log, clock.monotonic() + delay);
-                }
-            },
-            Err(Some(left)) => drop(clock.timeout(left, chunks.is_due.notified()).await),
-            Err(None) => chunks.is_due.notified().await,
+                },
+                Err(Some(left)) => drop(clock.timeout(left, chunks.is_due.notified()).await),
+                Err(None) => chunks.is_due.notified().await,
+            }
         }
     }
-}
 
-async fn measured_pass(node: &Inner, log: LogId, state: &Checkpoints) -> Result<(), CheckpointError> {
-    let passed = pass(node, log, state).await;
-    node.chunks.measure(log).await?;
-    passed
-}
+    async fn measured_pass(&self, log: LogId, state: &LogCheckpoints) -> Result<(), CheckpointError> {
+        let passed = self.pass(log, state).await;
+        self.chunks.measure(log).await?;
+        passed
+    }
 
-async fn pass(node: &Inner, log: LogId, state: &Checkpoints) -> Result<(), CheckpointError> {
-    let chunks = &node.chunks;
-    if node.view(|catalog| catalog.is_deleted(log)) == Some(true) {
-        while !chunks.on_disk(move |store| store.remove_log(log)).await? {}
-        let mut schedule = chunks.schedule();
-        if schedule.logs.get(&log).is_some_and(|tracked| tracked.due_at.is_none()) {
-            schedule.logs.remove(&log);
-        }
-        return Ok(());
-    }
-    let (last, running) = (state.last_id(), state.running());
-    let ids: Vec<CheckpointId> = state.kept().iter().map(|checkpoint| checkpoint.id).collect();
-    let newest = ids.iter().copied().max().unwrap_or_default();
-    let may_remove = chunks.on_disk(move |store| store.begin_collection(log, last, &running, newest)).await?;
-    let mut pass = Pass { fetcher: Fetcher { node, log, source: None }, named: BTreeSet::new(), lost: Vec::new() };
-    pass.read_lists(state).await?;
-    let (stored, damaged) = chunks.on_disk(move |store| Ok((store.list(log)?, store.damaged(log)))).await?;
-    // A list that is lost may name any chunk.
-    if may_remove && pass.lost.is_empty() {
-        pass.remove_others(&stored).await?;
-    }
-    let is_missing = |hash: &&Digest| stored.binary_search(hash).is_err() || damaged.contains(hash);
-    let missing: Vec<Digest> = pass.named.iter().filter(is_missing).copied().collect();
-    let deadline = node.environment.clock.monotonic() + FETCH_TIME;
-    for (done, hash) in missing.iter().enumerate() {
-        chunks.update(log, |tracked| tracked.missing = missing.len() - done + pass.lost.len());
-        let now = node.environment.clock.monotonic();
-        if now >= deadline {
-            chunks.schedule().add(log, now);
+    async fn pass(&self, log: LogId, state: &LogCheckpoints) -> Result<(), CheckpointError> {
+        let chunks = &self.chunks;
+        if self.catalog.view(|catalog| catalog.is_deleted(log)) == Some(true) {
+            while !chunks.on_disk(move |store| store.remove_log(log)).await? {}
+            let mut schedule = chunks.schedule();
+            if schedule.logs.get(&log).is_some_and(|tracked| tracked.due_at.is_none()) {
+                schedule.logs.remove(&log);
+            }
             return Ok(());
         }
-        pass.restore(*hash).await?;
+        let (last, running) = (state.last_id(), state.running());
+        let ids: Vec<CheckpointId> = state.kept().iter().map(|checkpoint| checkpoint.id).collect();
+        let newest = ids.iter().copied().max().unwrap_or_default();
+        let may_remove = chunks.on_disk(move |store| store.begin_collection(log, last, &running, newest)).await?;
+        let mut pass =
+            Pass { fetcher: Fetcher { owner: self, log, source: None }, named: BTreeSet::new(), lost: Vec::new() };
+        pass.read_lists(state).await?;
+        let (stored, damaged) = chunks.on_disk(move |store| Ok((store.list(log)?, store.damaged(log)))).await?;
+        // A list that is lost may name any chunk.
+        if may_remove && pass.lost.is_empty() {
+            pass.remove_others(&stored).await?;
+        }
+        let is_missing = |hash: &&Digest| stored.binary_search(hash).is_err() || damaged.contains(hash);
+        let missing: Vec<Digest> = pass.named.iter().filter(is_missing).copied().collect();
+        let deadline = self.context.clock().monotonic() + FETCH_TIME;
+        for (done, hash) in missing.iter().enumerate() {
+            chunks.update(log, |tracked| tracked.missing = missing.len() - done + pass.lost.len());
+            let now = self.context.clock().monotonic();
+            if now >= deadline {
+                chunks.schedule().add(log, now);
+                return Ok(());
+            }
+            pass.restore(*hash).await?;
+        }
+        chunks.on_disk(move |store| store.sync(log)).await?;
+        chunks.update(log, |it| (it.checked, it.missing, it.named) = (ids, pass.lost.len(), pass.named.len()));
+        pass.lost.first().map_or(Ok(()), |hash| Err(CheckpointError::ChunkMissing(*hash)))
     }
-    chunks.on_disk(move |store| store.sync(log)).await?;
-    chunks.update(log, |it| (it.checked, it.missing, it.named) = (ids, pass.lost.len(), pass.named.len()));
-    pass.lost.first().map_or(Ok(()), |hash| Err(CheckpointError::ChunkMissing(*hash)))
+
+    /// Counts the files of each log again and again, to notice chunks that were removed from outside.
+    pub(super) async fn count_files(self: Arc<Self>) {
+        let (chunks, clock, [after_all, after_log, for_file]) = (&self.chunks, self.context.clock(), COUNT_PAUSES);
+        // A log whose pass is due has its own delay between retries.
+        let expected = |log| chunks.schedule().logs.get(&log).filter(|it| it.due_at.is_none()).map_or(0, |it| it.named);
+        loop {
+            clock.sleep(after_all).await;
+            let logs: Vec<LogId> = chunks.schedule().logs.keys().copied().collect();
+            for log in logs.into_iter().filter(|log| expected(*log) > 0) {
+                let files = chunks.on_disk(move |store| store.list(log)).await.map_or(0, |files| files.len());
+                if files < expected(log) {
+                    chunks.check_soon(log);
+                }
+                clock.sleep(after_log + for_file * u32::try_from(files).unwrap_or(u32::MAX)).await;
+            }
+        }
+    }
+
+    /// Reads all chunks again and again, at the rate and the interval of the journal's scrub.
+    pub(crate) async fn scrub(self: Arc<Self>) {
+        let (rate, clock) = (self.context.config().storage.scrub_bytes_per_second, self.context.clock());
+        if rate == 0 {
+            return;
+        }
+        loop {
+            let due = clock.monotonic() + self.context.config().storage.scrub_interval.max(MIN_SCRUB_INTERVAL);
+            for log in self.chunks.on_disk(|store| store.logs()).await.unwrap_or_default() {
+                let fetcher = Fetcher { owner: &self, log, source: None };
+                for hash in self.chunks.on_disk(move |store| store.list(log)).await.unwrap_or_default() {
+                    let bytes = fetcher.read_here(hash).await.ok().flatten().map_or(0, |data| data.len() as u64);
+                    clock.sleep(Duration::from_micros(bytes * 1_000_000 / rate)).await;
+                }
+                // Finds a directory that a late request has left.
+                self.chunks.track(log);
+            }
+            clock.sleep(due.saturating_sub(clock.monotonic())).await;
+        }
+    }
 }
 
 /// The work of one pass.
@@ -262,7 +304,7 @@ struct Pass<'a> {
 }
 
 impl Pass<'_> {
-    async fn read_lists(&mut self, state: &Checkpoints) -> Result<(), CheckpointError> {
+    async fn read_lists(&mut self, state: &LogCheckpoints) -> Result<(), CheckpointError> {
         let mut lists = BTreeSet::new();
         for checkpoint in state.kept() {
             lists.extend(self.entries(ChunkRef { hash: checkpoint.root, bytes: checkpoint.bytes }, Level::Root).await?);
@@ -299,64 +341,25 @@ impl Pass<'_> {
 
     /// Fetches and stores a chunk, unless it is lost.
     async fn restore(&mut self, hash: Digest) -> Result<(), CheckpointError> {
-        let Fetcher { node, log, .. } = self.fetcher;
-        node.chunks.check_space().await?;
+        let Fetcher { owner, log, .. } = self.fetcher;
+        owner.chunks.check_space().await?;
         if let Some(data) = self.fetch(hash).await? {
-            node.chunks.on_disk(move |store| store.restore(log, hash, &data)).await?;
+            owner.chunks.on_disk(move |store| store.restore(log, hash, &data)).await?;
             point!("chunk-restored");
         }
         Ok(())
     }
 
     async fn remove_others(&self, stored: &[Digest]) -> Result<(), CheckpointError> {
-        let Fetcher { node, log, .. } = self.fetcher;
+        let Fetcher { owner, log, .. } = self.fetcher;
         let others: Vec<Digest> = stored.iter().copied().filter(|hash| !self.named.contains(hash)).collect();
         for some in others.chunks(REMOVALS_AT_ONCE).map(<[Digest]>::to_vec) {
-            let removed = node.chunks.on_disk(move |store| store.remove(log, &some)).await?;
+            let removed = owner.chunks.on_disk(move |store| store.remove(log, &some)).await?;
             if removed > 0 {
                 point!("chunks-removed");
             }
-            node.chunks.removed.fetch_add(removed as u64, Ordering::Relaxed);
+            owner.chunks.removed.fetch_add(removed as u64, Ordering::Relaxed);
         }
         Ok(())
-    }
-}
-
-/// Counts the files of each log again and again, to notice chunks that were removed from outside.
-pub(super) async fn count_files(node: Arc<Inner>) {
-    let (chunks, clock, [after_all, after_log, for_file]) = (&node.chunks, &node.environment.clock, COUNT_PAUSES);
-    // A log whose pass is due has its own delay between retries.
-    let expected = |log| chunks.schedule().logs.get(&log).filter(|it| it.due_at.is_none()).map_or(0, |it| it.named);
-    loop {
-        clock.sleep(after_all).await;
-        let logs: Vec<LogId> = chunks.schedule().logs.keys().copied().collect();
-        for log in logs.into_iter().filter(|log| expected(*log) > 0) {
-            let files = chunks.on_disk(move |store| store.list(log)).await.map_or(0, |files| files.len());
-            if files < expected(log) {
-                chunks.check_soon(log);
-            }
-            clock.sleep(after_log + for_file * u32::try_from(files).unwrap_or(u32::MAX)).await;
-        }
-    }
-}
-
-/// Reads all chunks again and again, at the rate and the interval of the journal's scrub.
-pub(super) async fn scrub(node: Arc<Inner>) {
-    let (rate, clock) = (node.config.scrub_bytes_per_second, &node.environment.clock);
-    if rate == 0 {
-        return;
-    }
-    loop {
-        let due = clock.monotonic() + node.config.scrub_interval.max(super::super::scrub::MIN_PASS_INTERVAL);
-        for log in node.chunks.on_disk(|store| store.logs()).await.unwrap_or_default() {
-            let fetcher = Fetcher { node: &node, log, source: None };
-            for hash in node.chunks.on_disk(move |store| store.list(log)).await.unwrap_or_default() {
-                let bytes = fetcher.read_here(hash).await.ok().flatten().map_or(0, |data| data.len() as u64);
-                clock.sleep(Duration::from_micros(bytes * 1_000_000 / rate)).await;
-            }
-            // Finds a directory that a late request has left.
-            node.chunks.track(log);
-        }
-        clock.sleep(due.saturating_sub(clock.monotonic())).await;
     }
 }

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Chunks travel beside the log, and only by their hash: any copy that matches it is the right one.
-//! The [state](crate::log::Checkpoints) of the log decides which chunks are needed, and the
+//! The [state](crate::log::LogCheckpoints) of the log decides which chunks are needed, and the
 //! [store](quipu_storage::chunks) keeps that safe while a replica's state is behind.
 //!
 //! # Invariant
@@ -37,9 +37,12 @@ use quipu_storage::journal::LowSpace;
 use quipu_storage::{Disk, Lane, Operation};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
-use super::{Gauge, Inner, RaftNode};
+use crate::gauge::Gauge;
 use crate::group::{BarrierError, ProposeError};
 use crate::log::CommandError;
+use crate::node::catalog_client::CatalogClient;
+use crate::node::context::NodeContext;
+use crate::node::table::ReplicaTable;
 use crate::peers::refusal;
 use crate::types::CheckpointRefusal;
 
@@ -88,8 +91,52 @@ pub struct ChunkCounters {
     pub unchecked_logs: u64,
 }
 
-/// The chunks of a node.
-pub(super) struct Chunks {
+/// Uploads, reads and repairs the chunks of checkpoints.
+pub struct Checkpoints {
+    context: Arc<NodeContext>,
+    catalog: Arc<CatalogClient>,
+    table: Arc<ReplicaTable>,
+    chunks: Arc<Chunks>,
+}
+
+impl Checkpoints {
+    pub(crate) fn new(
+        context: &Arc<NodeContext>,
+        catalog: &Arc<CatalogClient>,
+        table: &Arc<ReplicaTable>,
+        chunks: &Arc<Chunks>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            catalog: Arc::clone(catalog),
+            table: Arc::clone(table),
+            chunks: Arc::clone(chunks),
+        })
+    }
+
+    /// Starts the tasks that keep the chunks of this node complete and intact.
+    pub(crate) fn spawn_tasks(self: &Arc<Self>) {
+        self.context.spawn("checkpoint-watch", Arc::clone(self).watch());
+        self.context.spawn("chunk-maintenance", Arc::clone(self).run_passes());
+        self.context.spawn("chunk-count", Arc::clone(self).count_files());
+        self.context.spawn("chunk-scrub", Arc::clone(self).scrub());
+    }
+
+    pub(crate) fn chunks(&self) -> &Chunks {
+        &self.chunks
+    }
+
+    /// Counts of the chunks of checkpoints.
+    pub fn counters(&self) -> ChunkCounters {
+        let chunks = &self.chunks;
+        let (missing, unchecked_logs) = chunks.backlog();
+        let [fetched_bytes, removed] = [&chunks.fetched_bytes, &chunks.removed].map(|it| it.load(Ordering::Relaxed));
+        ChunkCounters { fetched_bytes, removed, missing, unchecked_logs }
+    }
+}
+
+/// The chunk files of a node.
+pub(crate) struct Chunks {
     disk: Arc<dyn Disk>,
     /// Free space that chunks have to leave, in bytes.
     min_free_bytes: u64,
@@ -107,9 +154,10 @@ pub(super) struct Chunks {
 }
 
 impl Chunks {
-    pub(super) fn new(disk: Arc<dyn Disk>, min_free_bytes: u64) -> Self {
+    pub(crate) fn new(context: &NodeContext) -> Self {
+        let disk = Arc::clone(context.disk());
         Self {
-            min_free_bytes,
+            min_free_bytes: context.config().storage.journal.free_bytes_for_other_files(),
             sizes: Arc::default(),
             store: Arc::new(Mutex::new(ChunkStore::new(Arc::clone(&disk)))),
             disk,
@@ -131,7 +179,7 @@ impl Chunks {
     }
 
     /// Number of calls in which peers secure chunks.
-    pub(super) fn calls(&self) -> Gauge {
+    pub(crate) fn calls(&self) -> Gauge {
         let peers = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
         let bound = peers.len() * MAX_CALLS_TO_A_PEER;
         let free: usize = peers.values().map(|permits| permits.available_permits()).sum();
@@ -139,7 +187,7 @@ impl Chunks {
     }
 
     /// Runs `work` on the disk's lane. Once submitted, it runs even if the caller stops waiting.
-    pub(super) async fn on_disk<T: Send + 'static>(
+    pub(crate) async fn on_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut ChunkStore) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
@@ -155,7 +203,7 @@ impl Chunks {
     }
 
     /// Bytes of the chunks of each log that has some.
-    pub(super) fn sizes(&self) -> MutexGuard<'_, BTreeMap<LogId, u64>> {
+    pub(crate) fn sizes(&self) -> MutexGuard<'_, BTreeMap<LogId, u64>> {
         self.sizes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -227,24 +275,6 @@ impl Chunks {
 fn check_space(disk: &dyn Disk, bound: u64) -> io::Result<Result<(), CheckpointError>> {
     let free = disk.free_bytes()?;
     Ok(if free < bound { Err(CheckpointError::NoSpace(LowSpace { free, bound })) } else { Ok(()) })
-}
-
-/// Starts the tasks that keep the chunks of this node complete and intact.
-pub(super) fn spawn_tasks(node: &Arc<Inner>) {
-    node.spawn("checkpoint-watch", maintenance::watch(Arc::clone(node)));
-    node.spawn("chunk-maintenance", maintenance::run(Arc::clone(node)));
-    node.spawn("chunk-count", maintenance::count_files(Arc::clone(node)));
-    node.spawn("chunk-scrub", maintenance::scrub(Arc::clone(node)));
-}
-
-impl RaftNode {
-    /// Counts of the chunks of checkpoints.
-    pub fn chunk_counters(&self) -> ChunkCounters {
-        let chunks = &self.inner().chunks;
-        let (missing, unchecked_logs) = chunks.backlog();
-        let [fetched_bytes, removed] = [&chunks.fetched_bytes, &chunks.removed].map(|it| it.load(Ordering::Relaxed));
-        ChunkCounters { fetched_bytes, removed, missing, unchecked_logs }
-    }
 }
 
 impl From<io::Error> for CheckpointError {

@@ -8,11 +8,11 @@ use quipu_protocol::{Checkpoint, LogId};
 use quipu_storage::chunks::ChunkStore;
 
 use super::Chunks;
-use crate::log::Checkpoints;
+use crate::log::LogCheckpoints;
 
 impl Chunks {
     /// Returns true if every chunk of the checkpoints in `state` is intact. Reads all of them.
-    pub(in crate::node) async fn has_all_of(&self, log: LogId, state: &Checkpoints) -> io::Result<bool> {
+    pub(crate) async fn has_all_of(&self, log: LogId, state: &LogCheckpoints) -> io::Result<bool> {
         let kept = state.kept().to_vec();
         if kept.is_empty() {
             return Ok(true);

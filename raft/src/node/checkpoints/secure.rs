@@ -3,7 +3,6 @@
 //! One call works for a limited time. The pins are its progress: the next call continues there.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_protocol::chunk_list::{ChunkList, ChunkRef, Level, MAX_CHUNKS_PER_CALL};
@@ -11,28 +10,30 @@ use quipu_protocol::peer::secure_chunks_request::{Chunks, Part, Whole};
 use quipu_protocol::{CheckpointId, Digest, NodeId};
 use quipu_storage::journal::ReplicaKey;
 
-use super::CheckpointError;
 use super::fetch::Fetcher;
-use crate::node::Inner;
+use super::{CheckpointError, Checkpoints};
 
 /// Time after which a call begins no work on another chunk.
 const WORK_TIME: Duration = Duration::from_millis(500);
 
-impl Inner {
+impl Checkpoints {
     /// Returns true if the replica `key` has fsynced all `chunks`, and false if it needs another
     /// call. `source` is a node that probably has them.
-    pub(in crate::node) async fn secure_chunks(
-        self: &Arc<Self>,
+    pub(crate) async fn secure_chunks(
+        &self,
         key: ReplicaKey,
         chunks: &Chunks,
         source: Option<NodeId>,
     ) -> Result<bool, CheckpointError> {
-        let Some(state) = self.logs.state(key) else {
+        let Some(state) = self.table.state(key) else {
             return Err(CheckpointError::Unavailable(format!("this node does not have the replica {key}")));
         };
-        let (log, deadline) = (key.group, self.environment.clock.monotonic() + WORK_TIME);
-        let work =
-            |upload| Work { fetcher: Fetcher { node: self, log, source }, upload: CheckpointId::new(upload), deadline };
+        let (log, deadline) = (key.group, self.context.clock().monotonic() + WORK_TIME);
+        let work = |upload| Work {
+            fetcher: Fetcher { owner: self, log, source },
+            upload: CheckpointId::new(upload),
+            deadline,
+        };
         let is_complete = match chunks {
             Chunks::Part(part) => work(part.upload).pin_part(part).await?,
             Chunks::Whole(whole) => work(whole.upload).pin_whole(whole).await?,
@@ -66,7 +67,7 @@ impl Work<'_> {
     }
 
     async fn pin_whole(mut self, whole: &Whole) -> Result<bool, CheckpointError> {
-        let (chunks, log, upload) = (&self.fetcher.node.chunks, self.fetcher.log, self.upload);
+        let (chunks, log, upload) = (&self.fetcher.owner.chunks, self.fetcher.log, self.upload);
         let root =
             self.pin_list(ChunkRef { hash: whole.root[..].try_into()?, bytes: whole.bytes }, Level::Root).await?;
         let done = chunks.on_disk(move |store| store.pinned_lists(log, upload).cloned()).await?;
@@ -92,7 +93,7 @@ impl Work<'_> {
 
     /// Pins chunks, and checks their sizes where these are given. Returns false if the time is over.
     async fn pin_all(&mut self, mut wanted: VecDeque<(Digest, Option<u64>)>) -> Result<bool, CheckpointError> {
-        let (chunks, log, upload) = (&self.fetcher.node.chunks, self.fetcher.log, self.upload);
+        let (chunks, log, upload) = (&self.fetcher.owner.chunks, self.fetcher.log, self.upload);
         // One operation skips all that earlier calls have pinned.
         wanted = chunks
             .on_disk(move |store| {
@@ -118,7 +119,7 @@ impl Work<'_> {
 
     /// Pins a chunk, and fetches it if needed. Returns its size.
     async fn pin(&mut self, hash: Digest) -> Result<u64, CheckpointError> {
-        let (chunks, log, upload) = (&self.fetcher.node.chunks, self.fetcher.log, self.upload);
+        let (chunks, log, upload) = (&self.fetcher.owner.chunks, self.fetcher.log, self.upload);
         if let Some(size) = chunks.pin(log, upload, hash, None).await? {
             return Ok(size);
         }
@@ -130,6 +131,6 @@ impl Work<'_> {
     }
 
     fn is_late(&self) -> bool {
-        self.fetcher.node.environment.clock.monotonic() >= self.deadline
+        self.fetcher.owner.context.clock().monotonic() >= self.deadline
     }
 }

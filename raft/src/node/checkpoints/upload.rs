@@ -15,10 +15,9 @@ use quipu_protocol::{Checkpoint, CheckpointId, Digest, KEPT_CHECKPOINTS, LogId, 
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::{OwnedRwLockWriteGuard, oneshot};
 
-use super::CheckpointError;
+use super::{CheckpointError, Checkpoints};
 use crate::group::{Membership, MembershipChange, Role};
 use crate::log::LogReplica;
-use crate::node::{Inner, RaftNode};
 use crate::peers::convert;
 use crate::types::{CheckpointAnswer, CheckpointRefusal};
 
@@ -28,9 +27,9 @@ const SECURE_TIMEOUT: Duration = Duration::from_secs(4);
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A new voter does not have all chunks yet.
-pub(in crate::node) struct NotReady;
+pub(crate) struct NotReady;
 
-impl RaftNode {
+impl Checkpoints {
     /// Begins an upload of the state before `offset`. A repeated `request_id` gets the same upload.
     ///
     /// # Errors
@@ -63,7 +62,7 @@ impl RaftNode {
         renew(log, upload).await?;
         let (mut missing, mut hashes) = (Vec::new(), Vec::new());
         for (position, (hash, data)) in (0..).zip(chunks) {
-            let pinned = self.inner().chunks.pin(log.key().group, upload, hash, data).await;
+            let pinned = self.chunks.pin(log.key().group, upload, hash, data).await;
             match end_without_space(log, upload, pinned).await? {
                 Some(_) => hashes.push(hash.to_bytes()),
                 None => missing.push(position),
@@ -111,7 +110,7 @@ impl RaftNode {
         }
     }
 
-    /// See [`Inner::secure_on_majority`]. Reports an upload that has ended meanwhile as such, and not by
+    /// See [`Checkpoints::secure_on_majority`]. Reports an upload that has ended meanwhile as such, and not by
     /// the chunks that were removed with it.
     async fn secure_upload(
         &self,
@@ -120,7 +119,7 @@ impl RaftNode {
         membership: &Membership,
         chunks: Chunks,
     ) -> Result<bool, CheckpointError> {
-        let secured = self.inner().secure_on_majority(log, membership, chunks).await;
+        let secured = self.secure_on_majority(log, membership, chunks).await;
         if let Err(CheckpointError::ChunkMissing(_)) = secured {
             log.linearizable_range().await?;
             renew(log, upload).await?;
@@ -143,51 +142,11 @@ impl RaftNode {
     pub async fn delete_checkpoint(&self, log: &LogReplica, id: CheckpointId) -> Result<bool, CheckpointError> {
         Ok(log.run_checkpoint(Action::Delete(id.get())).await?? == CheckpointAnswer::Deleted(true))
     }
-}
 
-/// Returns `outcome`. If that is a lack of space, ends `upload` first, so that its chunks are removed.
-async fn end_without_space<T>(
-    log: &LogReplica,
-    upload: CheckpointId,
-    outcome: Result<T, CheckpointError>,
-) -> Result<T, CheckpointError> {
-    if let Err(CheckpointError::NoSpace(_)) = outcome {
-        point!("upload-without-space");
-        log.run_checkpoint(Action::Abort(upload.get())).await??;
-    }
-    outcome
-}
-
-/// Ends the uploads that have expired, as the leader. While appends lack space, ends all of them.
-pub(super) async fn end_futile_uploads(log: &LogReplica) {
-    let uploads = log.uploads();
-    if uploads.is_empty() || log.group().status().role != Role::Leader {
-        return;
-    }
-    let lacks_space = log.space_shortage().is_some();
-    for (upload, _) in uploads.into_iter().filter(|(_, left)| lacks_space || left.is_zero()) {
-        if log.run_checkpoint(Action::Abort(upload.get())).await.is_err() {
-            return;
-        }
-    }
-}
-
-/// Checks that this replica leads and that `upload` is running. Renews it now and then.
-async fn renew(log: &LogReplica, upload: CheckpointId) -> Result<(), CheckpointError> {
-    if log.local_checkpoints().has_ended(upload) {
-        return Err(CheckpointRefusal::Gone.into());
-    }
-    if log.group().status().role != Role::Leader || !log.is_upload_fresh(upload) {
-        log.run_checkpoint(Action::Renew(upload.get())).await??;
-    }
-    Ok(())
-}
-
-impl Inner {
     /// Makes this replica and then the other voters secure `chunks`. Returns true once a majority of
     /// each set of voters has them.
     async fn secure_on_majority(
-        self: &Arc<Self>,
+        &self,
         log: &LogReplica,
         membership: &Membership,
         chunks: Chunks,
@@ -234,7 +193,7 @@ impl Inner {
             }
             Ok(true)
         };
-        self.environment.clock.timeout(MAJORITY_TIMEOUT, gather).await.unwrap_or(Ok(false))
+        self.context.clock().timeout(MAJORITY_TIMEOUT, gather).await.unwrap_or(Ok(false))
     }
 
     /// Makes the replica `key` on `node` secure `chunks`. A call that has begun continues without its caller. A
@@ -246,8 +205,8 @@ impl Inner {
         chunks: Chunks,
     ) -> Result<Result<bool, LowSpace>, String> {
         let permit = self.chunks.permit_to_call(node).await;
-        let (peers, (answer, answered)) = (Arc::clone(&self.peers), oneshot::channel());
-        self.spawn("secure-chunks", async move {
+        let (peers, (answer, answered)) = (Arc::clone(self.context.peers()), oneshot::channel());
+        self.context.spawn("secure-chunks", async move {
             let secured = peers.secure_chunks(node, key, chunks, SECURE_TIMEOUT).await;
             drop(permit);
             let _ = answer.send(secured.map_err(|error| error.to_string()));
@@ -257,12 +216,12 @@ impl Inner {
 
     /// Checks that the voters which `step` adds to `group` have the chunks of all its checkpoints. No
     /// checkpoint is committed while the caller has the result.
-    pub(in crate::node) async fn admit_voters(
+    pub(crate) async fn admit_voters(
         &self,
         group: LogId,
         step: &MembershipChange,
     ) -> Result<Option<OwnedRwLockWriteGuard<()>>, NotReady> {
-        let local = self.logs.lock().get(group);
+        let local = self.table.lock().get(group);
         let (MembershipChange::SetVoters { voters }, Some(log)) = (step, local.as_ref().and_then(|it| it.state.log()))
         else {
             return Ok(None);
@@ -285,7 +244,7 @@ impl Inner {
         for replica in added.into_iter().filter(|_| !checkpoints.is_empty()) {
             let node = *status.membership.replicas.get(&replica).ok_or(NotReady)?;
             let kept = Chunks::Kept(Kept { checkpoints: checkpoints.clone() });
-            if self.peers.secure_chunks(node, ReplicaKey { group, replica }, kept, MAJORITY_TIMEOUT).await
+            if self.context.peers().secure_chunks(node, ReplicaKey { group, replica }, kept, MAJORITY_TIMEOUT).await
                 != Ok(Ok(true))
             {
                 point!("voter-waits-for-chunks");
@@ -294,6 +253,44 @@ impl Inner {
         }
         Ok(Some(lock))
     }
+}
+
+/// Returns `outcome`. If that is a lack of space, ends `upload` first, so that its chunks are removed.
+async fn end_without_space<T>(
+    log: &LogReplica,
+    upload: CheckpointId,
+    outcome: Result<T, CheckpointError>,
+) -> Result<T, CheckpointError> {
+    if let Err(CheckpointError::NoSpace(_)) = outcome {
+        point!("upload-without-space");
+        log.run_checkpoint(Action::Abort(upload.get())).await??;
+    }
+    outcome
+}
+
+/// Ends the uploads that have expired, as the leader. While appends lack space, ends all of them.
+pub(super) async fn end_futile_uploads(log: &LogReplica) {
+    let uploads = log.uploads();
+    if uploads.is_empty() || log.group().status().role != Role::Leader {
+        return;
+    }
+    let lacks_space = log.space_shortage().is_some();
+    for (upload, _) in uploads.into_iter().filter(|(_, left)| lacks_space || left.is_zero()) {
+        if log.run_checkpoint(Action::Abort(upload.get())).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Checks that this replica leads and that `upload` is running. Renews it now and then.
+async fn renew(log: &LogReplica, upload: CheckpointId) -> Result<(), CheckpointError> {
+    if log.local_checkpoints().has_ended(upload) {
+        return Err(CheckpointRefusal::Gone.into());
+    }
+    if log.group().status().role != Role::Leader || !log.is_upload_fresh(upload) {
+        log.run_checkpoint(Action::Renew(upload.get())).await??;
+    }
+    Ok(())
 }
 
 fn has_majority(membership: &Membership, replicas: &BTreeSet<ReplicaId>) -> bool {

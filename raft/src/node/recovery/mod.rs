@@ -33,27 +33,27 @@
 
 mod survey;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use openraft::EntryPayload;
 use quipu_protocol::environment::Environment;
 use quipu_protocol::{ClusterId, LogId, NodeAddress, NodeId, ReplicaId, Term, stored};
 use quipu_storage::journal::{EntryId, ReplicaKey, Vote};
 use quipu_storage::{Disk, Kv, KvError, identity};
 
-use super::replica_start::prepare_start;
-use super::{Inner, NodeConfig, NodeStartError, bootstrap};
 use crate::catalog::{Catalog, GroupKind, Origin};
 use crate::coordinator::GroupCoordinator;
-use crate::entry::Membership;
 use crate::log::recovery_command;
-use crate::log_store;
 use crate::machine::Shared;
-use crate::types::{self, Entry, Member};
+use crate::node::bootstrap;
+use crate::node::checkpoints::Chunks;
+use crate::node::config::NodeConfig;
+use crate::node::context::NodeContext;
+use crate::node::errors::NodeStartError;
+use crate::node::replicas::prepare_start;
+use crate::{group, log_store, types};
 
 pub use survey::{Completeness, LogCopy};
 
@@ -142,30 +142,45 @@ pub async fn recover(
 ) -> Result<Recovered, RecoveryError> {
     let identity = identity::read(&*disk).map_err(NodeStartError::from)?;
     let identity = identity.filter(|identity| identity.cluster_id != 0).ok_or(RecoveryError::NoCluster)?;
-    let node = Inner::open(config, environment, disk, kv)?;
-    let running = if mode == RecoveryMode::DryRun { None } else { node.running_peer().await };
+    let recovery = Recovery::new(NodeContext::open(config, environment, disk, kv)?);
+    let running = if mode == RecoveryMode::DryRun { None } else { recovery.running_peer().await };
     let recovered = match running {
         Some((node, address)) => Err(RecoveryError::NodeRunning { node, address }),
-        None => node.recover(mode).await,
+        None => recovery.recover(mode).await,
     };
-    node.shutdown().await;
+    recovery.context.close().await;
     if mode == RecoveryMode::DryRun {
         // No peer knows of this start. Counted, it would displace those by which peers recognize an old copy.
-        identity::write(&*node.disk, &identity).map_err(NodeStartError::from)?;
+        identity::write(&**recovery.context.disk(), &identity).map_err(NodeStartError::from)?;
     }
     recovered
 }
 
-impl Inner {
+/// A data directory that is open for a recovery. No replica runs.
+struct Recovery {
+    context: Arc<NodeContext>,
+    chunks: Chunks,
+}
+
+impl Recovery {
+    fn new(context: Arc<NodeContext>) -> Self {
+        Self { chunks: Chunks::new(&context), context }
+    }
+
     /// Another node of the cluster that answers, and its address. A directory at a new address is
     /// a restored copy, which asks only the nodes that are listed for it.
     async fn running_peer(&self) -> Option<(NodeId, String)> {
-        let cluster = self.peers.cluster();
-        let has_moved = self.identity().peers.iter().all(|peer| peer.address != self.config.address);
-        let others = self.peers.others().into_iter().filter(|node| !has_moved || self.config.peers.contains_key(node));
+        let cluster = self.context.peers().cluster();
+        let has_moved = self.context.identity().peers.iter().all(|peer| peer.address != self.context.config().address);
+        let others = self
+            .context
+            .peers()
+            .others()
+            .into_iter()
+            .filter(|node| !has_moved || self.context.config().bootstrap.peers.contains_key(node));
         let asked = others.map(|node| async move {
-            let address = self.peers.address(node)?;
-            let answer = self.peers.hello(node, &address, ANSWER_TIMEOUT).await.ok()?;
+            let address = self.context.peers().address(node)?;
+            let answer = self.context.peers().hello(node, &address, ANSWER_TIMEOUT).await.ok()?;
             // Nodes that lost their disks wait for the cluster, and may run.
             (Some(ClusterId::new(answer.cluster_id)) == cluster).then_some((node, address))
         });
@@ -173,14 +188,14 @@ impl Inner {
     }
 
     async fn recover(&self, mode: RecoveryMode) -> Result<Recovered, RecoveryError> {
-        let (here, identity) = (self.config.node, self.identity());
+        let (here, identity) = (self.context.config().node, self.context.identity());
         let key = ReplicaKey { group: LogId::CATALOG, replica: ReplicaId::new(identity.catalog_replica) };
         if !self.is_intact(key) {
             return Err(RecoveryError::NoCatalog);
         }
-        let mut catalog = Shared::last_state(Catalog::default(), &self.journal, key).await?;
+        let mut catalog = Shared::last_state(Catalog::default(), self.context.journal(), key).await?;
         // A copy from before this disk joined names the replicas of the node's former disk.
-        if !catalog.has_disk(here, self.disk_incarnation()) {
+        if !catalog.has_disk(here, self.context.disk_incarnation()) {
             return Err(RecoveryError::NoCatalog);
         }
         let interrupted = identity.recovered_from.last().filter(|_| identity.is_recovering);
@@ -197,7 +212,7 @@ impl Inner {
         }
 
         let cluster = self.leave_cluster(&catalog)?;
-        let (now, random) = (self.environment.clock.wall(), &*self.environment.random);
+        let (now, random) = (self.context.clock().wall(), &*self.context.environment().random);
         let origin = match catalog.origins().last() {
             Some(origin) if catalog.cluster() == Some(cluster) => origin.clone(),
             _ => {
@@ -207,9 +222,9 @@ impl Inner {
                     numbered_after: catalog.unissued_number(now, random),
                     logs: logs.iter().filter_map(|log| Some((log.id, log.survived?))).collect(),
                 };
-                let address = NodeAddress { node: here, address: self.config.address.clone() };
+                let address = NodeAddress { node: here, address: self.context.config().address.clone() };
                 catalog.recover(cluster, origin.clone(), address, random);
-                Shared::replace_state(&catalog, &self.journal, key, here).await?;
+                Shared::replace_state(&catalog, self.context.journal(), key, here).await?;
                 origin
             }
         };
@@ -217,18 +232,18 @@ impl Inner {
         self.recover_coordinators(&catalog, &origin).await?;
         self.bootstrap_unused(&catalog).await?;
         self.recover_logs(&catalog, &origin, &logs).await?;
-        bootstrap::forget_refusal(self)?;
-        self.remember_cluster(|identity| identity.is_recovering = false).map_err(io::Error::other)?;
+        bootstrap::forget_refusal(&self.context)?;
+        self.context.remember_cluster(|identity| identity.is_recovering = false).map_err(io::Error::other)?;
         Ok(Recovered { from, cluster: Some(cluster), logs })
     }
 
     /// Gives the directory the id of a new cluster, unless an interrupted recovery has. Returns it.
     fn leave_cluster(&self, catalog: &Catalog) -> io::Result<ClusterId> {
-        let left = self.remember_cluster(|identity| {
+        let left = self.context.remember_cluster(|identity| {
             if std::mem::replace(&mut identity.is_recovering, true) {
                 return;
             }
-            let former = std::mem::replace(&mut identity.cluster_id, self.environment.random.next().max(1));
+            let former = std::mem::replace(&mut identity.cluster_id, self.context.environment().random.next().max(1));
             if identity.journal_cluster_id == 0 {
                 identity.journal_cluster_id = former;
             }
@@ -237,14 +252,14 @@ impl Inner {
             identity.founders.clear();
         });
         left.map_err(io::Error::other)?;
-        Ok(ClusterId::new(self.identity().cluster_id))
+        Ok(ClusterId::new(self.context.identity().cluster_id))
     }
 
     async fn recover_coordinators(&self, catalog: &Catalog, origin: &Origin) -> io::Result<()> {
         for group in catalog.coordinators() {
             let Some(key) = self.replica_here(catalog, group) else { continue };
             let empty = GroupCoordinator::numbered_after(origin.numbered_after);
-            Shared::replace_state(&empty, &self.journal, key, self.config.node).await?;
+            Shared::replace_state(&empty, self.context.journal(), key, self.context.config().node).await?;
             self.vote_alone(key, None).await?;
         }
         Ok(())
@@ -269,8 +284,8 @@ impl Inner {
         let logs: Vec<_> = catalog.logs().iter().filter(|(_, log)| log.kind == GroupKind::Records).collect();
         for some in logs.chunks(AT_ONCE) {
             let written = some.iter().filter_map(|(id, log)| {
-                let key = ReplicaKey { group: **id, replica: log.replica_on(self.config.node)? };
-                Some(prepare_start(&self.journal, key, &log.founders))
+                let key = ReplicaKey { group: **id, replica: log.replica_on(self.context.config().node)? };
+                Some(prepare_start(self.context.journal(), key, &log.founders))
             });
             try_join_all(written).await.map_err(io::Error::other)?;
         }
@@ -279,23 +294,20 @@ impl Inner {
 
     /// Makes `key` the only voter of its group. `command` follows, if there is one.
     async fn vote_alone(&self, key: ReplicaKey, command: Option<types::Command>) -> io::Result<()> {
-        let held = self.journal.replica(key).unwrap_or_default();
+        let held = self.context.journal().replica(key).unwrap_or_default();
         let mut last = held.last.unwrap_or_default();
         // The state was replaced, or a crash happened between a snapshot and its purge.
         let is_ahead = |snapshot: &EntryId| held.last.is_none_or(|end| end.index < snapshot.index);
         if let Some(snapshot) = held.snapshot.filter(is_ahead) {
-            log_store::purge(&self.journal, key, snapshot).await?;
+            log_store::purge(self.context.journal(), key, snapshot).await?;
             last = snapshot;
         }
         let voted = held.vote.map(|vote| vote.term).unwrap_or_default();
         let term = Term::new(voted.max(last.term).get() + SKIPPED_TERMS);
         let vote = Vote { term, voted_for: Some(key.replica), committed: true };
-        log_store::save_vote(&self.journal, key, vote).await?;
-        let members = BTreeMap::from([(key.replica.get(), Member { node: self.config.node })]);
-        let entry = |index, payload| Entry { log_id: types::log_id(EntryId { term, index }), payload };
-        let mut entries = vec![entry(last.index.next(), EntryPayload::Membership(Membership::from(members)))];
-        entries.extend(command.map(|command| entry(last.index.next().next(), EntryPayload::Normal(command))));
-        log_store::append_durably(&self.journal, key, entries).await
+        log_store::save_vote(self.context.journal(), key, vote).await?;
+        let first = EntryId { term, index: last.index.next() };
+        group::restart_alone(self.context.journal(), key, self.context.config().node, first, command).await
     }
 }
 

@@ -10,11 +10,12 @@ use std::{fmt, io};
 use quipu_protocol::{LogId, LogName, Offset, Writers};
 use quipu_storage::journal::{ReplicaKey, ReplicaState};
 
+use super::Recovery;
 use crate::catalog::{Catalog, CatalogLog, Survived};
 use crate::group::Membership;
 use crate::log::LogMachine;
 use crate::machine::{Machine as _, Shared};
-use crate::node::Inner;
+use crate::node::repair::has_corrupt_entries;
 
 /// The part of a log that a data directory has.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,7 +59,7 @@ impl fmt::Display for Completeness {
     }
 }
 
-impl Inner {
+impl Recovery {
     /// Examines all logs of `catalog`. Returns them by name.
     pub(super) async fn examine_logs(&self, catalog: &Catalog) -> io::Result<Vec<LogCopy>> {
         let mut logs = Vec::new();
@@ -76,9 +77,13 @@ impl Inner {
             completeness,
             cursors_of: BTreeSet::new(),
         };
-        let Some(replica) = log.replica_on(self.config.node) else { return Ok(copy(Completeness::NoReplica, None)) };
+        let Some(replica) = log.replica_on(self.context.config().node) else {
+            return Ok(copy(Completeness::NoReplica, None));
+        };
         let key = ReplicaKey { group: id, replica };
-        if self.journal.damage(key).is_some() || (self.is_intact(key) && self.has_corrupt_entries(key).await?) {
+        if self.context.journal().damage(key).is_some()
+            || (self.is_intact(key) && has_corrupt_entries(self.context.journal(), key).await?)
+        {
             return Ok(copy(Completeness::Damaged, None));
         }
         if !self.is_intact(key) {
@@ -91,8 +96,8 @@ impl Inner {
         let machine = LogMachine::with_exclusive(log.config.writers == Writers::Exclusive);
         let end = |state: &LogMachine| Offset::new(state.reach());
         let (committed_end, state, membership) =
-            match Shared::replay_all(machine, &self.journal, Arc::clone(&self.kv), key, end).await {
-                Err(_) if self.journal.damage(key).is_some() => return Ok(copy(Completeness::Damaged, None)),
+            match Shared::replay_all(machine, self.context.journal(), Arc::clone(self.context.kv()), key, end).await {
+                Err(_) if self.context.journal().damage(key).is_some() => return Ok(copy(Completeness::Damaged, None)),
                 replayed => replayed?,
             };
         let completeness = if !Membership::of(&membership).is_voter(replica) {
@@ -108,12 +113,12 @@ impl Inner {
 
     /// The replica of `group` that `catalog` assigns to this node.
     pub(super) fn replica_here(&self, catalog: &Catalog, group: LogId) -> Option<ReplicaKey> {
-        Some(ReplicaKey { group, replica: catalog.logs().get(&group)?.replica_on(self.config.node)? })
+        Some(ReplicaKey { group, replica: catalog.logs().get(&group)?.replica_on(self.context.config().node)? })
     }
 
     /// True if the journal has entries of `key`, or a snapshot, and no damage of it is known.
     pub(super) fn is_intact(&self, key: ReplicaKey) -> bool {
         let has_state = |held: ReplicaState| held.last.is_some() || held.snapshot.is_some();
-        self.journal.replica(key).is_some_and(has_state) && self.journal.damage(key).is_none()
+        self.context.journal().replica(key).is_some_and(has_state) && self.context.journal().damage(key).is_none()
     }
 }

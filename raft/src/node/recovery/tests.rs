@@ -14,44 +14,52 @@ const CATALOG: ReplicaKey = ReplicaKey { group: LogId::CATALOG, replica: Replica
 const ORDERS: ReplicaKey =
     ReplicaKey { group: LogId::new(1), replica: ReplicaId::new(catalog::FIRST_ALLOTTED_REPLICA) };
 
-fn open(disk: &Arc<MemoryDisk>) -> Arc<Inner> {
+fn open(disk: &Arc<MemoryDisk>) -> Recovery {
     let journal = JournalConfig { segment_bytes: 1 << 20, low_space_bytes: 0, ..JournalConfig::default() };
-    let config = NodeConfig { journal, ..NodeConfig::new(NodeId::new(1), "n1:1") };
+    let mut config = NodeConfig::new(NodeId::new(1), "n1:1");
+    config.storage.journal = journal;
     let kv: Arc<dyn Kv> = Arc::new(MemoryKv::new());
     let disk: Arc<dyn Disk> = Arc::<MemoryDisk>::clone(disk);
-    Inner::open(config, quipu_sdk::system::environment(), disk, || Ok(kv)).expect("the directory can be opened")
+    Recovery::new(
+        NodeContext::open(config, quipu_sdk::system::environment(), disk, || Ok(kv))
+            .expect("the directory can be opened"),
+    )
 }
 
 /// The disk of node 1 in a cluster of three nodes, with a replica of one log.
 async fn member() -> Arc<MemoryDisk> {
     let disk = Arc::new(MemoryDisk::new(1));
     let node = open(&disk);
-    let joined = node.remember_cluster(|identity| {
+    let joined = node.context.remember_cluster(|identity| {
         (identity.cluster_id, identity.catalog_replica) = (7, CATALOG.replica.get());
     });
     joined.expect("the disk has space");
     for key in [CATALOG, ORDERS] {
         let founder = |node: u64| (ReplicaId::new(key.replica.get() + node - 1), NodeId::new(node));
-        group::bootstrap(&node.journal, key, &(1..=3).map(founder).collect()).await.expect("the disk has space");
+        group::bootstrap(node.context.journal(), key, &(1..=3).map(founder).collect())
+            .await
+            .expect("the disk has space");
     }
-    let incarnation = |id| if id == 1 { node.disk_incarnation() } else { Incarnation::new(id) };
+    let incarnation = |id| if id == 1 { node.context.disk_incarnation() } else { Incarnation::new(id) };
     let founders = (1..=3).map(|id| (NodeId::new(id), (incarnation(id), format!("n{id}:1"))));
     let config = LogConfig { max_batch_bytes: Some(1 << 20), ..LogConfig::default() };
     let commands = [
         catalog::bootstrap(ClusterId::new(7), catalog::bootstrap_nodes(&founders.collect())),
         catalog::create_log(&"orders".parse().expect("a name"), config, []),
     ];
-    let entries = (1..).zip(commands).map(|(index, command)| Entry {
-        log_id: types::log_id(EntryId { term: Term::new(1), index: Index::new(index) }),
-        payload: EntryPayload::Normal(catalog::encode(Timestamp::default(), command).into()),
+    let entries = (1..).zip(commands).map(|(index, command)| {
+        types::command_entry(
+            EntryId { term: Term::new(1), index: Index::new(index) },
+            catalog::encode(Timestamp::default(), command).into(),
+        )
     });
-    log_store::append_durably(&node.journal, CATALOG, entries.collect()).await.expect("the disk has space");
-    node.shutdown().await;
+    log_store::append_durably(node.context.journal(), CATALOG, entries.collect()).await.expect("the disk has space");
+    node.context.close().await;
     disk
 }
 
-async fn state<M: Machine + Default>(node: &Inner, key: ReplicaKey) -> M {
-    Shared::last_state(M::default(), &node.journal, key).await.expect("the journal can be read")
+async fn state<M: Machine + Default>(node: &Recovery, key: ReplicaKey) -> M {
+    Shared::last_state(M::default(), node.context.journal(), key).await.expect("the journal can be read")
 }
 
 #[tokio::test]
@@ -62,11 +70,11 @@ async fn interrupted_recovery_leaves_the_directory_unchanged_or_outside_of_its_c
         let node = open(&disk);
         disk.cut_power_at(cut);
         let recovered = node.recover(RecoveryMode::IfComplete).await;
-        node.shutdown().await;
+        node.context.close().await;
 
         let node = open(&Arc::new(disk.restore(cut)));
-        let (identity, catalog) = (node.identity(), state::<Catalog>(&node, CATALOG).await);
-        let last = node.journal.replica(ORDERS).and_then(|orders| orders.last).expect("it has entries");
+        let (identity, catalog) = (node.context.identity(), state::<Catalog>(&node, CATALOG).await);
+        let last = node.context.journal().replica(ORDERS).and_then(|orders| orders.last).expect("it has entries");
         // The first entry has index 0. A membership and the command of the recovery follow.
         if identity.cluster_id == 7 {
             assert_eq!((catalog.origins().len(), last.index), (0, Index::new(0)), "cut {cut}");
@@ -79,9 +87,9 @@ async fn interrupted_recovery_leaves_the_directory_unchanged_or_outside_of_its_c
             let catalog: Catalog = state(&node, CATALOG).await;
             let origins: Vec<u64> = catalog.origins().iter().map(|origin| origin.cluster.get()).collect();
             assert_eq!((repeated.from.get(), repeated.cluster, origins), (7, catalog.cluster(), vec![7]), "cut {cut}");
-            assert_eq!(node.identity().recovered_from, [7], "cut {cut}");
+            assert_eq!(node.context.identity().recovered_from, [7], "cut {cut}");
         }
-        node.shutdown().await;
+        node.context.close().await;
         if recovered.is_ok() {
             return;
         }
@@ -93,9 +101,10 @@ async fn no_node_starts_after_an_interrupted_recovery() {
     let disk = member().await;
     let node = open(&disk);
     node.leave_cluster(&Catalog::default()).expect("the disk has space");
-    node.shutdown().await;
+    node.context.close().await;
     let kv: Arc<dyn Kv> = Arc::new(MemoryKv::new());
-    let started = RaftNode::start(node.config.clone(), node.environment.clone(), disk, || Ok(kv)).await;
+    let started =
+        RaftNode::start(node.context.config().clone(), node.context.environment().clone(), disk, || Ok(kv)).await;
     assert!(matches!(started, Err(NodeStartError::RecoveryInterrupted)));
 }
 
@@ -112,7 +121,7 @@ async fn each_recovery_continues_with_higher_numbers() {
         assert!(generation > before && epoch == generation && key.replica.get() > epoch, "{generation} after {before}");
         before = generation;
     }
-    node.shutdown().await;
+    node.context.close().await;
 }
 
 #[test]

@@ -43,6 +43,11 @@ pub(crate) trait Endpoint: Send + Sync {
     fn install(&self, vote: Vote, snapshot: RaftSnapshot) -> ReplyFuture<SnapshotResponse<TypeConfig>>;
     /// Returns the reason if the transfer was not accepted.
     fn transfer(&self, request: TransferLeaderRequest<TypeConfig>) -> ReplyFuture<Option<String>>;
+    /// Campaigns as if the leader had transferred its leadership to this replica, `me`. Has no effect if
+    /// the vote has changed since `state`.
+    fn succeed(&self, state: ElectionState, me: ReplicaId) -> ReplyFuture<Option<String>> {
+        self.transfer(TransferLeaderRequest::new(state.vote, me.get(), None))
+    }
     /// Progress that this replica reports to a follower whose last stamp was `echo`.
     fn heartbeat(&self, echo: u64) -> Option<Heartbeat>;
     /// Processes the progress that the leader reports, and its commit index.

@@ -84,10 +84,10 @@ impl Snapshot {
         let catalog = node.replicas().into_iter().find(|(group, ..)| *group == LogId::CATALOG);
         let (skew, age_retention_held) = node.skew();
         let shown = usize::try_from(shared.settings.metrics_logs).unwrap_or(usize::MAX);
-        let logs = node.observe_logs(shown).await;
+        let logs = node.reports().observe_logs(shown).await;
         let most = usize::try_from(shared.settings.metrics_cursors).unwrap_or(usize::MAX);
-        let (cursors, cursors_left_out) = node.cursor_lags(most).await;
-        let holds = node.held_records(&logs[..logs.len().min(shown)]);
+        let (cursors, cursors_left_out) = node.reports().cursor_lags(most).await;
+        let holds = node.reports().held_records(&logs[..logs.len().min(shown)]);
         Self {
             ready: state.health.is_ready(),
             failed: node.failed().now_or_never().is_some(),
@@ -117,7 +117,11 @@ impl Snapshot {
                     "Bytes of batches and chunks sent by background reads",
                     metrics.background_bytes.get(),
                 ),
-                ("quipu_leader_changes", "Leader changes of groups with a replica here", node.leader_changes()),
+                (
+                    "quipu_leader_changes",
+                    "Leader changes of groups with a replica here",
+                    node.leadership().leader_changes(),
+                ),
                 ("quipu_wake_ups", "Starts of sleeping replicas", node.wake_ups()),
             ],
             append_errors: metrics.append_errors.by_reason().collect(),
@@ -129,11 +133,11 @@ impl Snapshot {
             cursors,
             cursors_left_out,
             holds,
-            chunks: node.chunk_counters(),
+            chunks: node.checkpoints().counters(),
             sessions: shared.sessions.list(shared.environment.clock.monotonic()).into_iter().map(|it| it.0).collect(),
             failed_replicas: node.failed_replicas(),
-            absences: node.absences(),
-            leaderless_internal_groups: node.leaderless_internal_groups(),
+            absences: node.readiness().absences(),
+            leaderless_internal_groups: node.readiness().leaderless_internal_groups(),
             security: shared.security.as_deref().map(security::SecurityMetrics::of).unwrap_or_default(),
             shown,
         }

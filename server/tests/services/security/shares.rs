@@ -212,7 +212,8 @@ async fn user_with_default_quotas_takes_all_it_can_and_another_one_still_succeed
     };
     filled.insert(fill(1, revoke).await);
     cluster.disks[0].limit_bytes(Some(cluster.disks[0].size() + LOW_SPACE + SPACE));
-    eventually(async || cluster.servers[0].node().used_and_spare_bytes().1.filter(|spare| *spare <= SPACE)).await;
+    eventually(async || cluster.servers[0].node().reports().used_and_spare_bytes().1.filter(|spare| *spare <= SPACE))
+        .await;
     filled.insert(fill(2, async || greedy.append(batch_of(1_000_000)).await).await);
     let _http = join_all((0..64).map(|_| greedy.identity.try_connect("http:1"))).await;
     let links = std::sync::Mutex::new(Vec::new());

@@ -28,8 +28,8 @@ impl GroupHistory {
         }
         let before = self.replicas.remove(&key.replica);
         let before = before.as_ref();
-        let (recoveries, started_at) = ((observed.recoveries)(key), (observed.started_at)(key));
-        let is_same = |before: &&Replica| before.boot == observed.boot && before.recoveries == recoveries;
+        let (restarts, started_at) = ((observed.restarts)(key), (observed.started_at)(key));
+        let is_same = |before: &&Replica| before.boot == observed.boot && before.restarts == restarts;
         let same_boot = before.filter(is_same);
         if let Some(before) = same_boot {
             let old = &before.status;
@@ -86,15 +86,8 @@ impl GroupHistory {
             self.votes_are_kept(key, &status, &mut violated);
         }
         let change = RoleChange { group: key.group, replica: key.replica, role: status.role, term: status.term };
-        let replica = Replica {
-            node: observed.node,
-            boot: observed.boot,
-            recoveries,
-            started_at,
-            status,
-            compared,
-            unsure: false,
-        };
+        let replica =
+            Replica { node: observed.node, boot: observed.boot, restarts, started_at, status, compared, unsure: false };
         self.replicas.insert(key.replica, replica);
         changed.then_some(change)
     }

@@ -62,7 +62,7 @@ pub(crate) struct Replica {
     pub(crate) node: u64,
     pub(crate) boot: u64,
     /// Number of its restarts after damage, in that process.
-    recoveries: u64,
+    restarts: u64,
     /// Time at which it was started or woken, if it belongs to a log.
     started_at: Option<Duration>,
     pub(crate) status: GroupStatus,
@@ -98,7 +98,7 @@ pub(crate) struct Observation<'a> {
     /// Entries in its journal.
     pub(crate) entries: Entries<'a>,
     /// Number of a replica's restarts after damage, in this process.
-    pub(crate) recoveries: &'a dyn Fn(ReplicaKey) -> u64,
+    pub(crate) restarts: &'a dyn Fn(ReplicaKey) -> u64,
     /// Time at which the replica of a log was started or woken.
     pub(crate) started_at: &'a dyn Fn(ReplicaKey) -> Option<Duration>,
     /// True if a replica's damage may be a bit that rotted earlier, in data that nothing needs. A scrub

@@ -60,7 +60,7 @@ impl Group {
                 let term = logs.get(&(key.replica.get(), index.get()));
                 Ok(term.map(|term| EntryId { term: Term::new(*term), index }))
             },
-            recoveries: &|_| 0,
+            restarts: &|_| 0,
             started_at: &|_| None,
             has_old_rot: &|_| false,
             dropped: &|_| super::Dropped { purged: None, snapshot },

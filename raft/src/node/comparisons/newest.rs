@@ -1,0 +1,97 @@
+//! Checks for waiting readers that a sleeping replica misses nothing, without a wake-up.
+//!
+//! Each such reader asks every few seconds. The questions of one heartbeat interval share one request
+//! to each peer, so that 10,000 readers cost a few requests a second.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use quipu_protocol::peer::LastEntry;
+use quipu_protocol::{LogId, NodeId};
+use tokio::sync::{Notify, oneshot};
+
+use super::{ANSWER_TIMEOUT, Comparisons, MAX_LOGS};
+
+/// Questions that were not sent yet. Each belongs to a reader that waits.
+#[derive(Default)]
+pub(super) struct NewestChecks {
+    questions: Mutex<BTreeMap<LogId, Vec<oneshot::Sender<()>>>>,
+    asked: Notify,
+}
+
+impl NewestChecks {
+    fn questions(&self) -> MutexGuard<'_, BTreeMap<LogId, Vec<oneshot::Sender<()>>>> {
+        // Every change under the lock is a single step.
+        self.questions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A question in flight. Dropping it answers with no.
+struct Question {
+    /// Number of further peers that have to confirm.
+    missing: usize,
+    readers: Vec<oneshot::Sender<()>>,
+}
+
+impl Comparisons {
+    /// Sends the questions, until the node ends.
+    pub(super) async fn send_questions(self: Arc<Self>) {
+        loop {
+            self.newest_checks.asked.notified().await;
+            let mut questions = std::mem::take(&mut *self.newest_checks.questions());
+            while !questions.is_empty() {
+                let page = std::iter::from_fn(|| questions.pop_first()).take(MAX_LOGS).collect();
+                // A silent peer must not delay the next questions.
+                self.context.spawn("newest-check", Arc::clone(&self).ask_peers(page));
+            }
+            self.context.clock().sleep(self.context.config().group.heartbeat).await;
+        }
+    }
+
+    /// Returns true if a majority of the log's nodes has no newer entries than this one, where the
+    /// log sleeps.
+    pub(crate) async fn has_newest_entries(&self, log: LogId) -> bool {
+        let (reader, confirmed) = oneshot::channel();
+        self.newest_checks.questions().entry(log).or_default().push(reader);
+        self.newest_checks.asked.notify_one();
+        confirmed.await.is_ok()
+    }
+
+    async fn ask_peers(self: Arc<Self>, page: Vec<(LogId, Vec<oneshot::Sender<()>>)>) {
+        let mut requests: BTreeMap<NodeId, Vec<LastEntry>> = BTreeMap::new();
+        let mut questions = BTreeMap::new();
+        for (log, readers) in page {
+            let (Some(own), others) = (self.sleeping_entry(log), self.catalog.other_nodes_of(log)) else { continue };
+            questions.insert(log.get(), Question { missing: others.len().div_ceil(2), readers });
+            others.into_iter().for_each(|peer| requests.entry(peer).or_default().push(own));
+        }
+        let peers = self.context.peers();
+        let ask = |(peer, replicas): (NodeId, Vec<LastEntry>)| async move {
+            let reply = peers.compare(peer, replicas.clone(), ANSWER_TIMEOUT).await;
+            (replicas, reply)
+        };
+        let mut answers: FuturesUnordered<_> = requests.into_iter().map(ask).collect();
+        loop {
+            questions.retain(|_, question| !question.answer_if_confirmed());
+            if questions.is_empty() {
+                return;
+            }
+            let Some((replicas, reply)) = answers.next().await else { return };
+            let Ok(mut newer) = reply.map(|reply| reply.newer) else { continue };
+            newer.sort_unstable();
+            for LastEntry { group, .. } in replicas.into_iter().filter(|it| newer.binary_search(&it.group).is_err()) {
+                questions.entry(group).and_modify(|question| question.missing -= 1);
+            }
+        }
+    }
+}
+
+impl Question {
+    fn answer_if_confirmed(&mut self) -> bool {
+        if self.missing == 0 {
+            self.readers.drain(..).for_each(|reader| _ = reader.send(()));
+        }
+        self.missing == 0
+    }
+}

@@ -1,0 +1,42 @@
+//! Notices when the journal has had no commit for a moment.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quipu_protocol::environment::Clock;
+use tokio::sync::Notify;
+
+use crate::node::POISONED;
+
+/// Time without a commit after which the journal is idle.
+const IDLE: Duration = Duration::from_millis(10);
+
+/// Time of the journal's last commit. A busy journal wakes no task: the time is checked once in [`IDLE`].
+pub(crate) struct JournalActivity {
+    clock: Arc<dyn Clock>,
+    last_write: Mutex<Duration>,
+    written: Notify,
+}
+
+impl JournalActivity {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock, last_write: Mutex::default(), written: Notify::new() }
+    }
+
+    pub(crate) fn record_write(&self) {
+        *self.last_write.lock().expect(POISONED) = self.clock.monotonic();
+        self.written.notify_one();
+    }
+
+    pub(crate) fn since_last_write(&self) -> Duration {
+        self.clock.monotonic().saturating_sub(*self.last_write.lock().expect(POISONED))
+    }
+
+    /// Waits for a commit, and then until the journal is idle.
+    pub(crate) async fn wait_until_idle(&self) {
+        self.written.notified().await;
+        while let Some(left) = IDLE.checked_sub(self.since_last_write()).filter(|left| !left.is_zero()) {
+            self.clock.sleep(left).await;
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Life cycle of a node, from its start to its end.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use quipu_protocol::{LogId, NodeId, ReplicaId};
+use quipu_storage::journal::ReplicaKey;
+
+use super::Components;
+use crate::catalog::{Catalog, Place};
+use crate::group::{Group, StartError, StopReason};
+use crate::node::bootstrap;
+use crate::node::errors::{self, Fatal};
+use crate::node::reconciler::Reconciler;
+use crate::node::repair::scrub;
+use crate::node::replicas::prepare_start;
+use crate::peers::GroupNetwork;
+
+/// Pause before the catalog's replica is started again after an error of the metadata store.
+const START_RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Shortest time between two saves of the commits that peers report.
+const SAVE_COMMITS_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Components {
+    /// Starts the tasks of the node.
+    pub(crate) fn spawn_tasks(self: &Arc<Self>) {
+        self.watch_journal();
+        self.context.spawn("peer-commits", Arc::clone(self).save_peer_commits());
+        self.context.spawn("heartbeats", Arc::clone(&self.replicas).run_beats());
+        self.context.spawn("disk-watch", Arc::clone(&self.leadership).watch_disk());
+        self.context.spawn("space", Arc::clone(&self.replicas).watch_space());
+        self.context.spawn(
+            "scrub",
+            scrub::run(
+                self.context.journal().clone(),
+                Arc::clone(&self.context.environment().clock),
+                self.context.config(),
+            ),
+        );
+        let parts = Arc::clone(self);
+        self.context.spawn("node", async move {
+            if let Err(fatal) = parts.run().await {
+                parts.context.progress().fail(fatal);
+            }
+        });
+    }
+
+    async fn run(self: &Arc<Self>) -> Result<(), Fatal> {
+        bootstrap::check_not_refused(&self.context)?;
+        bootstrap::find_cluster(&self.context).await?;
+        bootstrap::check_peer_clusters(&self.context).await?;
+        bootstrap::check_disk(&self.context).await?;
+        self.start_catalog().await?;
+        // Peers that have not answered yet may still belong to another cluster.
+        let context = Arc::clone(&self.context);
+        self.context.spawn("meeting", async move {
+            if let Err(fatal) = bootstrap::wait_for_peer(&context).await {
+                context.progress().fail(fatal);
+            }
+        });
+        let members = Arc::clone(&self.members);
+        self.context.spawn("registration", async move { members.register().await });
+        self.context.spawn("failover", Arc::clone(&self.leadership).watch_peers());
+        self.context.spawn("repair", Arc::clone(&self.repair).run());
+        self.checkpoints.spawn_tasks();
+        self.replicas.allow_wake_ups();
+        self.comparisons.spawn_tasks();
+        if self.context.identity().boot_count <= 1 {
+            // A new disk has missed nothing: its replicas are founders of new groups, or join.
+            self.context.progress().note_catalog_caught_up();
+        }
+        let parts = Arc::clone(self);
+        self.context.spawn("absences", async move {
+            join(parts.readiness.watch_returning(), parts.members.find_lost_groups()).await;
+        });
+        let Self { context, reconcile_queue, catalog, table, checkpoints, replicas, .. } = &**self;
+        Reconciler::new(context, reconcile_queue, catalog, table, checkpoints, replicas).run().await;
+        Ok(())
+    }
+
+    /// Saves the commits that peers report, so that an old copy of a peer's disk is noticed
+    /// even after a restart of this node.
+    async fn save_peer_commits(self: Arc<Self>) {
+        let reported = self.context.peers().commits_reported();
+        loop {
+            reported.notified().await;
+            for (disk, commit) in self.context.peers().unsaved_commits() {
+                self.context.journal().save_peer_commit(disk, commit);
+            }
+            self.context.clock().sleep(SAVE_COMMITS_INTERVAL).await;
+        }
+    }
+
+    async fn start_catalog(self: &Arc<Self>) -> Result<(), Fatal> {
+        let fatal = |error: &StartError| Fatal::Catalog { reason: errors::chain(error) };
+        let identity = self.context.identity();
+        let replica = ReplicaId::new(identity.catalog_replica);
+        let key = ReplicaKey { group: LogId::CATALOG, replica };
+        // A node that joined its cluster has no list of founders.
+        let founders = identity.founders.iter().filter(|founder| founder.catalog_voter);
+        let founders: Vec<Place> = founders
+            .map(|it| Place { replica: ReplicaId::new(it.catalog_replica), node: NodeId::new(it.id) })
+            .collect();
+        let role = prepare_start(self.context.journal(), key, &founders).await.map_err(|error| fatal(&error))?;
+        if let Err(damage) = self.repair.before_start(key).await {
+            return Err(fatal(&StartError::Damaged(damage)));
+        }
+        let group = loop {
+            let network = GroupNetwork::new(Arc::clone(self.context.peers()), LogId::CATALOG, replica);
+            let started = Group::start(
+                key,
+                Catalog::default(),
+                self.context.journal().clone(),
+                Arc::clone(self.context.kv()),
+                self.context.environment(),
+                network,
+                self.context.config().group.clone(),
+            );
+            match started.await {
+                Err(error) if error.is_transient() => {
+                    tracing::warn!(%error, "the catalog's replica cannot start yet");
+                    self.context.clock().sleep(START_RETRY_DELAY).await;
+                }
+                started => break started.map_err(|error| fatal(&error))?,
+            }
+        };
+        let stopped = group.stopped();
+        let context = Arc::downgrade(&self.context);
+        self.context.spawn("catalog-watch", async move {
+            let reason = stopped.await;
+            if let Some(context) = context.upgrade().filter(|_| reason != StopReason::Shutdown) {
+                context.progress().fail(Fatal::Catalog { reason: reason.to_string() });
+            }
+        });
+        self.context.peers().registry().insert(LogId::CATALOG, replica, Arc::new(group.clone()));
+        role.take(&group).await;
+        self.leadership.watch_leaders(&group, None);
+        self.catalog.set_replica(Some(group));
+        Ok(())
+    }
+
+    /// Registers the node's callbacks in the journal.
+    fn watch_journal(self: &Arc<Self>) {
+        let activity = Arc::clone(self.context.activity());
+        self.context.journal().set_activity_hook(Box::new(move || activity.record_write()));
+        let context = Arc::clone(&self.context);
+        self.context.spawn("idle-mark", async move {
+            loop {
+                context.activity().wait_until_idle().await;
+                context.journal().mark_idle();
+            }
+        });
+        let context = Arc::downgrade(&self.context);
+        self.context.journal().set_failed_hook(Box::new(move |reason| {
+            if let Some(context) = context.upgrade() {
+                context.progress().fail(Fatal::Journal { reason: reason.to_owned() });
+            }
+        }));
+        self.repair.watch_journal();
+        let parts = Arc::downgrade(self);
+        self.context.journal().set_seal_hook(Box::new(move || {
+            if let Some(parts) = parts.upgrade() {
+                parts.save_states();
+            }
+        }));
+    }
+
+    /// Saves the state of every machine, as far as its entries are durable in the journal.
+    fn save_states(&self) {
+        let catalog = self.catalog.replica().map(|catalog| (LogId::CATALOG, catalog.save_state_if_worthwhile()));
+        let logs = self.table.lock().active().clone();
+        let logs = logs.into_iter().filter_map(|(id, log)| Some((id, log.state.save_state()?)));
+        for (group, saved) in catalog.into_iter().chain(logs) {
+            if let Err(error) = saved {
+                tracing::error!(group = group.get(), %error, "cannot save a state");
+            }
+        }
+    }
+
+    pub(crate) async fn shutdown(&self) {
+        // Requests and tasks could start replicas again, so that is prevented first.
+        let logs = self.table.lock().close();
+        self.context.cancel_tasks();
+        join_all(logs.into_values().map(|log| log.state.shutdown())).await;
+        if let Some(catalog) = self.catalog.set_replica(None) {
+            catalog.shutdown().await;
+        }
+        self.context.close().await;
+    }
+
+    /// Ends everything at once, like a crash.
+    pub(super) fn abort(&self) {
+        self.table.lock().close();
+        self.context.cancel_tasks();
+        self.context.peers().close();
+        self.catalog.set_replica(None);
+    }
+}

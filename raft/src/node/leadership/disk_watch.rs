@@ -1,0 +1,66 @@
+//! Transfers leadership to other nodes while this node's disk completes no writes.
+//!
+//! A disk may hang without an error, for example because of a lost volume or a frozen file
+//! system. Groups do not need this node as a follower. But a leader's own disk is part of every
+//! append: its queue fills up, and its logs refuse appends until the disk is back.
+//!
+//! ```text
+//!   stalled for 2 s ─▶ transfer all leadership, start no elections, refuse appends,
+//!                      end the reads that wait
+//!   a write completes ─▶ back to normal
+//! ```
+
+use std::sync::Arc;
+
+use quipu_protocol::point;
+use quipu_storage::journal::CHECK_PROGRESS_EVERY;
+
+use super::Leadership;
+
+impl Leadership {
+    /// Watches the disk while the node runs.
+    pub(crate) async fn watch_disk(self: Arc<Self>) {
+        let clock = self.context.clock();
+        let mut was_stalled = false;
+        loop {
+            let stalled = self.context.journal().check_progress(clock.monotonic());
+            if stalled.is_some() != was_stalled {
+                was_stalled = stalled.is_some();
+                self.stand_for_elections(!was_stalled);
+                self.is_stalled.send_replace(was_stalled);
+                if was_stalled {
+                    point!("disk-stalled");
+                    tracing::error!(
+                        node = self.context.config().node.get(),
+                        "the disk completes no writes; other nodes lead until it does"
+                    );
+                    let leader = Arc::clone(&self);
+                    self.context.spawn("disk-hand-over", async move { leader.hand_over().await });
+                } else {
+                    tracing::info!(node = self.context.config().node.get(), "the disk completes writes again");
+                }
+            }
+            clock.sleep(CHECK_PROGRESS_EVERY).await;
+        }
+    }
+
+    /// Completes once the disk is stalled, and still is half a second later. Requests that have not
+    /// ended by then are better served by another node. Never completes in a cluster of one node.
+    pub async fn disk_hangs(&self) {
+        let mut is_stalled = self.is_stalled.subscribe();
+        loop {
+            // `self` owns the sender.
+            drop(is_stalled.wait_for(|is_stalled| *is_stalled).await);
+            self.context.clock().sleep(CHECK_PROGRESS_EVERY).await;
+            if *is_stalled.borrow() && !self.context.peers().others().is_empty() {
+                return;
+            }
+        }
+    }
+
+    fn stand_for_elections(&self, stands: bool) {
+        for (_, local) in self.context.peers().registry().all() {
+            local.endpoint.stand_for_elections(stands);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Removes replicas that have left this node permanently, with all their data.
+//!
+//! ```text
+//!   runs ──▶ stopped ──▶ the catalog's commits synced ──▶ rows removed ──▶ retired
+//!                        (journal)                        (Kv)             (journal)
+//! ```
+//!
+//! These are replicas of deleted logs, and replicas that were replaced by a newer one on the
+//! same disk. A node may have been down when a log was deleted, or may have crashed halfway.
+//! Therefore its journal is checked as well. Its rows are checked once after a start, because a
+//! crash may restore rows that had been removed, and a replica is retired even if its rows cannot be.
+//!
+//! # Invariants
+//! - A replica is removed only if the local copy of the catalog shows that it is obsolete. A
+//!   copy that lags does not have the newest logs, and may want older replicas than there are.
+//! - The entry that makes a replica obsolete is durable before the replica is removed.
+//!   Otherwise, after a restart without that entry, the node would create the replica again,
+//!   and it could vote a second time.
+//! - A running replica is stopped first.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::{Arc, Mutex};
+
+use quipu_protocol::{Incarnation, NodeId};
+use quipu_storage::Kv;
+use quipu_storage::journal::{Journal, ReplicaKey};
+
+use super::Scope;
+use crate::catalog::Catalog;
+use crate::group::Group;
+use crate::node::POISONED;
+use crate::node::checkpoints::Checkpoints;
+use crate::node::context::NodeContext;
+use crate::node::table::{LogState, ReplicaTable};
+use crate::{log_store, machine};
+
+#[derive(Default)]
+struct Keys {
+    under_way: BTreeSet<ReplicaKey>,
+    /// Replicas whose removal has failed, until the next pass.
+    failed: BTreeSet<ReplicaKey>,
+}
+
+/// Replicas that are being removed.
+pub(super) struct Removals {
+    context: Arc<NodeContext>,
+    table: Arc<ReplicaTable>,
+    checkpoints: Arc<Checkpoints>,
+    keys: Arc<Mutex<Keys>>,
+    /// True once the rows from before the start have been checked.
+    rows_checked: bool,
+}
+
+impl Removals {
+    pub(crate) fn new(context: &Arc<NodeContext>, table: &Arc<ReplicaTable>, checkpoints: &Arc<Checkpoints>) -> Self {
+        Self {
+            context: Arc::clone(context),
+            table: Arc::clone(table),
+            checkpoints: Arc::clone(checkpoints),
+            keys: Arc::default(),
+            rows_checked: false,
+        }
+    }
+
+    /// Removes `key` permanently, after it has stopped.
+    pub(crate) fn remove(&self, catalog: &Group<Catalog>, key: ReplicaKey, running: Option<LogState>) {
+        if !self.keys.lock().expect(POISONED).under_way.insert(key) {
+            return;
+        }
+        self.checkpoints.chunks().check_soon(key.group);
+        let (keys, peers) = (Arc::clone(&self.keys), Arc::clone(self.context.peers()));
+        let (journal, kv, catalog) = (self.context.journal().clone(), Arc::clone(self.context.kv()), catalog.clone());
+        self.context.spawn("log-stop", async move {
+            if let Some(replica) = running {
+                replica.shutdown().await;
+            }
+            peers.forget_replica(key);
+            let forgotten = forget(&catalog, &journal, &*kv, key).await;
+            let mut keys = keys.lock().expect(POISONED);
+            keys.under_way.remove(&key);
+            match forgotten {
+                Ok(()) => tracing::info!(%key, "a replica was removed"),
+                Err(error) => {
+                    tracing::warn!(%key, %error, "cannot remove a replica");
+                    keys.failed.insert(key);
+                }
+            }
+        });
+    }
+
+    /// Removes what is left here of obsolete replicas of the groups in `scope`.
+    pub(super) fn sweep(&mut self, catalog: &Group<Catalog>, scope: &Scope) {
+        let mut found = std::mem::take(&mut self.keys.lock().expect(POISONED).failed);
+        match scope {
+            Scope::All => found.extend(self.context.journal().replicas()),
+            Scope::Groups(groups) => found.extend(groups.iter().flat_map(|id| self.context.journal().replicas_of(*id))),
+        }
+        if !self.rows_checked {
+            match machine::keys(&**self.context.kv()) {
+                Ok(rows) => {
+                    found.extend(rows);
+                    self.rows_checked = true;
+                }
+                Err(error) => tracing::warn!(%error, "cannot look for rows of removed replicas"),
+            }
+        }
+        let (here, disk) = (self.context.config().node, self.context.disk_incarnation());
+        catalog.view(|catalog| found.retain(|key| is_obsolete(catalog, here, disk, *key)));
+        let runs = |key: &ReplicaKey| self.table.state(*key).is_some();
+        // The next pass stops replicas that still run, and removes them then.
+        for key in found.into_iter().filter(|key| !runs(key)) {
+            self.remove(catalog, key, None);
+        }
+    }
+}
+
+/// True if `key`, which has data on this disk of the node `here`, is obsolete: its log was
+/// deleted, or a newer replica has replaced it.
+fn is_obsolete(catalog: &Catalog, here: NodeId, disk: Incarnation, key: ReplicaKey) -> bool {
+    let place = catalog.logs().get(&key.group).and_then(|log| log.replica_on(here));
+    let replaced = catalog.has_disk(here, disk) && place.is_some_and(|newer| key.replica < newer);
+    catalog.is_deleted(key.group) || replaced
+}
+
+async fn forget(catalog: &Group<Catalog>, journal: &Journal, kv: &dyn Kv, key: ReplicaKey) -> io::Result<()> {
+    // A repetition writes nothing to the journal once the replica is retired: the disk may be full.
+    let is_in_journal = journal.replica(key).is_some();
+    if is_in_journal {
+        catalog.persist_state().await?;
+    }
+    // On a full disk, the store may accept no writes until the retirement has freed space.
+    let rows_removed = machine::remove(kv, key).map_err(io::Error::other);
+    if is_in_journal {
+        log_store::retire(journal, key).await?;
+    }
+    rows_removed
+}
+
+#[cfg(test)]
+mod tests;

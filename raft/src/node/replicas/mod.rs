@@ -1,0 +1,153 @@
+//! Runs the replicas of a node: starts them, stops those of idle logs, and wakes them when they are needed.
+//!
+//! ```text
+//!   a request in its turn, a message ────┐
+//!                                        ▼
+//!   comparison ─▶ checks, N at a time ─▶ wake ─▶ election ─▶ … ─▶ idle ─▶ asleep
+//!       ▲            ▲                                                     │
+//!       │            └──────────── now, and when retention is due ─────────┤
+//!       └────────────── a member may lack entries; a start of the node ────┘
+//! ```
+//!
+//! For Raft, a sleep is a clean stop and a wake-up is a restart: the replica comes back as a
+//! follower, with the vote and the entries in its journal. Every leader wins an election in a new
+//! term. So a lost, late or repeated message of this module costs time, but never safety.
+//!
+//! # Invariant
+//! A sleeping replica that lacks committed entries has a check scheduled, or a replica that has
+//! them is awake or will compare its last entry with it. Nothing is stored for this: a node
+//! checks and compares all replicas after its start.
+
+mod admission;
+mod beat;
+mod checks;
+mod elections;
+mod idle;
+mod log_handle;
+mod restarts;
+mod space_watch;
+mod start;
+mod wake;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use quipu_protocol::Term;
+use quipu_protocol::environment::BoxFuture;
+use quipu_protocol::peer::Sleep;
+use quipu_storage::journal::ReplicaKey;
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::RoundBudget;
+use crate::gauge::Gauge;
+use crate::node::catalog_client::CatalogClient;
+use crate::node::checkpoints::Chunks;
+use crate::node::comparisons::Comparisons;
+use crate::node::context::NodeContext;
+use crate::node::leadership::Leadership;
+use crate::node::reconcile_queue::ReconcileQueue;
+use crate::node::table::ReplicaTable;
+use crate::peers::SleepControl;
+use admission::WakeAdmission;
+
+pub(crate) use admission::QueueTimeout;
+pub use admission::WakeLane;
+pub use log_handle::LogHandle;
+#[cfg(test)]
+pub(crate) use start::FirstRole;
+pub(crate) use start::prepare_start;
+
+/// Longest wait of a request for a replica that is being started.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Reason for the start of a replica.
+enum Cause {
+    /// It belongs to a coordinator, or the node keeps all logs awake.
+    NeverSleeps,
+    /// A client needs it.
+    Request {
+        /// Limits the number of elections for clients; `None` for a new log.
+        permit: Option<OwnedSemaphorePermit>,
+    },
+    /// Another replica has sent a message, and leads or is being elected.
+    Message {
+        /// Limits the number of such starts.
+        permit: OwnedSemaphorePermit,
+    },
+    /// A check has found work.
+    Work {
+        /// Limits the number of such replicas.
+        permit: OwnedSemaphorePermit,
+        /// True if this replica should lead: a trim is due by its node's clock.
+        should_lead: bool,
+    },
+}
+
+/// Starts and stops the replicas in the table.
+pub(crate) struct Replicas {
+    context: Arc<NodeContext>,
+    reconcile_queue: Arc<ReconcileQueue>,
+    catalog: Arc<CatalogClient>,
+    table: Arc<ReplicaTable>,
+    chunks: Arc<Chunks>,
+    comparisons: Arc<Comparisons>,
+    leadership: Arc<Leadership>,
+    wake_admission: WakeAdmission,
+    rounds: RoundBudget,
+    wake_ups: AtomicU64,
+}
+
+impl Replicas {
+    pub(crate) fn new(
+        context: &Arc<NodeContext>,
+        reconcile_queue: &Arc<ReconcileQueue>,
+        catalog: &Arc<CatalogClient>,
+        table: &Arc<ReplicaTable>,
+        chunks: &Arc<Chunks>,
+        comparisons: &Arc<Comparisons>,
+        leadership: &Arc<Leadership>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            reconcile_queue: Arc::clone(reconcile_queue),
+            catalog: Arc::clone(catalog),
+            table: Arc::clone(table),
+            chunks: Arc::clone(chunks),
+            comparisons: Arc::clone(comparisons),
+            leadership: Arc::clone(leadership),
+            wake_admission: WakeAdmission::new(context.config()),
+            rounds: RoundBudget::default(),
+            wake_ups: AtomicU64::new(0),
+        })
+    }
+
+    /// Lets peers wake sleeping replicas, and starts the task that checks them for work.
+    pub(crate) fn allow_wake_ups(self: &Arc<Self>) {
+        self.context.peers().registry().set_sleep_control(Arc::<Self>::downgrade(self));
+        self.context.spawn("sleep-checks", Arc::clone(self).run_checks());
+    }
+
+    /// Number of times that a sleeping replica was started.
+    pub(crate) fn wake_ups(&self) -> u64 {
+        self.wake_ups.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn gauges(&self) -> impl Iterator<Item = Gauge> {
+        [self.rounds.gauge()].into_iter().chain(self.wake_admission.gauges(self.context.config()))
+    }
+}
+
+impl SleepControl for Replicas {
+    fn wake_for_message(self: Arc<Self>, key: ReplicaKey, leader_term: Option<Term>) -> BoxFuture<'static, ()> {
+        Box::pin(async move { self.wake_unless_late(key, leader_term).await })
+    }
+
+    fn on_wake(self: Arc<Self>, key: ReplicaKey) -> BoxFuture<'static, bool> {
+        Box::pin(async move { self.campaign_once(key).await })
+    }
+
+    fn on_sleep(self: Arc<Self>, key: ReplicaKey, request: Sleep) -> Option<bool> {
+        self.answer_sleep(key, request)
+    }
+}

@@ -1,0 +1,49 @@
+//! Keeps the journal's view of the free space up to date, and acts on it.
+//!
+//! ```text
+//!   space is low ─► garbage collection continues; leaderships go to nodes with space
+//!   space is back ─► a segment is prepared ─► the journal reports it ─► failed replicas start
+//! ```
+//!
+//! A full node still stands for elections: if all nodes are full, one of them has to propose the trim.
+
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+
+use super::Replicas;
+use super::restarts::Restarts;
+
+/// Checks are this many times as frequent while space is low. Each continues the garbage collection.
+const FASTER_WHILE_LOW: u32 = 5;
+
+impl Replicas {
+    /// Watches the space while the node runs.
+    pub(crate) async fn watch_space(self: Arc<Self>) {
+        let is_back = Arc::new(Notify::new());
+        let hook = Arc::clone(&is_back);
+        self.context.journal().set_space_hook(Box::new(move || hook.notify_one()));
+        let mut was_low = false;
+        let mut restarts = Restarts::default();
+        loop {
+            // The space may have run out and come back since the last check.
+            was_low |= self.context.journal().low_space().is_some();
+            if let Err(error) = self.context.journal().check_space() {
+                tracing::warn!(%error, "cannot read the free space of the file system");
+            }
+            let clock = self.context.clock();
+            let mut interval = self.context.config().storage.space_check_interval;
+            if self.context.journal().low_space().is_some() {
+                // Only a running replica learns of the trim that frees its space.
+                restarts.run(&self, false).await;
+                // The transfers continue without this task.
+                let _ = clock.timeout(interval, self.leadership.hand_over_to_nodes_with_space()).await;
+                (was_low, interval) = (true, interval / FASTER_WHILE_LOW);
+            } else {
+                // Replicas whose entries are not durable yet are retried with the next check.
+                was_low = !restarts.run(&self, was_low).await && was_low;
+            }
+            let _ = clock.timeout(interval, is_back.notified()).await;
+        }
+    }
+}

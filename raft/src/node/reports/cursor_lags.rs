@@ -1,0 +1,75 @@
+//! Lag of cursors, for metrics.
+
+use std::collections::BTreeSet;
+
+use quipu_protocol::{LogId, Offset, OffsetRange};
+
+use super::Reports;
+
+/// Number of records that the reader of a cursor has not read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CursorLag {
+    /// The log that holds the cursor.
+    pub log: String,
+    /// Name of the cursor.
+    pub cursor: String,
+    /// Number of unread records that still exist.
+    pub records: u64,
+    /// Size of the batches that it holds, in bytes; `None` without an active hold.
+    pub held_bytes: Option<u64>,
+}
+
+impl Reports {
+    /// Lag of each cursor in the logs that this node leads, or led before they fell asleep, for
+    /// `most` cursors at most, and a lower bound of the number of further ones. Cursors with a
+    /// position in a log without a replica here are not counted. Wakes no log.
+    pub async fn cursor_lags(&self, most: usize) -> (Vec<CursorLag>, usize) {
+        let (logs, mut left_out) = {
+            let logs = self.table.lock();
+            let ids: BTreeSet<LogId> =
+                logs.with_cursors.iter().take(most).chain(logs.active().keys()).copied().collect();
+            (ids, logs.with_cursors.len().saturating_sub(most))
+        };
+        let mut lags = Vec::new();
+        for log in logs {
+            let Some(log) = self.observe(log).await.filter(|log| log.is_last_leader) else { continue };
+            let cursors: Vec<_> = log.view.local_cursors(|cursors| {
+                cursors.named("", "").map(|(name, it)| (name.to_owned(), it.of, it.position)).collect()
+            });
+            // Unreadable rows are restored soon.
+            let holds = log.view.hold_usages().unwrap_or_default();
+            for (cursor, of, position) in cursors {
+                if lags.len() >= most {
+                    left_out += usize::from(of.is_none_or(|of| self.table.lock().get(of).is_some()));
+                    continue;
+                }
+                let range = match of {
+                    Some(of) => self.observe(of).await.map(|of| of.range),
+                    None => Some(log.range),
+                };
+                let records = range.map(|range| behind(position, range));
+                let held_bytes = holds.iter().find(|usage| usage.hold.cursor == cursor).map(|usage| usage.bytes);
+                lags.extend(records.map(|records| CursorLag { log: log.name.clone(), cursor, records, held_bytes }));
+            }
+        }
+        (lags, left_out)
+    }
+}
+
+/// Number of records in `range` from `position` on.
+fn behind(position: Option<Offset>, range: OffsetRange) -> u64 {
+    let from = position.unwrap_or_default().clamp(range.start(), range.end());
+    range.end().since(from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trimmed_and_missing_records_do_not_count_as_lag() {
+        let range = OffsetRange::new(Offset::new(5), Offset::new(9));
+        let lags = [None, Some(3), Some(6), Some(9), Some(12)].map(|at| behind(at.map(Offset::new), range));
+        assert_eq!(lags, [4, 4, 3, 0, 0]);
+    }
+}
