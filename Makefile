@@ -57,12 +57,18 @@ ci: ## run everything that has to pass before a change lands
 build: set-up ## build the quipu binary
 	$(CARGO) build --release --bin quipu
 
+.PHONY: bench
+bench: optimized ## run a benchmark for developers, such as BENCH="failover --rounds 5" (default: list them)
+	$(CARGO) build --profile dist --bin quipu --bin quipu-bench
+	"$(TARGET)/dist/quipu-bench" $(or $(BENCH),--help)
+
 .PHONY: restart-bench
 restart-bench: build ## measure how fast a node with 2 GiB serves again after SIGKILL
 	scripts/restart-bench "$(QUIPU)"
 
 .PHONY: bench-burst
 bench-burst: optimized ## wake 10,000 logs at once on one core, beside another client's appends
+	$(CARGO) build --profile dist --bin quipu --bin quipu-bench
 	scripts/bench-burst "$(TARGET)/dist/quipu"
 
 .PHONY: bench-postgres

@@ -1,7 +1,5 @@
 //! Commands, encoded as their entries are stored.
 
-use std::fmt;
-
 use bytes::Bytes;
 use prost::Message;
 
@@ -10,7 +8,9 @@ const KEY: u8 = 3 << 3 | 2;
 
 /// A command for a group's state machine, encoded once as the entry that stores it. The same bytes
 /// go to the leader's journal and to every follower.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug, derive_more::Display)]
+#[debug("Command({} B)", self.length())]
+#[display("{self:?}")]
 pub struct Command {
     /// An encoded `quipu.stored.v1.Entry`.
     stored: Bytes,
@@ -65,18 +65,6 @@ impl From<Bytes> for Command {
 }
 
 // Commands can have megabytes: diagnostics show only the length.
-impl fmt::Debug for Command {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Command({} B)", self.length())
-    }
-}
-
-impl fmt::Display for Command {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
-    }
-}
-
 /// Offset of a command of `length` bytes in its encoded entry.
 fn start(length: usize) -> usize {
     1 + prost::length_delimiter_len(length)
@@ -84,7 +72,7 @@ fn start(length: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use quipu_protocol::stored;
+    use quipu_formats::stored;
 
     use super::*;
 

@@ -1,4 +1,4 @@
-//! Entry points for the fuzz targets (`fuzz/`). They pass bytes to the decoders of peer messages
+//! Entry points for the fuzz targets (`simulation/fuzz/`). They pass bytes to the decoders of peer messages
 //! and stored rows, and messages to a replica. Outside of this crate all of that is private. This
 //! module contains no logic of its own.
 
@@ -10,19 +10,18 @@ use std::time::Duration;
 use bytes::{Buf as _, Bytes};
 use futures_util::FutureExt;
 use prost::Message;
+use quipu_formats::peer::{self, reply, request};
 use quipu_protocol::environment::Environment;
-use quipu_protocol::peer::{self, reply, request};
 use quipu_protocol::{ClusterId, Incarnation, LogId, NodeId, ReplicaId};
 use quipu_storage::journal::{Entry, EntryId, Journal, JournalConfig, Owner, ReplicaKey};
 use quipu_storage::{Kv, MemoryDisk, MemoryKv};
 
 use crate::clocks::NodeClock;
-use crate::entry;
 use crate::group::{self, Group, GroupOptions, StopReason};
 use crate::log::read_offset_row;
 use crate::machine::{CompactionPoint, Machine, MachineError, read_saved};
-use crate::peers::{Arrived, Deadlines, GroupNetwork, Incoming, Peers, convert, session};
-use crate::types::Reply;
+use crate::peers::{Arrived, Deadlines, GroupNetwork, Incoming, Peers, convert, stream};
+use crate::types::entry;
 
 /// Cluster id of a [`Replica`].
 pub const CLUSTER: ClusterId = ClusterId::new(7);
@@ -70,7 +69,7 @@ impl Replica {
 
     /// Returns the response to a peer's request.
     pub async fn answer(&self, request: request::Kind) -> reply::Kind {
-        session::answer_one(&self.group, request).await
+        stream::answer_one(&self.group, request).await
     }
 
     /// Returns true if this node admits a peer with this introduction.
@@ -104,14 +103,16 @@ impl Replica {
 struct Anything;
 
 impl Machine for Anything {
+    type Reply = ();
+
     const COMPACTION_POINT: CompactionPoint = CompactionPoint::Applied;
 
     fn blank(&self) -> Self {
         Self
     }
 
-    fn apply(&mut self, _: EntryId, _: &Bytes) -> Result<Reply, MachineError> {
-        Ok(Reply::None)
+    fn apply(&mut self, _: EntryId, _: &Bytes) -> Result<(), MachineError> {
+        Ok(())
     }
 
     fn snapshot(&self) -> Bytes {
@@ -131,10 +132,10 @@ pub fn request(body: &[u8]) -> bool {
         None => false,
         Some(request::Kind::Sleep(_) | request::Kind::Wake(_)) => true,
         Some(request::Kind::Append(append)) => {
-            let session = append.session;
+            let pipeline = append.pipeline;
             // openraft has no field for the heartbeat.
             let append = peer::Append { heartbeat: None, retained: None, ..append };
-            comes_back(append, convert::receive_append, |request| convert::send_append(&request, session))
+            comes_back(append, convert::receive_append, |request| convert::send_append(&request, pipeline))
         }
         Some(request::Kind::Vote(vote) | request::Kind::PreVote(vote)) => {
             comes_back(vote, convert::receive_vote, |vote| convert::send_vote(&vote))

@@ -11,13 +11,15 @@
 //! A [`Machine`] is deterministic: the same commands give the same state on every replica. The
 //! journal, [`Kv`](quipu_storage::Kv), the network and the clock are passed in when a [`Group`]
 //! starts.
+//!
+//! The items at the root are this crate's facade: the server names no other. The modules are public for
+//! tests, the simulator and the fuzzer.
 #![forbid(unsafe_code)]
 
 pub mod catalog;
 mod clocks;
 mod command;
 pub mod coordinator;
-mod entry;
 #[doc(hidden)]
 pub mod fuzzing;
 mod gauge;
@@ -27,27 +29,41 @@ mod log_store;
 pub mod machine;
 pub mod node;
 mod peers;
+mod rate_limiter;
 mod rounds;
 pub mod runtime;
 mod traces;
 pub mod types;
 
+pub use catalog::{AccessRules, JoinToken, MAX_PERMISSIONS, User};
 pub use clocks::{NodeClock, Skew, Stamp};
-pub use group::{Group, GroupOptions, GroupStatus, PeerSpace, ProposeError, Role, Staleness, StartError, StopReason};
+pub use coordinator::{
+    CoordinatorError, CoordinatorReplica, DEFAULT_SESSION_MS, LogAssignment, MAX_CLIENT_BYTES, MAX_GROUP_LOGS,
+    NewMember, Owner, Refused, WriterSession,
+};
+pub use group::{
+    BarrierError, Group, GroupOptions, GroupStatus, PeerSpace, ProposeError, Role, Staleness, StartError, StopReason,
+};
 pub use log::{
     AppendConditions, AppendError, Appended, BatchRefusal, CommandError, Cursor, CursorAction, CursorError, CursorHold,
     CursorTotals, CursorView, Hold, HoldPolicy, HoldState, HoldUsage, LogMachine, LogOptions, LogReplica, LogView,
     MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, MAX_HOLDER_BYTES, MAX_HOLDS,
-    REQUEST_ID_BYTES, ReadChunk, ReadError, Retained, Retention, SeekResult, TrimError, WeakReplica, WriterLease,
+    REQUEST_ID_BYTES, ReadError, ReadResult, Retained, Retention, SeekResult, TrimError, WeakReplica, WriterLease,
     WriterStatus, check_batch, limits_timestamps, next_producer_id,
 };
 pub use log_store::LogStore;
 pub use machine::{CompactionPoint, LoadError, Machine, MachineError, MachineStore, Raft, Row};
-pub use node::{CheckpointError, LogHandle, NodeConfig, PeersService, RaftNode, WakeLane};
+pub use node::{
+    Absences, AllocateProducerError, BootstrapOptions, CatalogError, ChangeLogError, CheckpointError, ChunkCounters,
+    Completeness, CoordinatorLookupError, CreateLogError, CursorLag, FailedReplica, Fatal, Gauge, LogCopy, LogHandle,
+    LogLookupError, NodeConfig, NodeStartError, ObservedLog, PeersService, ProcessInfo, RaftNode, Recovered,
+    RecoveryError, RecoveryMode, SleepOptions, StorageOptions, WakeLane, recover,
+};
+pub use rate_limiter::RateLimiter;
 pub use rounds::RoundBudget;
 pub use types::{
-    Acquired, BatchOutcome, CheckpointRefusal, Command, CommandOutcome, CursorAnswer, CursorRefusal, EpochMismatch,
-    Member, Reply, Resolution, Trimmed, TypeConfig,
+    Acquired, BatchOutcome, CheckpointRefusal, Command, CommandOutcome, CursorAnswer, EpochMismatch, LogReply, Member,
+    Trimmed, TypeConfig,
 };
 
 /// Directives of a log filter that turn off two modules of openraft. They log an error for each

@@ -22,10 +22,9 @@ use quipu_protocol::{Index, ReplicaId, Term};
 use quipu_storage::journal::{EntryId, Journal, JournalError, ReadDone, ReadError, ReadTicket, ReplicaKey};
 use tokio::sync::{oneshot, watch};
 
-use crate::entry;
 use crate::runtime::Runtime;
 use crate::traces::Traces;
-use crate::types::{self, Entry, RaftLogId, TypeConfig, Vote};
+use crate::types::{self, Entry, RaftLogId, TypeConfig, Vote, entry};
 
 /// Delay before a read is retried if the journal could not locate its entries.
 const INDEX_RETRY: Duration = Duration::from_millis(100);

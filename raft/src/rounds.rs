@@ -8,8 +8,9 @@
 //! A round counts until it ends, or until the second beat after its start. So logs without a
 //! majority cannot use up the budget.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use crate::gauge::Gauge;
@@ -72,8 +73,7 @@ impl RoundBudget {
     }
 
     fn lock(&self) -> MutexGuard<'_, Rounds> {
-        // Every change under the lock is a single step.
-        self.0.rounds.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.rounds.lock()
     }
 }
 

@@ -134,7 +134,7 @@ impl<T> Drop for Handle<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
 
     use quipu_protocol::environment::BoxFuture;
 
@@ -147,7 +147,7 @@ mod tests {
     impl Spawn for Counted {
         #[expect(clippy::disallowed_methods, reason = "this is how an environment starts a task")]
         fn spawn(&self, _name: &'static str, future: BoxFuture<'static, ()>) -> Task {
-            *self.0.lock().unwrap() += 1;
+            *self.0.lock() += 1;
             Task::new(tokio::spawn(future))
         }
     }
@@ -166,7 +166,7 @@ mod tests {
             Runtime::spawn(child).await.unwrap()
         });
         assert_eq!(answer.await, 7);
-        assert_eq!(*counted.0.lock().unwrap(), 2);
+        assert_eq!(*counted.0.lock(), 2);
     }
 
     #[tokio::test]

@@ -14,9 +14,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
+use quipu_formats::stored;
+use quipu_protocol::LogId;
 use quipu_protocol::environment::{Clock, Environment, Random, Span, Spans};
 use quipu_protocol::trace::TraceContext;
-use quipu_protocol::{LogId, stored};
 use quipu_storage::journal::{EntryId, ReplicaKey};
 
 /// Records the spans of a log's replica.

@@ -8,17 +8,16 @@ use quipu_protocol::v1::operator_client::OperatorClient;
 use quipu_protocol::{CursorName, LogId, LogName, LogPattern, NodeId, OffsetRange, ReaderGroupName, Timestamp, v1};
 
 use crate::cluster::{CallError, Cluster, Silence, Target};
-use crate::cursors;
 use crate::reader::read_error;
 use crate::requests::{Offsets, decode, offset_at, offsets, status};
 use crate::wire::FromMessage;
 use crate::{
     AlterLogError, AlteredLog, Barrier, ClientConfig, ClusterStatus, ConfigError, Consistency, CreateLogError,
-    CreatedLog, Cursor, CursorDescription, CursorError, DeleteLogError, LocalOffsets, LogAlteration, LogConfig,
-    LogDescription, LogError, LogFilterChange, LogRef, LogSummary, Logs, OffsetAt, Position, Producer, ProducerConfig,
-    ReadError, ReadFrom, Reader, ReaderConfig, RequestError, Staleness,
+    CreatedLog, Cursor, CursorDescription, CursorError, DeleteLogError, GroupDescription, GroupError, GroupSummary,
+    LocalOffsets, LogAlteration, LogConfig, LogDescription, LogError, LogFilterChange, LogRef, LogSummary, Logs,
+    OffsetAt, Position, Positions, Producer, ProducerConfig, ReadError, ReadFrom, Reader, ReaderConfig, ReaderGroup,
+    RequestError, Staleness, cursors, groups,
 };
-use crate::{GroupDescription, GroupError, GroupSummary, Positions, ReaderGroup, groups};
 
 /// Client of a cluster, which it reaches through any of the nodes. Cheap to clone. Clones share
 /// connections and the known leaders.
@@ -31,11 +30,6 @@ impl Client {
     /// Creates a client of the cluster that `config` names. Connects on first use.
     pub fn new(config: ClientConfig, environment: Environment) -> Result<Self, ConfigError> {
         Ok(Self { cluster: Cluster::new(config, environment)? })
-    }
-
-    /// Returns another client of `cluster`.
-    pub(crate) fn of(cluster: &Arc<Cluster>) -> Self {
-        Self { cluster: Arc::clone(cluster) }
     }
 
     pub(crate) const fn cluster(&self) -> &Arc<Cluster> {

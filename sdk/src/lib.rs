@@ -65,7 +65,6 @@ mod reader;
 mod replica;
 mod requests;
 mod resync;
-mod settling;
 mod staleness;
 pub mod system;
 mod trims;
@@ -82,8 +81,8 @@ pub use cursors::{Cursor, CursorCommit, CursorDescription, RenewingHold};
 pub use election::{WriterLease, WriterState, WriterWatch};
 pub use errors::{
     AccessError, AlterLogError, AppendError, CheckpointError, ClientError, ClusterMismatch, CreateLogError,
-    CursorError, CursorRefusal, DeleteLogError, Denial, Divergence, FailedAttempt, GroupError, LogError, Lost,
-    PositionError, ProposeError, ReadError, ReplicaError, RequestError, ResyncError, SendError, TrimError, WriterError,
+    CursorError, DeleteLogError, Denial, Divergence, FailedAttempt, GroupError, LogError, Lost, PositionError,
+    ProposeError, ReadError, ReplicaError, RequestError, ResyncError, SendError, TrimError, WriterError,
 };
 pub use groups::{
     Committed, GroupConfig, GroupDescription, GroupMember, GroupReader, GroupRecords, GroupSummary, LogAssignment,
@@ -96,11 +95,15 @@ pub use login::Login;
 pub use logs::{
     AlteredLog, CreatedLog, LogDescription, LogSummary, OffsetAt, ReplicaDescription, ReplicaRole, ReplicaState,
 };
-pub use nodes::{
-    ClusterStatus, GroupProblem, GroupProblems, JournalCounters, LogFilterChange, LowSpace, NodeSecurity, NodeState,
-    NodeStatus, ServiceCounters,
-};
+pub use nodes::{ClusterStatus, LogFilterChange, NodeSecurity, NodeState, NodeStatus};
 pub use producer::{Append, Delivery, Producer};
+pub use quipu_protocol::v1::{DiskAccount, GroupProblem, GroupProblems, JournalCounters, LowSpace, ServiceCounters};
+pub use quipu_protocol::{
+    ByteCount, Checkpoint, CheckpointId, ClusterId, CursorName, CursorRefusal, Digest, DiskHold, DiskUsage, Generation,
+    KEPT_CHECKPOINTS, LOG_SETTINGS, LogAlteration, LogConfig, LogId, LogName, LogPattern, LogSetting, LogUnit,
+    MemberId, NameError, NodeId, Offset, OffsetRange, Position, ProducerEpoch, ProducerId, ReaderGroupName, Resolution,
+    RetentionDelay, Sequence, SessionName, TimeSpan, Timestamp, UserName, WriterEpoch, Writers,
+};
 pub use reader::{ReadRecord, Reader};
 pub use replica::{
     BoxError, CheckpointPolicy, Image, Leadership, Progress, Replica, ReplicaBuilder, StateDivergence, StateMachine,
@@ -112,7 +115,7 @@ pub use resync::{
 };
 pub use staleness::{Barrier, LocalOffsets, Staleness};
 pub use trims::Trimmed;
-pub use writers::{AcquireWriter, AcquiredWriter, Resolution, WriterDescription};
+pub use writers::{AcquireWriter, AcquiredWriter, WriterDescription};
 
 pub use bytes::Bytes;
 pub use quipu_protocol::access::{Action, KeyId, Limit, Permission, Quota, Quotas, Secret, Subject};
@@ -120,10 +123,3 @@ pub use quipu_protocol::batch::{Codecs, Compression, Header, Record};
 pub use quipu_protocol::chunk_list::ChunkSize;
 pub use quipu_protocol::environment::{self, Environment};
 pub use quipu_protocol::trace::{TraceContext, TraceContextError};
-pub use quipu_protocol::v1::DiskAccount;
-pub use quipu_protocol::{
-    ByteCount, Checkpoint, CheckpointId, ClusterId, CursorName, Digest, DiskHold, DiskUsage, Generation,
-    KEPT_CHECKPOINTS, LOG_SETTINGS, LogAlteration, LogConfig, LogId, LogName, LogPattern, LogSetting, LogUnit,
-    MemberId, NameError, NodeId, Offset, OffsetRange, Position, ProducerEpoch, ProducerId, ReaderGroupName,
-    RetentionDelay, Sequence, SessionName, TimeSpan, Timestamp, UserName, WriterEpoch, Writers,
-};

@@ -1,7 +1,8 @@
 //! A user's name and secret.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use quipu_protocol::UserName;
 use quipu_protocol::access::{Secret, basic_header};
 use tonic::metadata::AsciiMetadataValue;
@@ -27,11 +28,11 @@ impl Login {
 
     /// Replaces the secret after a rotation, also for running clients. Call it before the old one ends.
     pub fn set_secret(&self, secret: &Secret) {
-        *self.header.write().unwrap_or_else(PoisonError::into_inner) = header(&self.user, secret);
+        *self.header.write() = header(&self.user, secret);
     }
 
     pub(crate) fn header(&self) -> AsciiMetadataValue {
-        self.header.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.header.read().clone()
     }
 }
 

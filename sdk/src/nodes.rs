@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_protocol::access::KeyId;
-use quipu_protocol::v1::DiskAccount;
+use quipu_protocol::v1::{DiskAccount, GroupProblems, JournalCounters, LowSpace, ServiceCounters};
 use quipu_protocol::{ClusterId, DiskUsage, NodeId, Timestamp};
 
 /// Status of the cluster, as one node reports it.
@@ -24,24 +24,6 @@ pub struct ClusterStatus {
     /// Groups that can never have a leader again. If not all are named, there may be more than
     /// their count.
     pub lost: GroupProblems,
-}
-
-/// Logs and internal groups that have a problem.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct GroupProblems {
-    /// Their number.
-    pub count: u64,
-    /// At most 100 of them, internal groups first. Only logs that the caller may monitor.
-    pub first: Vec<GroupProblem>,
-}
-
-/// A log or an internal group that has a problem.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupProblem {
-    /// Name of a log, or of an internal group in parentheses: `(catalog)`, `(coordinator 1)`.
-    pub name: String,
-    /// Text for operators.
-    pub reason: String,
 }
 
 /// Status of a node.
@@ -104,15 +86,6 @@ pub struct NodeSecurity {
     pub plaintext_connections: u64,
 }
 
-/// A file system with too little free space.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LowSpace {
-    /// Free bytes.
-    pub free_bytes: u64,
-    /// Free bytes below which appends are refused.
-    pub needed_bytes: u64,
-}
-
 /// State of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeState {
@@ -126,42 +99,6 @@ pub enum NodeState {
     Degraded,
     /// A state that this version of the client does not know.
     Unknown,
-}
-
-/// Counters of a node's journal since the node's process started.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct JournalCounters {
-    /// Group commits.
-    pub commits: u64,
-    /// Calls of fdatasync.
-    pub fsyncs: u64,
-    /// Bytes of entries, from users and from the cluster itself.
-    pub payload_bytes: u64,
-    /// Bytes that commits have written, including overhead.
-    pub written_bytes: u64,
-    /// Bytes written ahead of use to prepare segments.
-    pub prepared_bytes: u64,
-    /// Bytes that RocksDB wrote (flushes and compactions).
-    pub metadata_bytes: u64,
-}
-
-/// Counters of a node's services since the node's process started.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ServiceCounters {
-    /// Appends acknowledged, duplicates included.
-    pub appends: u64,
-    /// Their records.
-    pub appended_records: u64,
-    /// Bytes of their batches, as received.
-    pub appended_bytes: u64,
-    /// Appends that were not acknowledged, for any reason.
-    pub append_errors: u64,
-    /// Read streams begun.
-    pub reads: u64,
-    /// Batches sent to readers.
-    pub read_batches: u64,
-    /// Their bytes.
-    pub read_bytes: u64,
 }
 
 /// Change of a node's log filter.

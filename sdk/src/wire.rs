@@ -9,9 +9,8 @@ use quipu_protocol::{
 };
 
 use crate::{
-    AlteredLog, ClusterStatus, CreatedLog, CursorHold, GroupProblem, GroupProblems, Hold, HoldState, HoldUsage,
-    JournalCounters, LogDescription, LogSummary, LowSpace, NodeSecurity, NodeState, NodeStatus, ReplicaDescription,
-    ReplicaRole, ReplicaState, ServiceCounters,
+    AlteredLog, ClusterStatus, CreatedLog, CursorHold, Hold, HoldState, HoldUsage, LogDescription, LogSummary,
+    NodeSecurity, NodeState, NodeStatus, ReplicaDescription, ReplicaRole, ReplicaState,
 };
 
 /// Conversion from a message that may be malformed. A private trait, since `TryFrom` would make the
@@ -136,16 +135,9 @@ impl FromMessage<v1::StatusResponse> for ClusterStatus {
             nodes,
             logs: answer.logs,
             catalog_leader: node(answer.catalog_leader),
-            without_majority: FromMessage::of(answer.without_majority.unwrap_or_default()),
-            lost: FromMessage::of(answer.lost.unwrap_or_default()),
+            without_majority: answer.without_majority.unwrap_or_default(),
+            lost: answer.lost.unwrap_or_default(),
         }
-    }
-}
-
-impl FromMessage<v1::GroupProblems> for GroupProblems {
-    fn of(problems: v1::GroupProblems) -> Self {
-        let first = problems.first.into_iter().map(|v1::GroupProblem { name, reason }| GroupProblem { name, reason });
-        Self { count: problems.count, first: first.collect() }
     }
 }
 
@@ -162,19 +154,17 @@ impl FromMessage<v1::NodeStatus> for NodeStatus {
             id: NodeId::new(node.id),
             address: node.address,
             state,
-            absent_replicas: FromMessage::of(node.absent_replicas.unwrap_or_default()),
+            absent_replicas: node.absent_replicas.unwrap_or_default(),
             version: node.version,
-            journal: node.journal.map(FromMessage::of),
+            journal: node.journal,
             cpu: Duration::from_micros(node.cpu_micros),
-            services: node.services.map(FromMessage::of),
+            services: node.services,
             damaged_replicas: node.damaged_replicas,
             refetched_entries: node.refetched_entries,
             clock_ahead_ms: node.clock_ahead_ms,
             age_retention_held: node.age_retention_held,
             disk_stalled: Some(node.disk_stalled_ms).filter(|ms| *ms != 0).map(Duration::from_millis),
-            low_space: node
-                .low_space
-                .map(|v1::LowSpace { free_bytes, needed_bytes }| LowSpace { free_bytes, needed_bytes }),
+            low_space: node.low_space,
             largest_logs: node.largest_logs.into_iter().map(Into::into).collect(),
             disk: node.disk,
             security: node.security.map(|security| NodeSecurity {
@@ -184,33 +174,6 @@ impl FromMessage<v1::NodeStatus> for NodeStatus {
                 allows_plaintext: security.allows_plaintext,
                 plaintext_connections: security.plaintext_connections,
             }),
-        }
-    }
-}
-
-impl FromMessage<v1::ServiceCounters> for ServiceCounters {
-    fn of(counters: v1::ServiceCounters) -> Self {
-        Self {
-            appends: counters.appends,
-            appended_records: counters.appended_records,
-            appended_bytes: counters.appended_bytes,
-            append_errors: counters.append_errors,
-            reads: counters.reads,
-            read_batches: counters.read_batches,
-            read_bytes: counters.read_bytes,
-        }
-    }
-}
-
-impl FromMessage<v1::JournalCounters> for JournalCounters {
-    fn of(counters: v1::JournalCounters) -> Self {
-        Self {
-            commits: counters.commits,
-            fsyncs: counters.fsyncs,
-            payload_bytes: counters.payload_bytes,
-            written_bytes: counters.written_bytes,
-            prepared_bytes: counters.prepared_bytes,
-            metadata_bytes: counters.metadata_bytes,
         }
     }
 }

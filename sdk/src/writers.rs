@@ -9,10 +9,12 @@ use quipu_protocol::v1::error::Kind;
 use quipu_protocol::v1::records_client::RecordsClient;
 use quipu_protocol::v1::writer_sessions_client::WriterSessionsClient;
 use quipu_protocol::{
-    LogId, LogName, Offset, OffsetRange, REMEMBERED_ACQUISITIONS, Timestamp, WriterEpoch, WriterSessionId, v1,
+    LogId, LogName, Offset, OffsetRange, REMEMBERED_ACQUISITIONS, Resolution, Timestamp, WriterEpoch, WriterSessionId,
+    v1,
 };
 
 use crate::cluster::{CallError, Cluster, Target};
+use crate::producer::settling;
 use crate::requests::decode;
 use crate::wire::{MalformedResponse, TryFromMessage};
 use crate::{AppendId, Client, LogError, LogRef, WriterError};
@@ -53,17 +55,6 @@ pub struct WriterDescription {
     pub acquired_at: Timestamp,
     /// Offsets of the log that can be read.
     pub range: OffsetRange,
-}
-
-/// Final outcome of an append.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Resolution {
-    /// The records were appended, at these offsets.
-    Appended(OffsetRange),
-    /// The records were not appended, and never will be.
-    NotAppended,
-    /// The outcome is no longer known: the producer has expired, or has appended too much since.
-    Forgotten,
 }
 
 impl Client {
@@ -121,20 +112,7 @@ impl Client {
     /// the unknown outcome. Only a [gapless](crate::ProducerConfig::gapless) one has stopped there.
     /// [`Producer::append_settled`](crate::Producer::append_settled) appends and resolves in one call.
     pub async fn resolve(&self, log: impl Into<LogRef<'_>>, append: AppendId) -> Result<Resolution, WriterError> {
-        let named: LogRef<'_> = log.into();
-        let log = named.name();
-        let meant = append.log.map_or(named, |id| LogRef::new(log, id));
-        let log_id = meant.settled(self.cluster()).await.map_err(|error| LogError::of(log, error))?.get();
-        let request = || v1::ResolveRequest {
-            log: log.to_string(),
-            producer_id: append.producer.get(),
-            producer_epoch: append.epoch.get().into(),
-            sequence: append.sequence.get(),
-            log_id,
-        };
-        let call = |channel| async { RecordsClient::new(channel).resolve(request()).await };
-        let answer = self.cluster().call(Target::Leader(log.clone()), call).await;
-        decode(answer.map_err(|error| WriterError::of(log, error))?).map_err(WriterError::from)
+        settling::resolve(self.cluster(), log.into(), append).await
     }
 }
 

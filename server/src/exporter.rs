@@ -10,7 +10,7 @@
 //! Appends never wait for the collector. Clock, tasks and network are those of the environment.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
@@ -21,6 +21,7 @@ use opentelemetry_proto::tonic::resource::v1::Resource;
 use opentelemetry_proto::tonic::trace::v1::span::{Link, SpanKind};
 use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span as Exported, Status};
+use parking_lot::Mutex;
 use quipu_protocol::NodeId;
 use quipu_protocol::environment::{Environment, Span, Spans};
 use quipu_protocol::transport::{AddressError, ChannelOptions, channel};
@@ -52,7 +53,7 @@ struct Queue {
 
 impl Spans for Exporter {
     fn record(&self, span: Span) {
-        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queue = self.queue.lock();
         if queue.waiting.len() >= MAX_WAITING {
             queue.dropped += 1;
             return;
@@ -94,7 +95,7 @@ impl Exporter {
     }
 
     fn take(&self) -> (Vec<Span>, u64) {
-        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queue = self.queue.lock();
         let count = queue.waiting.len().min(MAX_BATCH);
         let dropped = std::mem::take(&mut queue.dropped);
         (queue.waiting.drain(..count).collect(), dropped)

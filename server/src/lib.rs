@@ -17,7 +17,6 @@
 
 pub mod config;
 mod exporter;
-mod footprint;
 mod grpc;
 mod health;
 mod http;
@@ -29,6 +28,7 @@ mod services;
 pub mod system;
 pub mod telemetry;
 
-pub use quipu_raft::node::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode};
+pub use quipu_raft::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode};
 pub use security::SecurityError;
 pub use server::{Failure, KvFactory, NodeEnvironment, Server, StartError, recover};
+pub use services::{Buffered, Login, Pipeline, Reader, Requests, Sender, Services};

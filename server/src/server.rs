@@ -16,11 +16,12 @@
 //! that.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
 use quipu_protocol::NodeId;
 use quipu_protocol::environment::{BoxFuture, Environment, Task};
 use quipu_protocol::transport::{AddressError, MAX_FRAME_BYTES};
@@ -33,11 +34,10 @@ use quipu_protocol::v1::reader_groups_server::ReaderGroupsServer;
 use quipu_protocol::v1::records_server::RecordsServer;
 use quipu_protocol::v1::resync_server::ResyncServer;
 use quipu_protocol::v1::writer_sessions_server::WriterSessionsServer;
-use quipu_raft::node::{
-    self, BootstrapOptions, Fatal, Gauge, NodeStartError, ProcessInfo, Recovered, RecoveryError, RecoveryMode,
-    SleepOptions, StorageOptions,
+use quipu_raft::{
+    BootstrapOptions, Fatal, Gauge, GroupOptions, LogOptions, NodeConfig, NodeStartError, ProcessInfo, RaftNode,
+    Recovered, RecoveryError, RecoveryMode, SleepOptions, StorageOptions,
 };
-use quipu_raft::{GroupOptions, LogOptions, NodeConfig, RaftNode};
 use quipu_storage::journal::JournalConfig;
 use quipu_storage::{Disk, Kv, KvError};
 use tokio_util::sync::CancellationToken;
@@ -47,29 +47,24 @@ use tower::util::MapResponseLayer;
 
 use crate::config::{ServerConfig, Settings};
 use crate::exporter::Exporter;
-use crate::grpc::{
-    AccessService, Checked, CheckpointsService, ClusterCheck, ClusterService, CursorsService, LoginLayer,
-    MAX_ACCESS_MESSAGE_BYTES, MAX_MESSAGE_BYTES, OperatorService, ReaderGroupsService, RecordsService, ResyncService,
-    WriterSessionsService, read_body,
-};
+use crate::grpc::{ClusterCheck, Grpc, LoginLayer, MAX_ACCESS_MESSAGE_BYTES, MAX_MESSAGE_BYTES, read_body};
 use crate::health::Health;
 use crate::http::{self, Http, HttpState, Paths};
 use crate::listener::{self, ConnectionLimit};
 use crate::reflection;
 use crate::security::{self, Accepted, Port, Security, SecurityError};
 use crate::services::background::BackgroundReads;
+use crate::services::footprint::MAX_STREAMS_PER_CONNECTION;
 use crate::services::read_ahead::ReadAheadSlots;
 use crate::services::read_buffers::ReadBuffers;
-use crate::services::sessions::Sessions;
-use crate::services::{Metrics, Shared};
+use crate::services::resync::ResyncSessions;
+use crate::services::{Metrics, Services, Shared};
 use crate::telemetry::LogFilter;
 
 /// HTTP/2 flow-control windows, bytes: of one stream, and of a connection's streams together.
 /// Enough for a few batches in flight on a fast network.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// Maximum number of concurrent requests on a connection.
-pub(crate) const MAX_STREAMS_PER_CONNECTION: u32 = 1024;
 /// Interval between probes of an idle connection. The connection is closed if a probe is not
 /// answered within the same time.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
@@ -210,7 +205,8 @@ impl Server {
             background: BackgroundReads::default(),
             read_ahead: ReadAheadSlots::default(),
             read_buffers: ReadBuffers::new(Arc::clone(&environment.clock), settings.read_buffer_bytes),
-            sessions: Sessions::default(),
+            resync_sessions: ResyncSessions::default(),
+            log_filter,
             metrics,
             connections: ConnectionLimit::new("server.max_connections", max_connections),
             http_connections: ConnectionLimit::new("http_connections", settings.http_connections),
@@ -221,9 +217,10 @@ impl Server {
         let accepting = security.clone();
         let connections =
             connections.map_ok(move |connection| Accepted::new(accepting.as_ref(), connection, Port::Grpc));
-        let access = AccessServer::new(Checked(AccessService::new(Arc::clone(&shared))));
-        let records = RecordsServer::new(Checked(RecordsService::new(Arc::clone(&shared))));
-        let cluster = ClusterServer::new(Checked(ClusterService::new(Arc::clone(&shared))));
+        let grpc = Grpc(Services(Arc::clone(&shared)));
+        let access = AccessServer::new(grpc.clone());
+        let records = RecordsServer::new(grpc.clone());
+        let cluster = ClusterServer::new(grpc.clone());
         let serving = tonic::transport::Server::builder()
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -238,12 +235,12 @@ impl Server {
             .add_service(records.max_decoding_message_size(MAX_MESSAGE_BYTES))
             .add_service(cluster)
             .add_service(access.max_decoding_message_size(MAX_ACCESS_MESSAGE_BYTES))
-            .add_service(ReaderGroupsServer::new(Checked(ReaderGroupsService::new(Arc::clone(&shared)))))
-            .add_service(WriterSessionsServer::new(Checked(WriterSessionsService::new(Arc::clone(&shared)))))
-            .add_service(CursorsServer::new(Checked(CursorsService::new(Arc::clone(&shared)))))
-            .add_service(CheckpointsServer::new(Checked(CheckpointsService::new(Arc::clone(&shared)))))
-            .add_service(ResyncServer::new(Checked(ResyncService::new(Arc::clone(&shared)))))
-            .add_service(OperatorServer::new(Checked(OperatorService::new(log_filter))))
+            .add_service(ReaderGroupsServer::new(grpc.clone()))
+            .add_service(WriterSessionsServer::new(grpc.clone()))
+            .add_service(CursorsServer::new(grpc.clone()))
+            .add_service(CheckpointsServer::new(grpc.clone()))
+            .add_service(ResyncServer::new(grpc.clone()))
+            .add_service(OperatorServer::new(grpc.clone()))
             .add_optional_service((shared.settings.reflection == 1).then(reflection::service))
             .add_service(shared.node.peers_service())
             .serve_with_incoming_shutdown(connections, shared.shutdown.clone().cancelled_owned());
@@ -293,9 +290,9 @@ impl Server {
         self.http.as_ref().map(Http::address)
     }
 
-    /// Address for metrics without a login, if there is one.
-    pub fn metrics_address(&self) -> Option<SocketAddr> {
-        self.metrics.as_ref().map(Http::address)
+    /// The calls of clients, for a protocol besides gRPC.
+    pub fn services(&self) -> Services {
+        Services(Arc::clone(&self.shared))
     }
 
     /// Raft node below the services, for tests.
@@ -335,7 +332,7 @@ impl Server {
     }
 
     async fn end(&self) {
-        let serving = self.serving.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let serving = self.serving.lock().take();
         let Some(serving) = serving else { return };
         let clock = &self.shared.environment.clock;
         let began = clock.monotonic();
@@ -507,7 +504,7 @@ pub fn recover(
     let NodeEnvironment { mut environment, disk, kv, .. } = outside;
     // Without TLS, the recovery would not notice peers that still run.
     security::secure(config, config.settings().clone(), &mut environment)?;
-    Ok(Box::pin(node::recover(node_config(config), environment, disk, move || kv(), mode)))
+    Ok(Box::pin(quipu_raft::recover(node_config(config), environment, disk, move || kv(), mode)))
 }
 
 fn node_config(config: &ServerConfig) -> NodeConfig {
@@ -552,7 +549,7 @@ fn group_options(settings: &Settings) -> GroupOptions {
         heartbeat: Duration::from_millis(settings.heartbeat_ms),
         election_min: Duration::from_millis(settings.election_timeout_min_ms),
         election_max: Duration::from_millis(settings.election_timeout_max_ms),
-        checkpoint_bytes: settings.checkpoint_bytes,
+        save_state_bytes: settings.save_state_bytes,
         replication_bytes: settings.replication_bytes,
         floor_step_bytes: settings.floor_step_bytes,
     }

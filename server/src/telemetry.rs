@@ -6,8 +6,9 @@
 //! change of leader), `debug` and `trace` for developers.
 
 use std::io::IsTerminal;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quipu_raft::MUTED_LOGS;
 use tracing_subscriber::filter::{ParseError, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -43,7 +44,7 @@ struct Inner {
 impl LogFilter {
     /// Returns the present filter, as it was given.
     pub fn current(&self) -> String {
-        self.inner.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.inner.current.lock().clone()
     }
 
     /// Changes the filter. Returns the former one.
@@ -54,7 +55,7 @@ impl LogFilter {
         let directives = parse(filter)?;
         // Locked until the filter is replaced: after two simultaneous changes, the stored text is
         // that of the active filter.
-        let mut current = self.inner.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.inner.current.lock();
         self.inner.active.reload(directives).map_err(|error| refused(filter, error.to_string()))?;
         let before = std::mem::replace(&mut *current, filter.to_owned());
         drop(current);

@@ -11,9 +11,8 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use crate::event::Event;
 use crate::history::Operation;

@@ -3,13 +3,13 @@
 //! They make up the run's trace, one per line, and the timeline is drawn from them. They may depend
 //! on nothing but the seed: no memory addresses, no real time, no messages of other libraries.
 
-use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 /// An event.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display("{:>12}  {:?}", self.at.as_micros(), self.what)]
 pub struct Event {
     /// Simulated time since the run began.
     pub at: Duration,
@@ -160,10 +160,4 @@ pub enum CallResult {
     Failed,
     /// The outcome is unknown.
     Unknown,
-}
-
-impl fmt::Display for Event {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:>12}  {:?}", self.at.as_micros(), self.what)
-    }
 }

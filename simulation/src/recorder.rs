@@ -4,15 +4,16 @@
 //! scenario alone, so that two runs of it can be compared byte for byte.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::{self, Write as _};
+use std::fmt::Write as _;
 use std::io::Write;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::event::{Event, EventKind};
-use crate::faults::Kind;
+use crate::fault_kind::Kind;
 use crate::violation::Violation;
 
 /// Maximum number of recorded violations. More of them explain nothing.
@@ -35,28 +36,20 @@ pub struct Recorder {
     state: Arc<Mutex<RecorderState>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default, derive_more::Debug)]
 struct RecorderState {
     events: Vec<Event>,
     violations: Vec<Violation>,
     marks: BTreeSet<String>,
     faults: BTreeMap<Kind, FaultCounts>,
-    output: EventOutput,
-}
-
-/// Output for every event as it happens.
-#[derive(Default)]
-struct EventOutput(Option<Box<dyn Write + Send>>);
-
-impl fmt::Debug for EventOutput {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("EventOutput").field(&self.0.is_some()).finish()
-    }
+    /// Output for every event as it happens.
+    #[debug(skip)]
+    output: Option<Box<dyn Write + Send>>,
 }
 
 impl RecorderState {
     fn happened(&mut self, event: Event) {
-        if let Some(output) = &mut self.output.0 {
+        if let Some(output) = &mut self.output {
             // The record has the event, even if the output is closed.
             let _ = writeln!(output, "{event}");
         }
@@ -81,17 +74,17 @@ impl Recorder {
     /// Also writes every event to `output` as it happens. A run that never ends has no other
     /// output.
     pub fn write_events_to(&self, output: impl Write + Send + 'static) {
-        self.state().output = EventOutput(Some(Box::new(output)));
+        self.state.lock().output = Some(Box::new(output));
     }
 
     /// Records an event at `at`.
     pub fn event(&self, at: Duration, what: EventKind) {
-        self.state().happened(Event { at, what });
+        self.state.lock().happened(Event { at, what });
     }
 
     /// Records a broken promise.
     pub fn violated(&self, at: Duration, violation: Violation, node: Option<u64>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.violations.len() >= MAX_VIOLATIONS {
             return;
         }
@@ -102,12 +95,12 @@ impl Recorder {
 
     /// Returns true if a promise was broken so far.
     pub fn has_violations(&self) -> bool {
-        !self.state().violations.is_empty()
+        !self.state.lock().violations.is_empty()
     }
 
     /// Records a rare state.
     pub fn mark(&self, at: Duration, mark: &str) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !state.marks.contains(mark) {
             state.marks.insert(mark.to_owned());
             state.happened(Event { at, what: EventKind::Mark { mark: mark.to_owned() } });
@@ -116,22 +109,18 @@ impl Recorder {
 
     /// Changes the counts of a kind of fault.
     pub fn count(&self, kind: Kind, change: impl FnOnce(&mut FaultCounts)) {
-        change(self.state().faults.entry(kind).or_default());
+        change(self.state.lock().faults.entry(kind).or_default());
     }
 
     /// Returns everything that was recorded so far.
     pub fn record(&self) -> Record {
-        let state = self.state();
+        let state = self.state.lock();
         Record {
             events: state.events.clone(),
             violations: state.violations.clone(),
             marks: state.marks.clone(),
             faults: state.faults.clone(),
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, RecorderState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -158,7 +147,7 @@ mod tests {
 
     impl Write for Written {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.lock().expect("not poisoned").write(bytes)
+            self.0.lock().write(bytes)
         }
 
         fn flush(&mut self) -> io::Result<()> {
@@ -174,7 +163,7 @@ mod tests {
         recorder.mark(Duration::from_secs(2), "vote-saved");
         recorder.mark(Duration::from_secs(3), "vote-saved");
         recorder.violated(Duration::from_secs(4), Violation::new("no-lost-record", "one is gone"), Some(1));
-        let written = written.0.lock().expect("not poisoned").clone();
+        let written = written.0.lock().clone();
         assert_eq!(String::from_utf8(written).expect("text"), recorder.record().trace());
         assert_eq!(recorder.record().events.len(), 3);
     }

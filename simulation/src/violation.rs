@@ -5,7 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 /// A broken promise, with its evidence.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display("{}: {}", self.promise, self.details)]
 pub struct Violation {
     /// Short name of the promise, such as `no-lost-record`, which stays the same from run to run. A
     /// failure is recognised by it while it is shrunk.
@@ -26,11 +27,5 @@ impl Violation {
     #[must_use]
     pub fn shown_by(self, operations: impl IntoIterator<Item = u64>) -> Self {
         Self { operations: operations.into_iter().collect(), ..self }
-    }
-}
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.promise, self.details)
     }
 }

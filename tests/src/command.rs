@@ -1,6 +1,7 @@
 //! Runs of the `quipu` command, with everything that a script can observe.
 
 use std::ffi::OsStr;
+use std::path::Path;
 use std::process::Stdio;
 
 use tokio::io::AsyncWriteExt;
@@ -18,14 +19,19 @@ pub struct Command {
 impl Command {
     /// `quipu` with these arguments and no cluster in its environment.
     pub fn new<I: IntoIterator<Item = A>, A: AsRef<OsStr>>(arguments: I) -> Self {
-        let mut command = tokio::process::Command::new(quipu());
+        Self::program(quipu(), arguments)
+    }
+
+    /// Like [`new`](Self::new), for another program of this project.
+    pub fn program<I: IntoIterator<Item = A>, A: AsRef<OsStr>>(path: impl AsRef<Path>, arguments: I) -> Self {
+        let mut command = tokio::process::Command::new(path.as_ref());
         for name in variables_of_quipu() {
             command.env_remove(name);
         }
         // Hides the developer's profiles. A test that saves profiles sets a directory of its own.
         command.env("XDG_CONFIG_HOME", scratch().join("no-profiles"));
         command.args(arguments);
-        Self::of("quipu", command)
+        Self::of(&path.as_ref().file_name().unwrap_or_default().to_string_lossy(), command)
     }
 
     /// A prepared process of any program. Messages call it `name`.

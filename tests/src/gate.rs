@@ -1,8 +1,9 @@
 //! Blocks threads at a known point, until the test lets them continue.
 
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 
 use crate::{TIMEOUT, within};
@@ -35,7 +36,7 @@ impl Passage {
     /// Blocks this thread until the gate is open.
     pub(crate) fn pass(&self) {
         let _ = self.reached.set(());
-        let waited = self.opened.lock().expect("no thread panicked with the lock").recv_timeout(TIMEOUT);
+        let waited = self.opened.lock().recv_timeout(TIMEOUT);
         assert_eq!(waited, Err(RecvTimeoutError::Disconnected), "the test has not opened the gate");
     }
 }

@@ -1,11 +1,11 @@
 //! One `quipu serve` process, its data directory and its log file.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus, Stdio};
-use std::sync::Mutex;
 
 use quipu_protocol::NodeId;
 use quipu_protocol::transport::{ChannelOptions, channel};
@@ -89,31 +89,31 @@ impl Node {
 
     /// Adds arguments for all later starts.
     pub fn add_flags(&self, flags: &[&str]) -> &Self {
-        self.flags.lock().expect("no test panicked with the lock").extend(flags.iter().map(|&flag| flag.to_owned()));
+        self.flags.lock().extend(flags.iter().map(|&flag| flag.to_owned()));
         self
     }
 
     /// Removes an argument that [`Self::add_flags`] has added.
     pub fn remove_flag(&self, flag: &str) -> &Self {
-        self.flags.lock().expect("no test panicked with the lock").retain(|added| added != flag);
+        self.flags.lock().retain(|added| added != flag);
         self
     }
 
     /// Gives a flag among its [arguments](Self::arguments) another value, for all later starts.
     pub fn replace_argument(&self, flag: &str, value: &str) -> &Self {
-        self.replaced.lock().expect("no test panicked with the lock").insert(flag.into(), value.into());
+        self.replaced.lock().insert(flag.into(), value.into());
         self
     }
 
     /// Id of its process, if it runs.
     pub fn pid(&self) -> Option<u32> {
-        let pid = self.process.lock().expect("no test panicked with the lock").as_ref().map(Child::id);
+        let pid = self.process.lock().as_ref().map(Child::id);
         pid.filter(|_| self.runs())
     }
 
     /// Starts the process. [`Self::serves`] waits until it takes part in its cluster.
     pub fn start(&self) -> &Self {
-        let mut process = self.process.lock().expect("no test panicked with the lock");
+        let mut process = self.process.lock();
         assert!(process.is_none(), "node {} runs already", self.id);
         let log = File::options().create(true).append(true).open(&self.log).expect("the node's log");
         let mut command = match &self.namespace {
@@ -128,8 +128,8 @@ impl Node {
         for name in variables_of_quipu() {
             command.env_remove(name);
         }
-        let flags = self.flags.lock().expect("no test panicked with the lock").clone();
-        let replaced = self.replaced.lock().expect("no test panicked with the lock").clone();
+        let flags = self.flags.lock().clone();
+        let replaced = self.replaced.lock().clone();
         let values = self.arguments.windows(2).map(|pair| replaced.get(&pair[0]).unwrap_or(&pair[1]));
         let child = command
             .args(self.arguments.first().into_iter().chain(values))
@@ -180,12 +180,12 @@ impl Node {
 
     /// Returns true if the process was started and has not ended.
     pub fn runs(&self) -> bool {
-        self.process.lock().expect("no test panicked with the lock").is_some() && self.ended().is_none()
+        self.process.lock().is_some() && self.ended().is_none()
     }
 
     /// Sends SIGKILL: the process ends at once.
     pub fn kill(&self) -> &Self {
-        if let Some(mut child) = self.process.lock().expect("no test panicked with the lock").take() {
+        if let Some(mut child) = self.process.lock().take() {
             child.kill().expect("a child can be killed");
             child.wait().expect("a killed child can be awaited");
         }
@@ -221,7 +221,7 @@ impl Node {
     }
 
     fn signal(&self, signal: Signal) -> &Self {
-        if let Some(child) = &*self.process.lock().expect("no test panicked with the lock") {
+        if let Some(child) = &*self.process.lock() {
             kill_process(Pid::from_child(child), signal).expect("a child can be signalled");
         }
         self
@@ -233,7 +233,7 @@ impl Node {
             self.ended().ok_or_else(|| "it still runs".to_owned())
         })
         .await;
-        self.process.lock().expect("no test panicked with the lock").take();
+        self.process.lock().take();
         status
     }
 
@@ -252,7 +252,7 @@ impl Node {
     }
 
     fn ended(&self) -> Option<ExitStatus> {
-        let mut process = self.process.lock().expect("no test panicked with the lock");
+        let mut process = self.process.lock();
         process.as_mut()?.try_wait().expect("a child can be looked at")
     }
 }
@@ -262,8 +262,7 @@ impl Drop for Node {
         if std::thread::panicking() {
             print_log(self.id, &self.log_tail());
         }
-        // Kill the process even if the lock is poisoned.
-        if let Some(child) = self.process.get_mut().unwrap_or_else(|poisoned| poisoned.into_inner()) {
+        if let Some(child) = self.process.get_mut() {
             let _ = child.kill();
             let _ = child.wait();
         }

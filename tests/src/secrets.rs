@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard};
 use std::{fs, io};
 
+use parking_lot::Mutex;
 use quipu_protocol::access::basic_header;
 use quipu_sdk::Secret;
 
@@ -36,7 +36,7 @@ impl Secrets {
     pub fn mark(&self, label: &str, text: &str) {
         let text = text.strip_prefix(Secret::PREFIX).unwrap_or(text);
         assert!(text.len() >= MIN_BYTES && text.bytes().all(|byte| byte.is_ascii_graphic()), "cannot mark {label}");
-        self.state().marked.entry(text.to_owned()).or_insert_with(|| label.to_owned());
+        self.0.lock().marked.entry(text.to_owned()).or_insert_with(|| label.to_owned());
     }
 
     /// Marks a secret, and the `authorization` header with which `user` sends it.
@@ -59,7 +59,7 @@ impl Secrets {
 
     /// Keeps an output for the search.
     pub fn keep(&self, origin: &str, output: impl AsRef<[u8]>) {
-        self.state().outputs.push((origin.to_owned(), output.as_ref().to_owned()));
+        self.0.lock().outputs.push((origin.to_owned(), output.as_ref().to_owned()));
     }
 
     /// Keeps both outputs of a command.
@@ -71,7 +71,7 @@ impl Secrets {
     /// Searches the kept outputs, and the files below `directory` except `*.key` and `*.secret`.
     /// Returns `LABEL is in ORIGIN` for each finding.
     pub fn search(&self, directory: &Path) -> BTreeSet<String> {
-        let state = self.state();
+        let state = self.0.lock();
         assert!(!state.marked.is_empty(), "nothing is marked");
         let mut found: BTreeSet<String> =
             state.outputs.iter().flat_map(|(origin, output)| state.search(origin, output)).collect();
@@ -81,10 +81,6 @@ impl Secrets {
             found.extend(state.search(&origin, &unless_removed(&path, fs::read(&path)).unwrap_or_default()));
         }
         found
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no test panicked with the lock")
     }
 }
 

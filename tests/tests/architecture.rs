@@ -1,10 +1,11 @@
 //! Checks the rules of ARCHITECTURE.md: the order of the crates, and the one crate that may use each
-//! engine. `modules` checks the order inside crates, `documentation` the references of the pages, and
+//! engine. `modules` checks the order inside crates, `components` the parts of a node, `documentation` the references of the pages, and
 //! `words` the language.
 //!
 //! Reads manifests and sources as text. Builds nothing.
 #![forbid(unsafe_code)]
 
+mod components;
 mod documentation;
 mod modules;
 mod words;
@@ -17,15 +18,16 @@ use std::path::{Path, PathBuf};
 const CRATES: &[(&str, &str, &[&str])] = &[
     ("sdk/protocol", "quipu-protocol", &[]),
     ("sdk/protocol/codegen", "quipu-codegen", &[]),
-    ("storage", "quipu-storage", &["quipu-protocol"]),
-    ("raft", "quipu-raft", &["quipu-protocol", "quipu-storage"]),
+    ("storage/formats", "quipu-formats", &["quipu-protocol"]),
+    ("storage", "quipu-storage", &["quipu-protocol", "quipu-formats"]),
+    ("raft", "quipu-raft", &["quipu-protocol", "quipu-formats", "quipu-storage"]),
     ("sdk", "quipu-sdk", &["quipu-protocol"]),
-    ("sqlite", "quipu-sqlite", &["quipu-sdk"]),
-    ("postgres", "quipu-postgres", &["quipu-sdk"]),
+    ("integrations/sqlite", "quipu-sqlite", &["quipu-sdk"]),
+    ("integrations/postgres", "quipu-postgres", &["quipu-sdk"]),
     ("sdk/cli/output", "quipu-output", &[]),
     // The client commands use the SDK, and the server library has no command line.
     ("sdk/cli", "quipu-cli", &["quipu-protocol", "quipu-sdk", "quipu-output"]),
-    ("server", "quipu-server", &["quipu-protocol", "quipu-storage", "quipu-raft", "quipu-sdk"]),
+    ("server", "quipu-server", &["quipu-protocol", "quipu-formats", "quipu-storage", "quipu-raft", "quipu-sdk"]),
     (
         "server/quipu",
         "quipu",
@@ -43,6 +45,7 @@ const CRATES: &[(&str, &str, &[&str])] = &[
         "simulation",
         "quipu-simulation",
         &[
+            "quipu-formats",
             "quipu-protocol",
             "quipu-storage",
             "quipu-raft",
@@ -52,9 +55,14 @@ const CRATES: &[(&str, &str, &[&str])] = &[
             "quipu-postgres",
         ],
     ),
-    ("fuzz", "quipu-fuzz", &["quipu-protocol", "quipu-storage", "quipu-raft", "quipu-sdk", "quipu-server"]),
+    (
+        "simulation/fuzz",
+        "quipu-fuzz",
+        &["quipu-protocol", "quipu-formats", "quipu-storage", "quipu-raft", "quipu-sdk", "quipu-server"],
+    ),
     // Tests use the public interfaces of real processes.
     ("tests", "quipu-tests", &["quipu-protocol", "quipu-sdk", "quipu-postgres"]),
+    ("tests/bench", "quipu-bench", &["quipu", "quipu-protocol", "quipu-sdk", "quipu-cli", "quipu-output"]),
 ];
 
 /// Engines and the directory that may name them.
@@ -74,7 +82,7 @@ fn crates_import_only_lower_ones() {
         manifest.remove("dev-dependencies");
         assert_eq!(manifest["package"]["name"].as_str(), Some(*name), "the name of the crate in {directory}/");
         let imported: BTreeSet<String> =
-            dependencies(&manifest).into_iter().filter(|d| d.starts_with("quipu-")).collect();
+            dependencies(&manifest).into_iter().filter(|d| d.starts_with("quipu")).collect();
         let allowed: BTreeSet<String> = allowed.iter().map(|&a| a.to_owned()).collect();
         let surplus: Vec<&String> = imported.difference(&allowed).collect();
         assert!(surplus.is_empty(), "{name} imports {surplus:?}: ARCHITECTURE.md does not allow it");
@@ -120,24 +128,33 @@ fn each_storage_or_consensus_library_is_used_by_one_crate_only() {
     }
 }
 
-/// Messages of the public API that `raft` may use: errors, and configurations of logs.
-const API_MESSAGES_IN_RAFT: &[&str] = &["Error", "error", "LogAlteration", "LogConfig", "Writers"];
-
 #[test]
-fn messages_of_the_public_api_are_converted_at_the_edge() {
+fn raft_answers_no_request_of_a_client_and_services_know_no_protocol() {
     for (path, source) in sources() {
-        let is_test = path.iter().any(|part| part.to_str().is_some_and(|part| part.starts_with("tests")));
-        let (is_raft, is_service) = (path.starts_with("raft/src") && !is_test, path.starts_with("server/src/services"));
         for (number, line) in source.lines().enumerate() {
             let code = line.split("//").next().unwrap_or_default();
             let place = format!("{}:{}", path.display(), number + 1);
-            assert!(!is_service || !code.contains("tonic::"), "{place}: names tonic, which belongs to server/src/grpc");
-            for (at, _) in code.match_indices("v1::").filter(|_| is_raft) {
+            let names_tonic = path.starts_with("server/src/services") && code.contains("tonic::");
+            assert!(!names_tonic, "{place}: names tonic, which belongs to server/src/grpc");
+            let names_node = path.starts_with("server/src/grpc") && code.contains("RaftNode");
+            assert!(!names_node, "{place}: a protocol reaches the node only through the services");
+            for (at, _) in code.match_indices("v1::").filter(|_| path.starts_with("raft/src")) {
                 let named = code[at + "v1::".len()..].split(|c: char| !c.is_ascii_alphanumeric()).next();
-                let named = named.unwrap_or_default();
-                assert!(API_MESSAGES_IN_RAFT.contains(&named), "{place}: names a message of the public API: {named:?}");
+                assert!(!named.unwrap_or_default().ends_with("Request"), "{place}: names a request of the public API");
             }
         }
+    }
+}
+
+#[test]
+fn top_level_has_only_the_folders_of_the_design() {
+    const FOLDERS: [&str; 10] =
+        ["docs", "integrations", "packaging", "raft", "scripts", "sdk", "server", "simulation", "storage", "tests"];
+    for (directory, ..) in CRATES {
+        assert!(
+            FOLDERS.iter().any(|folder| Path::new(directory).starts_with(folder)),
+            "{directory} is in none of them"
+        );
     }
 }
 

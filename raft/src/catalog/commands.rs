@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use prost::Message;
-use quipu_protocol::stored::catalog_command::Command;
-use quipu_protocol::{
-    ClusterId, LogAlteration, LogConfig, LogId, LogName, NodeId, ReplicaId, Timestamp, UserName, peer, stored,
-};
+use quipu_formats::stored::catalog_command::Command;
+use quipu_formats::{peer, stored};
+use quipu_protocol::{ClusterId, LogAlteration, LogConfig, LogId, LogName, NodeId, ReplicaId, Timestamp, UserName};
+
+use crate::machine::RULES;
 
 /// Bootstraps the cluster. Only the first such command has an effect.
 pub fn bootstrap(cluster: ClusterId, founders: Vec<stored::Node>) -> Command {
@@ -69,9 +70,6 @@ pub fn create_coordinators(reachable: impl IntoIterator<Item = NodeId>) -> Comma
     let reachable = reachable.into_iter().map(NodeId::get).collect();
     Command::CreateCoordinators(stored::CreateCoordinators { reachable })
 }
-
-/// Version of the rules for new commands, and the newest that can be applied.
-pub(super) const RULES: u32 = 0;
 
 /// Encodes a command with the time of the proposing leader's clock.
 pub fn encode(stamp: Timestamp, command: Command) -> Bytes {

@@ -18,20 +18,17 @@
 //! Apply is deterministic. Every command may be repeated, for example if its answer was lost.
 
 mod access;
-mod apply;
 mod changes;
 mod commands;
-mod recovery;
 mod state;
 
 pub use access::{AccessRules, Actor, JoinToken, MAX_PERMISSIONS, User};
-pub(crate) use apply::bootstrap_nodes;
 pub use commands::{
     allocate_producers, alter_log, bootstrap, create_coordinators, create_log, create_log_of, delete_log, encode,
     register, replace_replica,
 };
-pub(crate) use state::logs_matching;
-pub use state::{Catalog, CatalogLog, CatalogNode, GroupKind, LogSummary, Origin, Place, Survived};
+pub use state::{Catalog, CatalogLog, CatalogNode, GroupKind, Origin, Place, Survived};
+pub(crate) use state::{bootstrap_nodes, logs_matching};
 
 use crate::machine::CompactionPoint;
 

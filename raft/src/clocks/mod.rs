@@ -15,14 +15,17 @@
 //! Readings of a peer's wall clock are stored relative to this node's monotonic clock. A jump
 //! of this node's own wall clock is therefore noticed at the next check, without a request to
 //! any peer.
+//!
+//! Invariant: A leader whose clock may differ from the median of its peers by more than a limit trims nothing by age,
+//! and uses the median as its time.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use quipu_formats::peer::KnownClock;
 use quipu_protocol::environment::Clock;
-use quipu_protocol::peer::KnownClock;
 use quipu_protocol::{NodeId, Timestamp};
 
 /// A peer's clock is ignored once its last reading is older than this.
@@ -37,7 +40,8 @@ const BEST_READING_LIFETIME: Duration = Duration::from_secs(10);
 const MAX_STEP: Duration = Duration::from_secs(60);
 
 /// A node's clock, compared with its peers' clocks. Clones share one state.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("NodeClock {{ max_skew: {:?}, .. }}", self.inner.max_skew)]
 pub struct NodeClock {
     inner: Arc<Inner>,
 }
@@ -119,12 +123,6 @@ pub enum Skew {
     },
 }
 
-impl fmt::Debug for NodeClock {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NodeClock").field("max_skew", &self.inner.max_skew).finish_non_exhaustive()
-    }
-}
-
 impl NodeClock {
     /// The clock of a node without peers.
     pub fn alone(clock: Arc<dyn Clock>) -> Self {
@@ -142,13 +140,13 @@ impl NodeClock {
 
     /// Records that there are other nodes.
     pub(crate) fn expect_peers(&self) {
-        self.lock().has_peers = true;
+        self.inner.known.lock().has_peers = true;
     }
 
     /// Records a reading of a peer's clock that arrived now.
     pub(crate) fn record(&self, peer: NodeId, estimate: ClockEstimate, source: Source) {
         let now = self.inner.clock.monotonic();
-        let mut known = self.lock();
+        let mut known = self.inner.known.lock();
         known.clocks.retain(|_, clock| is_fresh(clock, now));
         let clock = known.clocks.entry(peer).or_insert(PeerClock { at: now, estimate, source, received: now });
         clock.at = now;
@@ -163,7 +161,7 @@ impl NodeClock {
     /// nodes.
     pub(crate) fn readings(&self, now: Duration) -> Vec<KnownClock> {
         let now_ms = i64::try_from(now.as_millis()).unwrap_or(i64::MAX);
-        let known = self.lock();
+        let known = self.inner.known.lock();
         let seen = known.clocks.iter().filter(|(_, clock)| {
             clock.source == Source::Direct && now.saturating_sub(clock.at) <= BEST_READING_LIFETIME
         });
@@ -183,7 +181,7 @@ impl NodeClock {
 
     /// Skew of the clock if it shows `wall`, and the number of peers with a recent reading.
     fn measure(&self, wall: Timestamp) -> (Skew, usize) {
-        let mut known = self.lock();
+        let mut known = self.inner.known.lock();
         if !known.has_peers {
             return (Skew::Alone, 0);
         }
@@ -237,7 +235,7 @@ impl NodeClock {
         let now = self.inner.clock.monotonic();
         let at_zero_ms = at_zero(at, now);
         let (since, jumped_ms) = {
-            let mut known = self.lock();
+            let mut known = self.inner.known.lock();
             let jumps = &mut known.jumps;
             let step = at_zero_ms.saturating_sub(jumps.at_zero_ms);
             jumps.at_zero_ms = at_zero_ms;
@@ -255,11 +253,6 @@ impl NodeClock {
 
     fn is_apart(&self, skew: Skew) -> bool {
         matches!(skew, Skew::Ahead { at_most_ms, .. } if u128::from(at_most_ms) > self.inner.max_skew.as_millis())
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, PeerClocks> {
-        // Every change is complete before code that can panic runs.
-        self.inner.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

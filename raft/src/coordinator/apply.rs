@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use prost::Message;
+use quipu_formats::stored;
+use quipu_formats::stored::coordinator_command::Command;
 use quipu_protocol::access::Quota;
-use quipu_protocol::stored::coordinator_command::Command;
-use quipu_protocol::{Generation, LogId, LogPattern, MemberId, ReaderGroupName, Timestamp, stored};
+use quipu_protocol::{Generation, LogId, LogPattern, MemberId, ReaderGroupName, Timestamp};
 use quipu_storage::journal::EntryId;
 
-use super::commands::RULES;
 use super::{
     COMPACTION_POINT, CoordinatorAnswer, EMPTY_GROUP_EXPIRY_MS, GroupCoordinator, MAX_CLIENT_BYTES, MAX_GROUP_LOGS,
     MAX_GROUPS, MAX_LOGS_IN_ALL, MAX_MEMBERS, MAX_MEMBERS_IN_ALL, MAX_SESSION_MS, MIN_SESSION_MS, Matched, Member,
@@ -21,27 +21,23 @@ use super::{
 };
 use crate::clocks::Stamp;
 use crate::machine::{CompactionPoint, Machine, MachineError, check_rules};
-use crate::types::Reply;
 
 impl Machine for GroupCoordinator {
+    type Reply = CoordinatorAnswer;
+
     const COMPACTION_POINT: CompactionPoint = COMPACTION_POINT;
 
     fn blank(&self) -> Self {
         Self::default()
     }
 
-    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Reply, MachineError> {
+    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<CoordinatorAnswer, MachineError> {
         let unreadable =
             |reason: String| MachineError::new("a command to a coordinator", format!("entry {id:?}: {reason}"));
         let command =
             stored::CoordinatorCommand::decode(command.clone()).map_err(|error| unreadable(error.to_string()))?;
-        check_rules("a command to a coordinator", command.rules, RULES)?;
-        let stamp = Stamp { at: Timestamp::new(command.stamp), steady_ms: command.steady_ms };
-        if command.rules >= 1 {
-            self.time.advance(stamp);
-        } else {
-            self.time.follow(stamp.at);
-        }
+        check_rules("a command to a coordinator", command.rules)?;
+        self.time.advance(Stamp { at: Timestamp::new(command.stamp), steady_ms: command.steady_ms });
         let answer = match command.command {
             Some(Command::Join(join)) => self.join(join),
             Some(Command::DropMembers(stored::DropMembers { group, members })) => {
@@ -68,7 +64,7 @@ impl Machine for GroupCoordinator {
             Some(Command::ReportFence(stored::ReportFence { number })) => self.sessions.report_fence(number),
             None => return Err(unreadable("its kind is unknown to this version: upgrade this node".to_owned())),
         };
-        Ok(Reply::Coordinator(answer))
+        Ok(answer)
     }
 
     fn snapshot(&self) -> Bytes {

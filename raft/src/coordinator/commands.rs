@@ -2,11 +2,13 @@
 
 use bytes::Bytes;
 use prost::Message;
-use quipu_protocol::stored::coordinator_command::Command;
-use quipu_protocol::{Generation, LogId, LogPattern, MemberId, ReaderGroupName, stored};
+use quipu_formats::stored;
+use quipu_formats::stored::coordinator_command::Command;
+use quipu_protocol::{Generation, LogId, LogPattern, MemberId, ReaderGroupName};
 
 use super::Owner;
 use crate::clocks::Stamp;
+use crate::machine::RULES;
 
 /// A client that joins a reader group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,10 +106,6 @@ fn assigned(logs: &[(LogId, Generation)]) -> Vec<stored::AssignedLog> {
         |(log, generation): &(LogId, Generation)| stored::AssignedLog { log: log.get(), generation: generation.get() };
     logs.iter().map(assigned).collect()
 }
-
-/// Version of the rules for new commands, and the newest that can be applied. Since version 1, a
-/// coordinator's time counts only time that passed while a leader was running.
-pub(super) const RULES: u32 = 1;
 
 /// Encodes a command with the time of the proposing leader's clock.
 pub fn encode(stamp: Stamp, command: Command) -> Bytes {

@@ -19,6 +19,16 @@
 //! than the highest that it has received.
 //!
 //! Coordinators also store the sessions of clients that lead logs: see `writer_sessions`.
+//!
+//! Invariants:
+//! - Each assignment of a log to a member of a reader group has a higher generation than all earlier ones. A generation
+//!   belongs to one change, and is never used again.
+//! - Heartbeats of members are no entries. The coordinator's leader holds them in memory, and only the removal of a
+//!   member is written.
+//! - A heartbeat of a writer session is acknowledged only after a majority has confirmed the coordinator's leader since
+//!   it arrived. No session expires earlier than one timeout after that heartbeat, or after the leader's election. An
+//!   expiry takes effect only in the term that decided it.
+//! - A change compares only the affected logs and reader groups with each other, and no state is locked meanwhile.
 
 mod apply;
 mod assignment;
@@ -35,9 +45,7 @@ pub use assignment::{LogAssignment, SharedLog, plan};
 pub use commands::{Matched, NewMember, encode};
 pub use owner::Owner;
 pub(crate) use replica::CoordinatorFootprint;
-pub use replica::{
-    CoordinatorError, CoordinatorReplica, GroupDescription, GroupSummary, MemberAssignment, MemberDescription,
-};
+pub use replica::{CoordinatorError, CoordinatorReplica, MemberAssignment};
 pub use state::{GroupCoordinator, Member, ReaderGroup};
 pub use writer_sessions::WriterSession;
 

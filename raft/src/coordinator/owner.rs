@@ -3,8 +3,9 @@
 //! A command carries the quotas of its user, so that all replicas decide alike, whatever their
 //! copies of the catalog say.
 
+use quipu_formats::stored;
+use quipu_protocol::UserName;
 use quipu_protocol::access::Quota;
-use quipu_protocol::{UserName, stored};
 
 use super::Refused;
 use crate::catalog::AccessRules;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
-use quipu_protocol::{Generation, LogId, LogPattern, MemberId, ReaderGroupName, Timestamp, stored};
+use quipu_formats::stored;
+use quipu_protocol::{Generation, LogId, LogPattern, MemberId, ReaderGroupName, Timestamp};
 
 use super::assignment::{LogAssignment, SharedLog, plan};
 use super::writer_sessions::WriterSessions;

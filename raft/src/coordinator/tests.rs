@@ -3,16 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use quipu_protocol::{Index, Timestamp};
+use quipu_protocol::{Generation, Index, LogId, LogPattern, MemberId, ReaderGroupName, Term, Timestamp};
 use quipu_storage::journal::EntryId;
 
 use super::commands::{drop_members, join, match_logs, return_logs, take_logs};
 use super::*;
 use crate::clocks::Stamp;
 use crate::machine::Machine;
-use crate::types::Reply;
-use quipu_protocol::stored::coordinator_command::Command;
-use quipu_protocol::{Generation, LogId, LogPattern, MemberId, ReaderGroupName, Term};
+use quipu_formats::stored::coordinator_command::Command;
 
 /// A coordinator that applies commands one after another.
 struct Story {
@@ -34,10 +32,7 @@ impl Story {
         self.index += 1;
         let id = EntryId { term: Term::new(1), index: Index::new(self.index) };
         let stamp = Stamp { at: Timestamp::new(self.now), steady_ms: u64::MAX };
-        match self.coordinator.apply(id, &encode(stamp, command)).expect("it is understood") {
-            Reply::Coordinator(answer) => answer,
-            other => panic!("{other:?}"),
-        }
+        self.coordinator.apply(id, &encode(stamp, command)).expect("it is understood")
     }
 
     fn matched(&self) -> Matched {
@@ -230,19 +225,16 @@ fn generations_still_increase_after_a_group_was_removed() {
 }
 
 #[test]
-fn clock_jump_removes_a_group_only_under_older_rules() {
-    let forgets = |rules| {
-        let mut story = Story::of_logs(1..=2);
-        let member = story.joins("billing");
-        story.apply(drop_members(&name("billing"), &[member]));
-        let command = Some(join(story.joining("audit"), &story.matched()));
-        let stamp = story.now + 365 * EMPTY_GROUP_EXPIRY_MS;
-        let joins = quipu_protocol::stored::CoordinatorCommand { stamp, steady_ms: 1_000, rules, command };
-        let id = EntryId { term: Term::new(1), index: Index::new(3) };
-        story.coordinator.apply(id, &prost::Message::encode_to_vec(&joins).into()).expect("it is understood");
-        !story.coordinator.groups().contains_key(&name("billing"))
-    };
-    assert_eq!((forgets(0), forgets(1)), (true, false));
+fn clock_jump_removes_no_group() {
+    let mut story = Story::of_logs(1..=2);
+    let member = story.joins("billing");
+    story.apply(drop_members(&name("billing"), &[member]));
+    let command = Some(join(story.joining("audit"), &story.matched()));
+    let stamp = story.now + 365 * EMPTY_GROUP_EXPIRY_MS;
+    let joins = quipu_formats::stored::CoordinatorCommand { stamp, steady_ms: 1_000, rules: 0, command };
+    let id = EntryId { term: Term::new(1), index: Index::new(3) };
+    story.coordinator.apply(id, &prost::Message::encode_to_vec(&joins).into()).expect("it is understood");
+    assert!(story.coordinator.groups().contains_key(&name("billing")));
 }
 
 #[test]
@@ -251,14 +243,14 @@ fn error_for_too_many_members_or_logs_names_the_limit() {
     for _ in 0..3 {
         story.joins("billing");
     }
-    let mut snapshot = quipu_protocol::stored::GroupCoordinator::default();
-    let stored: quipu_protocol::stored::GroupCoordinator =
+    let mut snapshot = quipu_formats::stored::GroupCoordinator::default();
+    let stored: quipu_formats::stored::GroupCoordinator =
         prost::Message::decode(story.coordinator.snapshot()).expect("its own snapshot");
     snapshot.clone_from(&stored);
     let last = snapshot.groups[0].members.last().expect("a member").clone();
     snapshot.next_member = 100 + MAX_MEMBERS as u64;
     for id in 100..100 + MAX_MEMBERS as u64 - 3 {
-        snapshot.groups[0].members.push(quipu_protocol::stored::ReaderMember { id, ..last.clone() });
+        snapshot.groups[0].members.push(quipu_formats::stored::ReaderMember { id, ..last.clone() });
     }
     story.coordinator.install(&prost::Message::encode_to_vec(&snapshot).into()).expect("it is within bounds");
     let joining = story.joining("billing");
@@ -278,10 +270,10 @@ fn long_empty_groups_make_space_for_new_ones() {
     let mut story = Story::of_logs(1..=2);
     let member = story.joins("billing");
     story.apply(drop_members(&name("billing"), &[member]));
-    let mut snapshot: quipu_protocol::stored::GroupCoordinator =
+    let mut snapshot: quipu_formats::stored::GroupCoordinator =
         prost::Message::decode(story.coordinator.snapshot()).expect("its own snapshot");
     let empty = snapshot.groups[0].clone();
-    let of = |number| quipu_protocol::stored::ReaderGroup { name: format!("group-{number:05}"), ..empty.clone() };
+    let of = |number| quipu_formats::stored::ReaderGroup { name: format!("group-{number:05}"), ..empty.clone() };
     snapshot.groups = (0..MAX_GROUPS).map(of).collect();
     story.coordinator.install(&prost::Message::encode_to_vec(&snapshot).into()).expect("it is within bounds");
 
@@ -298,7 +290,7 @@ fn long_empty_groups_make_space_for_new_ones() {
 #[test]
 fn command_of_a_newer_version_stops_the_replica() {
     let id = EntryId { term: Term::new(1), index: Index::new(1) };
-    let unknown = quipu_protocol::stored::CoordinatorCommand { stamp: 1, ..Default::default() };
+    let unknown = quipu_formats::stored::CoordinatorCommand { stamp: 1, ..Default::default() };
     for bytes in [prost::Message::encode_to_vec(&unknown), vec![0xff; 8]] {
         GroupCoordinator::default().apply(id, &bytes.into()).expect_err("it cannot be applied");
     }
@@ -308,17 +300,17 @@ fn command_of_a_newer_version_stops_the_replica() {
 fn snapshot_in_an_impossible_state_is_refused() {
     let mut story = Story::of_logs(1..=2);
     story.joins("billing");
-    let mut snapshot: quipu_protocol::stored::GroupCoordinator =
+    let mut snapshot: quipu_formats::stored::GroupCoordinator =
         prost::Message::decode(story.coordinator.snapshot()).expect("its own snapshot");
-    let refuses = |snapshot: &quipu_protocol::stored::GroupCoordinator| {
+    let refuses = |snapshot: &quipu_formats::stored::GroupCoordinator| {
         let snapshot = prost::Message::encode_to_vec(snapshot).into();
         GroupCoordinator::default().install(&snapshot).expect_err("no coordinator comes to that");
     };
-    let counted = quipu_protocol::stored::GroupCoordinator { next_member: 1, ..snapshot.clone() };
+    let counted = quipu_formats::stored::GroupCoordinator { next_member: 1, ..snapshot.clone() };
     refuses(&counted);
-    let earlier = quipu_protocol::stored::GroupCoordinator { generation: 0, ..snapshot.clone() };
+    let earlier = quipu_formats::stored::GroupCoordinator { generation: 0, ..snapshot.clone() };
     refuses(&earlier);
-    refuses(&quipu_protocol::stored::GroupCoordinator { generation: u64::MAX, ..snapshot.clone() });
+    refuses(&quipu_formats::stored::GroupCoordinator { generation: u64::MAX, ..snapshot.clone() });
     snapshot.groups[0].members.clear();
     refuses(&snapshot);
 }

@@ -12,8 +12,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quipu_formats::stored;
 use quipu_protocol::access::Quota;
-use quipu_protocol::{MAX_SESSION_MS, MIN_SESSION_MS, Term, point, stored};
+use quipu_protocol::{MAX_SESSION_MS, MIN_SESSION_MS, Term, point};
 
 use super::{CoordinatorAnswer, MAX_WRITER_SESSIONS, Owner, Refused};
 

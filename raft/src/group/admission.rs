@@ -91,8 +91,8 @@ impl Admission {
 #[cfg(test)]
 mod tests {
     use openraft::entry::RaftEntry as _;
+    use quipu_formats::peer::{appended, reply, request};
     use quipu_protocol::Index;
-    use quipu_protocol::peer::{appended, reply, request};
 
     use super::*;
     use crate::fuzzing::Replica;

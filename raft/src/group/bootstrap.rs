@@ -24,8 +24,8 @@ use quipu_protocol::{Index, NodeId, ReplicaId, Term};
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 
 use super::StartError;
-use crate::entry::Membership;
 use crate::log_store;
+use crate::types::entry::Membership;
 use crate::types::{self, Entry, Member};
 
 /// Makes the first entry of a group durable in the journal of its founder `key`, unless the

@@ -8,14 +8,14 @@
 //! the same on every replica. A replica that lacks purged entries receives the snapshot and all
 //! entries after it.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
 use quipu_protocol::environment::Environment;
 use quipu_storage::journal::EntryId;
 
-use super::POISONED;
 use super::purges::PendingPurge;
 use crate::machine::{CompactionPoint, Machine, Raft, Shared};
 use crate::runtime::scope;
@@ -41,7 +41,7 @@ pub(super) async fn run<M: Machine>(
     }
     let mut checked = None;
     loop {
-        *idle_at.lock().expect(POISONED) = None;
+        *idle_at.lock() = None;
         let seen = *applied.borrow();
         if let Err(error) = shared.restore_rows().await {
             tracing::warn!(key = %shared.key(), %error, "cannot restore rows that the metadata store has lost; retrying");
@@ -69,7 +69,7 @@ pub(super) async fn run<M: Machine>(
                 }
             }
         }
-        *idle_at.lock().expect(POISONED) = seen;
+        *idle_at.lock() = seen;
         tokio::select! {
             biased;
             changed = applied.changed() => if changed.is_err() {

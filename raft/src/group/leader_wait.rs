@@ -12,7 +12,7 @@ use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{RaftMetrics, ServerState};
 use quipu_protocol::{NodeId, Term};
 
-use super::{Group, POISONED};
+use super::Group;
 use crate::machine::Machine;
 use crate::types::TypeConfig;
 
@@ -45,7 +45,7 @@ impl<M: Machine> Group<M> {
             return true;
         }
         let (clock, term) = (&self.inner.environment.clock, metrics.borrow_watched().current_term);
-        let left = self.inner.leader_wait.lock().expect(POISONED).time_left(term, clock.monotonic());
+        let left = self.inner.leader_wait.lock().time_left(term, clock.monotonic());
         if left.is_zero() {
             return false;
         }
@@ -66,7 +66,7 @@ impl<M: Machine> Group<M> {
     /// Records that the process of the leader of `term` has ended.
     pub(crate) fn on_leader_lost(&self, term: Term) {
         let deadline = Some((term.get(), self.inner.environment.clock.monotonic() + MAX_WAIT));
-        *self.inner.leader_wait.lock().expect(POISONED) = LeaderWait { lost: Some(term.get()), deadline };
+        *self.inner.leader_wait.lock() = LeaderWait { lost: Some(term.get()), deadline };
     }
 
     fn knows_leader(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
@@ -74,7 +74,7 @@ impl<M: Machine> Group<M> {
         match metrics.state {
             // A new leader refuses commands until a majority has acknowledged it.
             ServerState::Leader => metrics.local_committed.is_some_and(|entry| entry.leader_id.term == term),
-            _ => metrics.current_leader.is_some() && self.inner.leader_wait.lock().expect(POISONED).lost != Some(term),
+            _ => metrics.current_leader.is_some() && self.inner.leader_wait.lock().lost != Some(term),
         }
     }
 }

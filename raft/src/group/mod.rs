@@ -8,6 +8,15 @@
 //!
 //! Owns the handle to openraft and supervises it. A storage error or a panic stops the replica,
 //! and [`Group::stopped`] returns the reason. Does not choose the members of the group.
+//!
+//! Invariants:
+//! - A leader knows only from answers that a majority follows it, and an answer counts only for the request that it
+//!   belongs to. Barriers and ages are based on this, not on a clock of openraft.
+//! - Nothing relies on a leader's lease for safety. An election may start before the lease ends.
+//! - The age that a replica reports is never too low: neither after a pause, nor after a delayed message, nor on an
+//!   isolated leader.
+//! - The first members of a group write its first entry to their journals before openraft starts. openraft's
+//!   `initialize` is not used.
 
 mod admission;
 mod barrier;
@@ -27,8 +36,8 @@ mod staleness;
 mod status;
 mod succession;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,8 +48,9 @@ use openraft::impls::ProgressResponder;
 use openraft::metrics::{RaftMetrics, RaftServerMetrics};
 use openraft::network::NetSnapshot;
 use openraft::type_config::alias::WatchReceiverOf;
+use parking_lot::Mutex;
+use quipu_formats::peer::Heartbeat;
 use quipu_protocol::environment::{Environment, Task};
-use quipu_protocol::peer::Heartbeat;
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 use quipu_storage::{Kv, KvError};
 use tokio::sync::{Notify, watch};
@@ -49,8 +59,7 @@ use crate::log_store::LogStore;
 use crate::machine::{CompactionPoint, Machine, MachineStore, Raft, Shared};
 use crate::runtime::scope;
 use crate::traces::Traces;
-use crate::types::{self, Command, Reply, TypeConfig};
-
+use crate::types::{self, Command, Outcome, TypeConfig};
 use confirmation::{AckNetwork, AckTracker};
 use purges::PendingPurge;
 
@@ -65,8 +74,6 @@ pub use peer_space::PeerSpace;
 pub use staleness::Staleness;
 pub use status::{GroupStatus, Membership, Role};
 pub(crate) use succession::{ElectionState, is_successor};
-
-const POISONED: &str = "a holder of this lock panicked";
 
 /// One running replica. Clones are handles to the same one. The replica stops by
 /// [`shutdown`](Self::shutdown) or when the last handle is dropped.
@@ -133,7 +140,7 @@ impl<M: Machine> Group<M> {
         }
         let log_store = LogStore::new(key, journal.clone(), options.replication_bytes);
         let log_store = log_store.traced(Traces::of(key, environment));
-        let shared = Shared::open(&log_store, machine, kv, options.checkpoint_bytes).await?;
+        let shared = Shared::open(&log_store, machine, kv, options.save_state_bytes).await?;
         let store = MachineStore::of(Arc::clone(&shared));
         let worker = store.dropped();
         let acks = Arc::new(AckTracker::new(Arc::clone(&environment.clock)));
@@ -206,8 +213,13 @@ impl<M: Machine> Group<M> {
     ///
     /// # Errors
     /// A caller that stops waiting must treat the outcome as unknown.
-    pub async fn propose(&self, command: Command) -> Result<Reply, ProposeError> {
+    pub async fn propose(&self, command: Command) -> Result<M::Reply, ProposeError> {
         self.submit(command).await?.await
+    }
+
+    /// Like [`propose`](Self::propose), for a command whose outcome is a `T`.
+    pub(crate) async fn outcome_of<T: Outcome<M::Reply>>(&self, command: Command) -> Result<T, ProposeError> {
+        self.propose(command).await.map(T::of)
     }
 
     /// Submits a command, in order with other calls, and returns a future of its result. An
@@ -215,13 +227,15 @@ impl<M: Machine> Group<M> {
     pub(crate) async fn submit(
         &self,
         command: Command,
-    ) -> Result<impl Future<Output = Result<Reply, ProposeError>> + Send + use<M>, ProposeError> {
+    ) -> Result<impl Future<Output = Result<M::Reply, ProposeError>> + Send + use<M>, ProposeError> {
         let (responder, answer) = ProgressResponder::complete_only();
         let sent = self.inner.raft.client_write_ff(command, Some(responder)).await;
         sent.map_err(|fatal| ProposeError::Stopped(stop_reason(&fatal)))?;
         Ok(async move {
             match answer.await {
-                Ok(Ok(written)) => Ok(written.data),
+                Ok(Ok(written)) => {
+                    Ok(*written.data.and_then(|reply| reply.downcast().ok()).expect("the group's machine has answered"))
+                }
                 // openraft returns this error only before it appends.
                 Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
                     Err(ProposeError::NotLeader { leader: status::forwarded(&forward) })
@@ -255,7 +269,7 @@ impl<M: Machine> Group<M> {
         // The majority is determined before the state is read: see `heartbeat`.
         let led = self.quorum_as_of(now);
         let reach = self.view(M::reach);
-        let reported = self.inner.staleness.lock().expect(POISONED).staleness(reach);
+        let reported = self.inner.staleness.lock().staleness(reach);
         Staleness { as_of: reported.as_of.max(led), ..reported }
     }
 
@@ -287,14 +301,14 @@ impl<M: Machine> Group<M> {
     /// Returns a stamp of this moment, which the leader echoes.
     pub(crate) fn stamp(&self) -> u64 {
         let now = self.inner.environment.clock.monotonic();
-        self.inner.staleness.lock().expect(POISONED).stamp(now)
+        self.inner.staleness.lock().stamp(now)
     }
 
     /// Processes the progress that the leader reports, and its commit index.
     pub(crate) fn on_heartbeat(&self, heartbeat: Heartbeat, commit: u64) {
         self.inner.reported_commit.fetch_max(commit, Ordering::Relaxed);
         let reach = self.view(M::reach);
-        self.inner.staleness.lock().expect(POISONED).on_heartbeat(heartbeat, reach);
+        self.inner.staleness.lock().on_heartbeat(heartbeat, reach);
         self.inner.heartbeats.notify_waiters();
     }
 

@@ -16,7 +16,7 @@ pub struct GroupOptions {
     pub election_max: Duration,
     /// Bytes of applied commands after which the machine's state is written to the key-value
     /// store. Bounds the number of entries that a restart applies again.
-    pub checkpoint_bytes: u64,
+    pub save_state_bytes: u64,
     /// Largest size of the entries in one message to a follower, in bytes. A single larger
     /// entry is sent by itself.
     pub replication_bytes: u64,
@@ -32,7 +32,7 @@ impl GroupOptions {
         heartbeat: Duration::from_millis(150),
         election_min: Duration::from_millis(500),
         election_max: Duration::from_millis(1000),
-        checkpoint_bytes: 64 << 20,
+        save_state_bytes: 64 << 20,
         replication_bytes: 1 << 20,
         floor_step_bytes: 4 << 20,
     };
@@ -72,8 +72,8 @@ impl GroupOptions {
         if self.election_max <= self.election_min {
             return refuse("election_max must be more than election_min");
         }
-        if self.checkpoint_bytes == 0 || self.replication_bytes == 0 || self.floor_step_bytes == 0 {
-            return refuse("checkpoint_bytes, replication_bytes and floor_step_bytes must be more than 0");
+        if self.save_state_bytes == 0 || self.replication_bytes == 0 || self.floor_step_bytes == 0 {
+            return refuse("save_state_bytes, replication_bytes and floor_step_bytes must be more than 0");
         }
         let election_max = millis(self.election_max);
         let config = Config {

@@ -5,15 +5,16 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_protocol::environment::Clock;
 use quipu_protocol::{NodeId, ReplicaId};
 use quipu_storage::journal::LowSpace;
 
-use super::{Membership, POISONED};
+use super::Membership;
 
 /// The last report of each peer. Clones share them.
 #[derive(Clone)]
@@ -40,19 +41,19 @@ impl PeerSpace {
     }
 
     pub(crate) fn record(&self, node: NodeId, low: Option<LowSpace>) {
-        let mut last = self.0.last.lock().expect(POISONED);
+        let mut last = self.0.last.lock();
         last.insert(node, (self.0.clock.monotonic(), low));
         self.0.is_any_low.store(last.values().any(|(_, low)| low.is_some()), Ordering::Relaxed);
     }
 
     /// The shortage in the last report of `node`, however old that is.
     pub(crate) fn low_space(&self, node: NodeId) -> Option<LowSpace> {
-        self.is_any_low().then(|| self.0.last.lock().expect(POISONED).get(&node)?.1).flatten()
+        self.is_any_low().then(|| self.0.last.lock().get(&node)?.1).flatten()
     }
 
     /// True if `node` has lately reported enough space.
     pub(crate) fn has_space(&self, node: NodeId) -> bool {
-        let (now, last) = (self.0.clock.monotonic(), self.0.last.lock().expect(POISONED));
+        let (now, last) = (self.0.clock.monotonic(), self.0.last.lock());
         last.get(&node).is_some_and(|(at, low)| low.is_none() && now.saturating_sub(*at) < self.0.max_age)
     }
 

@@ -10,15 +10,15 @@
 //!
 //! A snapshot is small: it has metadata, and no trimmed records.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::errors::{RPCError, Unreachable};
 use openraft::raft::StreamAppendResult;
+use parking_lot::Mutex;
 use quipu_protocol::Index;
 use quipu_protocol::environment::Clock;
 
-use super::POISONED;
 use crate::types::TypeConfig;
 
 /// Longest time for which a follower may delay a purge.
@@ -53,7 +53,7 @@ impl PendingPurge {
 
     /// Requests that entries through `through` be purged. Those through `purged` already are.
     pub(super) fn request(&self, through: Index, purged: Option<Index>) {
-        let mut requested = self.requested.lock().expect(POISONED);
+        let mut requested = self.requested.lock();
         let pending = requested.filter(|requested| purged < Some(requested.through));
         let since = pending.map_or_else(|| self.clock.monotonic(), |pending| pending.since);
         *requested = Some(PurgeRequest { through, since });
@@ -66,7 +66,7 @@ impl PendingPurge {
     ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let Ok(Ok(matching)) = &answer else { return answer };
         let matching = matching.as_ref().map(|matching| matching.index);
-        let Some(PurgeRequest { through, since }) = *self.requested.lock().expect(POISONED) else { return answer };
+        let Some(PurgeRequest { through, since }) = *self.requested.lock() else { return answer };
         if matching >= Some(through.get()) || self.clock.monotonic().saturating_sub(since) < CATCH_UP_TIMEOUT {
             return answer;
         }

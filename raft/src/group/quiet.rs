@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quipu_storage::journal::EntryId;
 
-use super::{Group, POISONED, Role};
+use super::{Group, Role};
 use crate::log_store;
 use crate::machine::Machine;
 
@@ -23,18 +23,18 @@ impl<M: Machine> Group<M> {
     /// True until the compaction has processed all applied entries.
     pub(crate) fn is_compacting(&self) -> bool {
         let applied = *self.applied().borrow();
-        *self.inner.compaction_idle_at.lock().expect(POISONED) != applied
+        *self.inner.compaction_idle_at.lock() != applied
     }
 
     /// Time at which this replica last answered a heartbeat; `None` before the first one.
     pub(crate) fn last_heartbeat(&self) -> Option<Duration> {
-        self.inner.staleness.lock().expect(POISONED).last_stamp()
+        self.inner.staleness.lock().last_stamp()
     }
 
     /// Like [`shutdown`](Self::shutdown), but also waits for the tasks that write to the journal
     /// or to the key-value store. Returns false if the state was not saved.
     pub(crate) async fn unload(&self) -> bool {
-        drop(self.inner.compaction.lock().expect(POISONED).take());
+        drop(self.inner.compaction.lock().take());
         let is_saved = self.stop_and_save().await;
         // Fails as the channel closes.
         let _ = self.inner.worker.clone().changed().await;

@@ -13,16 +13,17 @@
 //! Entries of the last kind were in flight when the leader began to refuse appends. Each later trim
 //! lies behind them.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
+use parking_lot::Mutex;
 use quipu_protocol::environment::Clock;
 use quipu_protocol::point;
 use quipu_storage::journal::{Journal, ReplicaKey, Urgency};
 
-use super::{Group, POISONED};
+use super::Group;
 use crate::machine::Machine;
 use crate::types::{self, RaftLogId, TypeConfig};
 
@@ -74,7 +75,7 @@ impl<M: Machine> Group<M> {
     pub(crate) fn waits_for_space(&self, index: u64) -> bool {
         let SpaceGate { journal, refusals, .. } = &*self.inner.space_gate;
         let knows = self.inner.shared.reported().is_some_and(|reported| reported.applied >= index);
-        journal.low_space().is_some() && refusals.lock().expect(POISONED).is_behind && knows && !self.is_compacting()
+        journal.low_space().is_some() && refusals.lock().is_behind && knows && !self.is_compacting()
     }
 }
 
@@ -113,7 +114,7 @@ impl SpaceGate {
         let lengths: Vec<u64> = commands.iter().map(|command| command.length() as u64 + ENTRY_OVERHEAD).collect();
         let (committed, last) =
             (request.leader_commit.map(|id| id.index), request.entries.last().map(|it| it.log_id.index));
-        let mut refusals = self.refusals.lock().expect(POISONED);
+        let mut refusals = self.refusals.lock();
         let has_room = self.journal.has_room(&lengths, Urgency::CanWait)
             || (last > committed
                 && refusals.is_needed(committed, self.clock.monotonic(), self.patience)

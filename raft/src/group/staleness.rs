@@ -14,7 +14,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quipu_protocol::peer::Heartbeat;
+use quipu_formats::peer::Heartbeat;
 
 /// Answers within this interval share a stamp. The state may then seem older than it is, never
 /// younger.

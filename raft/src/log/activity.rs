@@ -1,8 +1,9 @@
 //! Use of a running replica by clients, which keeps its log awake.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_protocol::Offset;
 use quipu_protocol::environment::Clock;
 
@@ -41,13 +42,13 @@ impl Activity {
     /// Returns true if the sleep before this start was shorter than `limit`, and the log, which ends at
     /// `end`, has grown since.
     pub(crate) fn is_written_often(&self, limit: Duration, end: Offset) -> bool {
-        self.lock().last_sleep.is_some_and(|(length, end_then)| length < limit && end > end_then)
+        self.usage.lock().last_sleep.is_some_and(|(length, end_then)| length < limit && end > end_then)
     }
 
     /// Records the sleep before this start, in which the log ended at `end`. The first start on a node
     /// has none.
     pub(crate) fn set_last_sleep(&self, length: Option<Duration>, end: Offset) {
-        self.lock().last_sleep = length.map(|length| (length, end));
+        self.usage.lock().last_sleep = length.map(|length| (length, end));
     }
 
     /// Records a request. Returns false if the replica is falling asleep.
@@ -57,7 +58,7 @@ impl Activity {
 
     /// Like [`touch`](Self::touch), for a request that arrives `within` this time.
     pub(super) fn expect_request(&self, within: Duration) -> bool {
-        let mut usage = self.lock();
+        let mut usage = self.usage.lock();
         usage.last = usage.last.max(Some(self.clock.monotonic() + within));
         !usage.is_closed
     }
@@ -68,19 +69,19 @@ impl Activity {
 
     /// Time until the replica has been unused for `limit`. Zero if it was never used.
     pub(crate) fn until_idle(&self, limit: Duration) -> Duration {
-        self.time_left(&self.lock(), limit)
+        self.time_left(&self.usage.lock(), limit)
     }
 
     /// Refuses all further requests and returns true, if the replica has been unused for `limit`.
     /// Succeeds only once.
     pub(crate) fn close_if_idle(&self, limit: Duration) -> bool {
-        let mut usage = self.lock();
+        let mut usage = self.usage.lock();
         self.time_left(&usage, limit).is_zero() && !std::mem::replace(&mut usage.is_closed, true)
     }
 
     /// Returns true the first time. A second campaign would disturb the first one.
     pub(crate) fn claim_campaign(&self) -> bool {
-        !std::mem::replace(&mut self.lock().has_campaigned, true)
+        !std::mem::replace(&mut self.usage.lock().has_campaigned, true)
     }
 
     fn time_left(&self, usage: &Usage, limit: Duration) -> Duration {
@@ -88,10 +89,5 @@ impl Activity {
             return limit;
         }
         usage.last.map_or(Duration::ZERO, |last| (last + limit).saturating_sub(self.clock.monotonic()))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Usage> {
-        // Every change under the lock is a single step.
-        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -12,10 +12,9 @@
 
 use std::collections::BTreeSet;
 
-use quipu_protocol::stored::checkpoint_command::Action;
-use quipu_protocol::{
-    Checkpoint, CheckpointId, Digest, MAX_KEPT_CHECKPOINTS, Offset, OffsetRange, Timestamp, point, stored,
-};
+use quipu_formats::stored;
+use quipu_formats::stored::checkpoint_command::Action;
+use quipu_protocol::{Checkpoint, CheckpointId, Digest, MAX_KEPT_CHECKPOINTS, Offset, OffsetRange, Timestamp, point};
 
 use crate::machine::{GroupTime, MachineError};
 use crate::types::{CheckpointAnswer, CheckpointRefusal, Hold};

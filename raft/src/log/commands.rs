@@ -1,46 +1,20 @@
 //! Commands to a log, as its leader proposes them.
-//!
-//! A replica applies old entries again after a restart. Their results must stay the same,
-//! so each command carries the version of the rules by which it is applied.
-//!
-//! | rules | change |
-//! |---|---|
-//! | 0 | entries from before rules had versions |
-//! | 1 | producer ids that the catalog has not issued are refused, and not remembered |
-//! | 2 | active producers are not forgotten: a full log refuses new ones |
-//! | 3 | log time counts only time that passed while a leader was running; a producer id may first be used at any time |
-//! | 4 | an issued producer id that is forgotten stays refused, whatever the clocks show |
-//! | 5 | leases become cursors with holds |
-//! | 6 | acquisitions have conditions and sessions; uploads can be exclusive |
 
-use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quipu_formats::stored;
+use quipu_formats::stored::log_command::Command;
 use quipu_protocol::batch::Producer;
-use quipu_protocol::stored::log_command::Command;
-use quipu_protocol::{ProducerId, Timestamp, stored};
+use quipu_protocol::{ProducerId, Timestamp};
 
 use crate::clocks::{NodeClock, Stamp};
+use crate::machine::RULES;
 use crate::types;
 
-/// Version of the rules for new commands, and the newest that can be applied.
-pub(super) const RULES: u32 = 6;
-
-/// The first rules under which producer ids are refused that the catalog has not issued.
-pub(super) const RULES_REFUSING_UNISSUED_IDS: u32 = 1;
-
-/// The first rules under which a jump of a leader's clock does not move log time.
-pub(super) const RULES_IGNORING_CLOCK_JUMPS: u32 = 3;
-
-/// The first rules under which an entry says which producer ids have been issued.
-pub(super) const RULES_WITH_ISSUED_IDS: u32 = 4;
-
-/// The first rules without leases.
-pub(super) const RULES_WITH_HOLDS: u32 = 5;
-
 /// Producer ids that can have been issued.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("IssuedProducers")]
 pub struct IssuedProducers(Arc<dyn Fn(Timestamp) -> ProducerBounds + Send + Sync>);
 
 /// Bounds of the producer ids that the catalog has issued.
@@ -56,12 +30,6 @@ impl IssuedProducers {
     /// Uses `bounds`, which returns the bounds for a clock that shows the given time.
     pub fn new(bounds: impl Fn(Timestamp) -> ProducerBounds + Send + Sync + 'static) -> Self {
         Self(Arc::new(bounds))
-    }
-}
-
-impl fmt::Debug for IssuedProducers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("IssuedProducers")
     }
 }
 

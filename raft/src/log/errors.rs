@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use quipu_protocol::{NodeId, Offset, OffsetRange, ProducerEpoch, ReplicaId, Sequence, WriterEpoch};
+use quipu_protocol::{CursorRefusal, NodeId, Offset, OffsetRange, ProducerEpoch, ReplicaId, Sequence, WriterEpoch};
 use quipu_storage::KvError;
 use quipu_storage::journal::{self, LowSpace};
 
 use super::offsets::RowsError;
 use super::producers::PRODUCER_ACTIVE_MS;
 use crate::group::{ProposeError, StopReason};
-use crate::types::{CursorRefusal, Hold};
+use crate::types::Hold;
 
 /// Errors that every command to a log can return.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -14,13 +14,11 @@ mod checkpoints;
 mod commands;
 mod cursors;
 mod errors;
-mod former_leases;
 mod machine;
 mod offsets;
 mod producers;
 mod queue;
 mod read;
-mod retained;
 mod retention;
 mod seek;
 mod settings;
@@ -30,16 +28,17 @@ mod writer;
 mod writer_requests;
 
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
+use quipu_formats::stored;
+use quipu_formats::stored::log_command::Command as LogCommand;
 use quipu_protocol::batch::Producer;
 use quipu_protocol::environment::{Environment, Task};
-use quipu_protocol::stored::log_command::Command as LogCommand;
-use quipu_protocol::stored::waiting_command::Command;
 use quipu_protocol::trace::TraceContext;
-use quipu_protocol::{Checkpoint, CheckpointId, LogConfig, Offset, OffsetRange, Timestamp, stored};
+use quipu_protocol::{Checkpoint, CheckpointId, LogConfig, Offset, OffsetRange, Resolution, Timestamp};
 use quipu_storage::Kv;
 use quipu_storage::journal::{Journal, ReplicaKey};
 use tokio::sync::{Notify, RwLock};
@@ -52,7 +51,7 @@ use crate::group::{
 use crate::machine::GroupTime;
 use crate::rounds::Round;
 use crate::traces::Traces;
-use crate::types::{CheckpointAnswer, CheckpointRefusal, CursorAnswer, Reply, Resolution, Trimmed};
+use crate::types::{CheckpointAnswer, CheckpointRefusal, CursorAnswer, Outcome, Trimmed};
 
 pub use crate::types::{Cursor, CursorHold, Hold, HoldState};
 
@@ -65,14 +64,12 @@ pub use cursors::{
     REMEMBERED_COMMITS,
 };
 pub use errors::{AppendError, CommandError, CursorError, ReadError, TrimError};
-pub use machine::LogMachine;
+pub use machine::{HoldUsage, LogMachine, Retained, Retention};
 pub(crate) use offsets::read_offset_row;
 pub use producers::{MAX_PRODUCERS, PRODUCER_EXPIRY_MS, REMEMBERED_APPENDS, allocated_at, next_producer_id};
 pub(crate) use queue::QueueFootprint;
 pub use queue::{AppendConditions, LogOptions};
-pub use read::ReadChunk;
-pub use retained::{HoldUsage, Retained};
-pub use retention::Retention;
+pub use read::ReadResult;
 pub use seek::SeekResult;
 pub use settings::{BatchRefusal, check_batch, limits_timestamps};
 pub use view::LogView;
@@ -220,8 +217,7 @@ impl LogReplica {
     /// Starts the retention task if retention is configured.
     fn start_retention(&self) {
         let Inner { group, queue, view, environment, commands, retention, retention_due, .. } = &*self.inner;
-        // Every change under the lock is a single step, so that a panic leaves it valid.
-        let mut retention = retention.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut retention = retention.lock();
         if retention.is_none() && Retention::of(&queue.settings().borrow()).is_some() {
             let trimming = (Arc::clone(&environment.clock), commands.clone(), Arc::clone(retention_due));
             let kept = retention::enforce(queue.settings().subscribe(), group.clone(), Arc::clone(&view.kv), trimming);
@@ -308,10 +304,9 @@ impl LogReplica {
         // While rows are unreadable, every hold counts as within its limit.
         let trim =
             stored::Trim { to: to.get(), on_holds: on_holds.into(), past_before: over.unwrap_or_default().get() };
-        match group.propose(commands.now(LogCommand::Trim(trim))).await? {
-            Reply::Trim(Trimmed { range, ended }) => Ok(Trimmed { range, ended: self.all_by_clock(ended) }),
-            Reply::Held(holds) => Err(TrimError::Held(self.all_by_clock(holds))),
-            reply => unreachable!("a trim was answered by {reply:?}"),
+        match group.outcome_of(commands.now(LogCommand::Trim(trim))).await? {
+            Ok(Trimmed { range, ended }) => Ok(Trimmed { range, ended: self.all_by_clock(ended) }),
+            Err::<_, Vec<Hold>>(holds) => Err(TrimError::Held(self.all_by_clock(holds))),
         }
     }
 
@@ -322,23 +317,18 @@ impl LogReplica {
     /// Releasing the same number again is harmless, whatever the outcome of the first attempt.
     pub async fn release_hold(&self, cursor: String, number: u64) -> Result<bool, ProposeError> {
         let command = self.inner.commands.now(LogCommand::ReleaseHold(stored::ReleaseHold { cursor, number }));
-        match self.inner.group.propose(command).await? {
-            Reply::Released(released) => Ok(released),
-            reply => unreachable!("a release was answered by {reply:?}"),
-        }
+        self.inner.group.outcome_of(command).await
     }
 
     /// Proposes a command to a checkpoint or an upload at once. Each may be repeated.
-    pub(crate) async fn run_checkpoint(
+    pub(crate) async fn run_checkpoint<T: Outcome<CheckpointAnswer>>(
         &self,
         action: stored::checkpoint_command::Action,
-    ) -> Result<Result<CheckpointAnswer, CheckpointRefusal>, ProposeError> {
+    ) -> Result<Result<T, CheckpointRefusal>, ProposeError> {
         let command =
             self.inner.commands.now(LogCommand::Checkpoint(stored::CheckpointCommand { action: Some(action) }));
-        match self.inner.group.propose(command).await? {
-            Reply::Checkpoint(answer) => Ok(answer),
-            reply => unreachable!("a command to a checkpoint was answered by {reply:?}"),
-        }
+        let answer: Result<CheckpointAnswer, _> = self.inner.group.outcome_of(command).await?;
+        Ok(answer.map(T::of))
     }
 
     /// True if `upload` is running here, and was renewed within the last tenth of its time.
@@ -369,10 +359,7 @@ impl LogReplica {
     /// Resolving again is harmless, whatever the outcome of the first attempt.
     pub async fn resolve(&self, append: Producer) -> Result<Resolution, ProposeError> {
         let command = self.inner.commands.now(commands::resolve(append));
-        match self.inner.group.propose(command).await? {
-            Reply::Resolved(resolution) => Ok(resolution),
-            reply => unreachable!("a resolution was answered by {reply:?}"),
-        }
+        self.inner.group.outcome_of(command).await
     }
 
     /// Executes a cursor command. Waiting commands are combined with the next append, or into one
@@ -390,7 +377,7 @@ impl LogReplica {
         let now = self.inner.environment.clock.monotonic();
         let due = self.longest_wait(&name, &action).map(|wait| now.saturating_add(wait));
         let command = stored::CursorCommand { cursor: name, action: Some(action) };
-        match self.inner.queue.push_command(Command::Cursor(command), now, due).await?? {
+        match self.inner.queue.push_command(command, now, due).await?? {
             CursorAnswer::Claimed(cursor) => {
                 let committed_at = self.local_cursors(|cursors| cursors.committed_at(&cursor));
                 Ok(CursorAnswer::Claimed(Cursor { committed_at, ..cursor }))

@@ -14,7 +14,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use prost::Message;
-use quipu_protocol::{Index, Offset, Term, Timestamp, stored};
+use quipu_formats::stored;
+use quipu_protocol::{Index, Offset, Term, Timestamp};
 use quipu_storage::journal::{EntryId, ReplicaKey};
 use quipu_storage::{Kv, KvError, Space};
 

@@ -9,24 +9,25 @@
 
 use bytes::Bytes;
 use prost::Message;
+use quipu_formats::stored;
 use quipu_protocol::batch::{BatchHeader, PlacedBatch};
-use quipu_protocol::{Offset, OffsetRange, Term, stored};
+use quipu_protocol::{Offset, OffsetRange, Term};
 use quipu_storage::journal::{Journal, ReplicaKey};
 use quipu_storage::{Kv, KvError};
 
 use super::LogMachine;
 use super::errors::ReadError;
 use super::offsets::{OffsetRow, RowsError, saved_from};
-use crate::entry;
 use crate::log_store;
 use crate::machine::{MachineError, Shared};
+use crate::types::entry;
 
 /// Maximum number of rows that one read examines.
 const MAX_ROWS: usize = 256;
 
 /// Result of a read.
 #[derive(Clone, Debug)]
-pub struct ReadChunk {
+pub struct ReadResult {
     /// The batches in order, each with its place. The first may begin before the requested offset.
     pub batches: Vec<PlacedBatch>,
     /// Offset after the last batch, at which the next read continues.
@@ -41,9 +42,9 @@ pub(super) async fn read(
     kv: &dyn Kv,
     from: Offset,
     max_bytes: u64,
-) -> Result<ReadChunk, ReadError> {
+) -> Result<ReadResult, ReadError> {
     let (range, rows) = rows_from(state, kv, from)?;
-    let mut chunk = ReadChunk { batches: Vec::new(), next: from, range };
+    let mut chunk = ReadResult { batches: Vec::new(), next: from, range };
     let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Ok(chunk) };
     let indexes = first.entry.index.get()..last.entry.index.next().get();
     let entries = match log_store::read_for_client(journal, state.key(), indexes, max_bytes).await {

@@ -13,10 +13,9 @@ use quipu_protocol::{Offset, OffsetRange, Timestamp};
 use quipu_storage::Kv;
 use quipu_storage::journal::Journal;
 
-use super::LogMachine;
 use super::errors::ReadError;
 use super::offsets::OffsetRow;
-use super::read;
+use super::{LogMachine, read};
 use crate::machine::Shared;
 
 /// Result of a search by time.

@@ -14,7 +14,8 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use quipu_protocol::{Offset, Timestamp, stored};
+use quipu_formats::stored;
+use quipu_protocol::{Offset, Timestamp};
 
 use crate::machine::MachineError;
 

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
+use quipu_formats::stored;
 use quipu_protocol::{
-    CheckpointId, DiskHold, LogConfig, Offset, OffsetRange, ReplicaId, RetentionDelay, Timestamp, Writers, stored,
+    CheckpointId, DiskHold, LogConfig, Offset, OffsetRange, ReplicaId, RetentionDelay, Timestamp, Writers,
 };
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 use quipu_storage::{Kv, KvError};
@@ -15,8 +16,8 @@ use quipu_storage::{Kv, KvError};
 use super::checkpoints::LogCheckpoints;
 use super::offsets::RowsError;
 use super::{
-    CursorView, Hold, HoldUsage, LogMachine, ReadChunk, ReadError, Retained, Retention, SeekResult, WriterStatus, read,
-    seek,
+    CursorView, Hold, HoldUsage, LogMachine, ReadError, ReadResult, Retained, Retention, SeekResult, WriterStatus,
+    read, seek,
 };
 use crate::clocks::NodeClock;
 use crate::group::Membership;
@@ -102,7 +103,7 @@ impl LogView {
 
     /// Reads applied batches, starting with the one that contains `from`. Returns about
     /// `max_bytes` and at least one batch, or none at the end of the log.
-    pub async fn read(&self, from: Offset, max_bytes: u64) -> Result<ReadChunk, ReadError> {
+    pub async fn read(&self, from: Offset, max_bytes: u64) -> Result<ReadResult, ReadError> {
         let Self { state, journal, kv, .. } = self;
         read::read(state, journal, &**kv, from, max_bytes).await
     }

@@ -18,7 +18,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quipu_protocol::{Offset, REMEMBERED_ACQUISITIONS, Timestamp, UserName, WriterEpoch, WriterSessionId, stored};
+use quipu_formats::stored;
+use quipu_protocol::{Offset, REMEMBERED_ACQUISITIONS, Timestamp, UserName, WriterEpoch, WriterSessionId};
 
 use crate::machine::MachineError;
 use crate::types::{Acquired, BatchOutcome, EpochMismatch};

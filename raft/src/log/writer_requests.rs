@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quipu_protocol::stored::log_command::Command;
-use quipu_protocol::{OffsetRange, stored};
+use quipu_formats::stored;
+use quipu_formats::stored::log_command::Command;
+use quipu_protocol::OffsetRange;
 
 use super::{LogMachine, LogReplica, WriterStatus};
 use crate::group::{BarrierError, ProposeError, Role};
-use crate::types::{Acquired, EpochMismatch, Reply};
+use crate::types::{Acquired, EpochMismatch};
 
 impl LogReplica {
     /// Raises the log's writer epoch, and fences writers with older epochs. A repeated request id
@@ -21,11 +22,7 @@ impl LogReplica {
         &self,
         request: stored::AcquireWriter,
     ) -> Result<Result<Acquired, EpochMismatch>, ProposeError> {
-        match self.inner.group.propose(self.inner.commands.now(Command::AcquireWriter(request))).await? {
-            Reply::Acquired(acquired) => Ok(Ok(acquired)),
-            Reply::EpochMismatch(mismatch) => Ok(Err(mismatch)),
-            reply => unreachable!("an acquisition was answered by {reply:?}"),
-        }
+        self.inner.group.outcome_of(self.inner.commands.now(Command::AcquireWriter(request))).await
     }
 
     /// Ends the log's lease, if the request with this id has acquired it.

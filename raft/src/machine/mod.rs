@@ -17,6 +17,13 @@
 //!   That of a log is as of the last entry before the first retained record instead.
 //! - A newer one in Kv, with the rows: the **saved state**. Kv is a cache. If it loses its data, the
 //!   journal is applied again, starting with the snapshot there.
+//!
+//! Invariants:
+//! - RocksDB reflects only entries that this node has fsynced, even if a majority of others committed them earlier.
+//! - No error of RocksDB stops a replica. Lost rows are written again. Until then, their absence is not treated as the
+//!   replica's state.
+//! - A replica purges only entries that a snapshot in its own journal covers. The snapshot of a log ends before the
+//!   entry with the first retained record. State in RocksDB is used only if it is at least as new.
 
 mod saved;
 mod store;
@@ -27,11 +34,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_protocol::{Index, peer};
+use quipu_formats::peer;
+use quipu_protocol::Index;
 use quipu_storage::journal::{EntryId, JournalError, ReplicaKey};
 use quipu_storage::{Kv, KvError, Space};
 
-use crate::types::{Reply, TypeConfig};
+use crate::types::TypeConfig;
 
 pub(crate) use saved::{keys, read_saved, remove, row_key};
 pub(crate) use store::Shared;
@@ -42,13 +50,18 @@ pub(crate) use time::GroupTime;
 /// [`scope`](crate::runtime::scope).
 pub type Raft = openraft::Raft<TypeConfig, MachineStore>;
 
-/// Fails if a command uses newer rules than `known`, the newest ones of this version. That stops
-/// the replica.
-pub(crate) fn check_rules(what: &'static str, rules: u32, known: u32) -> Result<(), MachineError> {
-    if rules <= known {
-        return Ok(());
+/// Version of the rules by which all machines apply commands. Every command names it.
+pub(crate) const RULES: u32 = 0;
+
+/// Fails if a command names other rules than [`RULES`]. That stops the replica.
+pub(crate) fn check_rules(what: &'static str, rules: u32) -> Result<(), MachineError> {
+    match rules {
+        RULES => Ok(()),
+        _ => Err(MachineError::new(
+            what,
+            format!("it uses rules {rules}, and this build only {RULES}: run one build on all nodes"),
+        )),
     }
-    Err(MachineError::new(what, format!("it uses rules {rules}, and this version supports {known}: upgrade this node")))
 }
 
 /// The state of a group, as a function of its committed commands.
@@ -57,6 +70,9 @@ pub(crate) fn check_rules(what: &'static str, rules: u32, known: u32) -> Result<
 /// `apply` reads no clock, no randomness and no hash order: two replicas that
 /// applied the same commands have equal snapshots.
 pub trait Machine: Sized + Send + Sync + 'static {
+    /// Answer to the proposer of a command.
+    type Reply: Send + Sync + 'static;
+
     /// Position of this machine's snapshots.
     const COMPACTION_POINT: CompactionPoint;
 
@@ -69,7 +85,7 @@ pub trait Machine: Sized + Send + Sync + 'static {
     /// # Errors
     /// An error stops the replica: a command that cannot be decoded was written by a newer
     /// version, and skipping it would make replicas differ.
-    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Reply, MachineError>;
+    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Self::Reply, MachineError>;
 
     /// Encodes the whole state except its [rows](Self::rows).
     fn snapshot(&self) -> Bytes;

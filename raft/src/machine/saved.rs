@@ -11,13 +11,13 @@
 use bytes::Bytes;
 use openraft::StoredMembership as RaftStoredMembership;
 use prost::Message;
-use quipu_protocol::{Index, LogId, ReplicaId, Term, stored};
+use quipu_formats::stored;
+use quipu_protocol::{Index, LogId, ReplicaId, Term};
 use quipu_storage::journal::{EntryId, ReplicaKey};
 use quipu_storage::{Batch, Kv, KvError, Space};
 
 use super::{MachineError, Row};
-use crate::entry;
-use crate::types::{self, StoredMembership};
+use crate::types::{self, StoredMembership, entry};
 
 /// Layout of the saved state and the rows that this version reads and writes.
 const VERSION: u32 = 1;

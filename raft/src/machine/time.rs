@@ -46,12 +46,6 @@ impl GroupTime {
         Stamp { at: self.last_stamp, steady_ms: 0 }
     }
 
-    /// Applies the stamp of an entry with older rules, under which the time was the largest stamp.
-    pub(crate) fn follow(&mut self, stamp: Timestamp) {
-        self.now = self.now.max(stamp);
-        self.last_stamp = self.now;
-    }
-
     /// Applies the stamp of an entry.
     pub(crate) fn advance(&mut self, stamp: Stamp) {
         self.now = self.at(stamp);
@@ -83,14 +77,13 @@ impl GroupTime {
     }
 
     /// Encodes the time and the last stamp for a snapshot.
-    pub(crate) fn snapshot(self) -> (i64, Option<i64>) {
-        (self.now.get(), Some(self.last_stamp.get()))
+    pub(crate) fn snapshot(self) -> (i64, i64) {
+        (self.now.get(), self.last_stamp.get())
     }
 
-    /// Decodes the result of [`snapshot`](Self::snapshot). Snapshots of older versions have no last
-    /// stamp.
-    pub(crate) fn from_snapshot(time: i64, last_stamp: Option<i64>) -> Self {
-        Self { now: Timestamp::new(time), last_stamp: Timestamp::new(last_stamp.unwrap_or(time)) }
+    /// Decodes the result of [`snapshot`](Self::snapshot).
+    pub(crate) fn from_snapshot(time: i64, last_stamp: i64) -> Self {
+        Self { now: Timestamp::new(time), last_stamp: Timestamp::new(last_stamp) }
     }
 }
 
@@ -138,23 +131,6 @@ mod tests {
     #[test]
     fn time_is_not_counted_twice_by_leaders_with_different_clocks() {
         assert_eq!(after([(10_000, DAY), (0, DAY), (5_000, DAY), (10_001, DAY)]), [10_000, 10_000, 10_000, 10_001]);
-    }
-
-    #[test]
-    fn log_time_that_had_jumped_continues_at_once() {
-        let mut time = GroupTime::default();
-        time.follow(Timestamp::new(NOW));
-        time.follow(Timestamp::new(NOW + YEAR));
-        time.follow(Timestamp::new(NOW + 5));
-        assert_eq!(time.now().get(), NOW + YEAR, "by the rules of that time");
-        assert_eq!(GroupTime::from_snapshot(time.now().get(), None), time, "a snapshot of that time");
-        for (at, passed) in [(10, 0), (25, 15)] {
-            time.advance(Stamp { at: Timestamp::new(NOW + at), steady_ms: 1_000 });
-            assert_eq!(time.now().get(), NOW + YEAR + passed);
-        }
-        assert_eq!(time.by_clock(Timestamp::new(NOW + YEAR + 20)).get(), NOW + 30);
-        let (now, last_stamp) = time.snapshot();
-        assert_eq!(GroupTime::from_snapshot(now, last_stamp), time);
     }
 
     #[test]

@@ -1,11 +1,10 @@
 //! Configuration of a node.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::{NodeId, peer};
+use quipu_protocol::{NodeId, v1};
 use quipu_storage::journal::JournalConfig;
 
 use crate::catalog::FIRST_ALLOTTED_REPLICA;
@@ -88,16 +87,17 @@ pub struct StorageOptions {
 }
 
 /// Facts about the process around a node, for its [status](super::Reports::cluster_status).
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("ProcessInfo {{ version: {:?}, .. }}", self.version)]
 pub struct ProcessInfo {
     /// Version of the software.
     pub version: String,
     /// Returns the CPU time that this process has used so far, in microseconds.
     pub cpu_micros: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// Returns counters of the requests that the services above the node have handled so far.
-    pub services: Arc<dyn Fn() -> peer::ServiceCounters + Send + Sync>,
+    pub services: Arc<dyn Fn() -> v1::ServiceCounters + Send + Sync>,
     /// Returns the state of the node's TLS.
-    pub security: Arc<dyn Fn() -> Option<peer::SecurityReport> + Send + Sync>,
+    pub security: Arc<dyn Fn() -> Option<v1::NodeSecurity> + Send + Sync>,
 }
 
 impl NodeConfig {
@@ -150,7 +150,7 @@ impl NodeConfig {
             process: ProcessInfo {
                 version: String::new(),
                 cpu_micros: Arc::new(|| 0),
-                services: Arc::new(peer::ServiceCounters::default),
+                services: Arc::new(v1::ServiceCounters::default),
                 security: Arc::new(|| None),
             },
         }
@@ -194,10 +194,4 @@ pub enum ConfigError {
     /// The timings contradict each other.
     #[error(transparent)]
     Group(#[from] OptionsError),
-}
-
-impl fmt::Debug for ProcessInfo {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ProcessInfo").field("version", &self.version).finish_non_exhaustive()
-    }
 }

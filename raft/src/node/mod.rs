@@ -40,7 +40,6 @@ mod recovery;
 mod repair;
 mod replicas;
 mod reports;
-mod status;
 mod table;
 
 pub use crate::gauge::Gauge;
@@ -49,15 +48,9 @@ pub use config::{BootstrapOptions, ConfigError, NodeConfig, ProcessInfo, SleepOp
 pub use errors::{
     AllocateProducerError, CatalogError, ChangeLogError, CreateLogError, Fatal, LogLookupError, NodeStartError,
 };
-pub use facade::{
-    AllocatedProducer, AlteredLog, CoordinatorLookupError, CreatedLog, FailedReplica, LocalAccessRules, LogPage,
-    PeersService, RaftNode, SleepingReplica,
-};
+pub use facade::{CoordinatorLookupError, FailedReplica, LocalAccessRules, PeersService, RaftNode, SleepingReplica};
 pub use leadership::Leadership;
 pub use readiness::{Absences, Readiness};
 pub use recovery::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode, recover};
 pub use replicas::{LogHandle, WakeLane};
 pub use reports::{CursorLag, ObservedLog, Reports};
-pub use status::{ClusterStatus, LogDescription, NodeStatus, ReplicaDescription, ReplicaState};
-
-const POISONED: &str = "a holder of this lock panicked";

@@ -1,12 +1,10 @@
 //! Groups that the [reconciler](super::reconciler) has to check again. Components below it add them.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use quipu_protocol::LogId;
 use tokio::sync::Notify;
-
-use crate::node::POISONED;
 
 /// See the module.
 #[derive(Default)]
@@ -24,7 +22,7 @@ impl ReconcileQueue {
 
     /// Like [`push`](Self::push), but with the next regular pass.
     pub(crate) fn push_for_next_pass(&self, group: LogId) {
-        self.groups.lock().expect(POISONED).insert(group);
+        self.groups.lock().insert(group);
     }
 
     pub(crate) fn request_pass(&self) {
@@ -37,6 +35,6 @@ impl ReconcileQueue {
 
     /// Groups that were added since the last call.
     pub(crate) fn take(&self) -> BTreeSet<LogId> {
-        std::mem::take(&mut *self.groups.lock().expect(POISONED))
+        std::mem::take(&mut *self.groups.lock())
     }
 }

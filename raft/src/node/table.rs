@@ -13,9 +13,10 @@
 //! replica never runs twice, and is not removed or repaired while it may write.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_protocol::{DiskHold, LogId, ReplicaId, Term, Timestamp};
 use quipu_storage::KvError;
 use quipu_storage::journal::ReplicaKey;
@@ -23,7 +24,6 @@ use tokio::sync::Notify;
 
 use crate::coordinator::CoordinatorReplica;
 use crate::log::{LogReplica, LogView};
-use crate::node::POISONED;
 
 /// Number of notifications that all logs share. One for each log would cost memory.
 const SIGNALS: usize = 1024;
@@ -204,7 +204,7 @@ impl ReplicaTable {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, LocalReplicas> {
-        self.replicas.lock().expect("a holder of this lock panicked")
+        self.replicas.lock()
     }
 
     /// State of the replica `key`; `None` if it is not assigned to this node.
@@ -218,8 +218,8 @@ impl ReplicaTable {
             // Receives notifications from here on.
             let changed = self.signals.of(log).notified();
             let here = self.lock().get(log);
-            if let Some(found) = look(here) {
-                return found;
+            if let Some(value) = look(here) {
+                return value;
             }
             changed.await;
         }
@@ -243,11 +243,11 @@ impl ReplicaTable {
 
     /// Repairs of a replica since the node started.
     pub(crate) fn repair_status(&self, key: ReplicaKey) -> RepairStatus {
-        self.repairs.lock().expect(POISONED).get(&key).copied().unwrap_or_default()
+        self.repairs.lock().get(&key).copied().unwrap_or_default()
     }
 
     pub(crate) fn update_repair_status(&self, key: ReplicaKey, change: impl FnOnce(&mut RepairStatus)) {
-        change(self.repairs.lock().expect(POISONED).entry(key).or_default());
+        change(self.repairs.lock().entry(key).or_default());
     }
 
     /// Counts a restart of a replica that had stopped in this process.
@@ -338,7 +338,8 @@ impl LocalReplicas {
 
     /// Returns false if the replica of `log` was not joining or returning.
     pub(crate) fn mark_lost(&mut self, log: LogId) -> bool {
-        let (was_joining, was_returning) = (self.joining.remove(&log), self.returning.remove(&log));
+        let was_joining = self.joining.remove(&log);
+        let was_returning = self.returning.remove(&log);
         self.lost.extend((was_joining || was_returning).then_some((log, was_joining)));
         was_joining || was_returning
     }

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quipu_protocol::peer::{Introduction, Refusal, refusal};
+use quipu_formats::peer::{Introduction, Refusal, refusal};
 use quipu_protocol::{BootCount, ClusterId, Incarnation, NodeId};
 use quipu_storage::journal::PeerCommit;
 use tokio::sync::Notify;
@@ -366,7 +366,7 @@ pub(crate) fn refusal(reason: refusal::Reason, message: impl Into<String>) -> Re
 
 #[cfg(test)]
 mod tests {
-    use quipu_protocol::peer::DiskStart;
+    use quipu_formats::peer::DiskStart;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 //! ```text
 //!   node 1                                              node 2
 //!   group A ┐                  control                  ┌ group A
-//!   group B ├─ network ─ link ═════════ session ─ registry ┤ group B
+//!   group B ├─ network ─ link ═════════ stream ─ registry ┤ group B
 //!   group C ┘                ╚═════════╝                └ group C
 //!                               data
 //! ```
@@ -17,6 +17,11 @@
 //! Both nodes first introduce themselves, and a node with an unexpected identity is refused
 //! (invariant 7 of the architecture). A message names the group and the replica that it is for.
 //! A replica never answers for another one.
+//!
+//! Invariants:
+//! - Messages of peers are checked for impossible contents before openraft receives them, because openraft trusts them.
+//! - A replica answers only messages for its own id, and runs only while the catalog, as this node knows it, lists the
+//!   node's present disk.
 
 pub(crate) mod bounds;
 mod disk_history;
@@ -26,17 +31,21 @@ mod liveness;
 mod outbound;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
+use parking_lot::{Mutex, RwLock};
+use quipu_formats::peer::{Introduction, Refusal};
 use quipu_protocol::environment::Environment;
-use quipu_protocol::peer::{Introduction, Refusal};
 use quipu_protocol::{BootCount, ClusterId, Incarnation, NodeId};
 use quipu_storage::journal::{LastCommit, PeerCommit, ReplicaKey};
 use tokio::sync::{Notify, SetOnce, watch};
 use tonic::transport::Channel;
 
+use crate::clocks::{NodeClock, Source};
+use crate::gauge::Gauge;
+use crate::group::PeerSpace;
 use bounds::{
     MAX_CALLS, MAX_CHANNELS, MAX_HANDLED, MAX_HANDLED_BYTES, MAX_LANES, MAX_MESSAGE_BYTES, MAX_QUEUED_BYTES,
     MAX_UNFINISHED_BYTES,
@@ -46,18 +55,12 @@ use framing::readings::ReportedClocks;
 use inbound::load;
 use outbound::link::Link;
 
-use crate::clocks::{NodeClock, Source};
-use crate::gauge::Gauge;
-use crate::group::PeerSpace;
-
 pub(crate) use disk_history::{DiskReports, check_starts, refusal};
 pub(crate) use framing::pieces::{Arrived, Incoming};
 pub(crate) use framing::{StreamKind, bundles, convert};
 pub(crate) use inbound::registry::{LocalReplica, Registry, SleepControl};
-pub(crate) use inbound::session;
+pub(crate) use inbound::stream;
 pub(crate) use outbound::network::GroupNetwork;
-
-const POISONED: &str = "a holder of this lock panicked";
 
 /// Deadlines of requests to peers.
 #[derive(Clone, Copy, Debug)]
@@ -86,8 +89,8 @@ pub(crate) struct Peers {
     /// Connections for unary calls, by address, each with the node that it is for.
     channels: Mutex<BTreeMap<String, (NodeId, Channel)>>,
     registry: Registry,
-    /// Number of the next session of appends. A replica that starts again repeats none.
-    next_session: AtomicU64,
+    /// Number of the next stream of appends. A replica that starts again repeats none.
+    next_pipeline: AtomicU64,
     /// Streams that peers have opened to this node.
     served: load::ServedStreams,
     /// Peers whose last stream has ended, until they are checked.
@@ -123,7 +126,7 @@ impl Peers {
             me: RwLock::new(me),
             addresses: RwLock::new(addresses),
             disk_history: Mutex::default(),
-            next_session: AtomicU64::new(1),
+            next_pipeline: AtomicU64::new(1),
             served: Mutex::default(),
             disconnected: watch::Sender::default(),
             is_closed: watch::channel(false).0,
@@ -136,23 +139,23 @@ impl Peers {
 
     /// This node's introduction to its peers.
     pub(crate) fn me(&self) -> Introduction {
-        self.me.read().expect(POISONED).clone()
+        self.me.read().clone()
     }
 
     /// Number of this node.
     pub(crate) fn node(&self) -> NodeId {
-        NodeId::new(self.me.read().expect(POISONED).node)
+        NodeId::new(self.me.read().node)
     }
 
     /// Cluster of this node; `None` until it has created or joined one.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
-        let cluster = self.me.read().expect(POISONED).cluster_id;
+        let cluster = self.me.read().cluster_id;
         (cluster != 0).then_some(ClusterId::new(cluster))
     }
 
     /// Changes this node's introduction to its peers.
     pub(crate) fn introduce(&self, change: impl FnOnce(&mut Introduction)) {
-        change(&mut self.me.write().expect(POISONED));
+        change(&mut self.me.write());
     }
 
     /// Local replicas that peers can address.
@@ -178,7 +181,7 @@ impl Peers {
     /// nodes are ignored.
     fn record_clocks(&self, node: NodeId, seen: ReportedClocks) {
         self.clock.record(node, seen.peer, Source::Direct);
-        let (me, addresses) = (self.node(), self.addresses.read().expect(POISONED));
+        let (me, addresses) = (self.node(), self.addresses.read());
         for (other, sight) in seen.others {
             if other != me && other != node && addresses.contains_key(&other) {
                 self.clock.record(other, sight, Source::Relayed);
@@ -188,13 +191,13 @@ impl Peers {
 
     /// Address of `node`, if known.
     pub(crate) fn address(&self, node: NodeId) -> Option<String> {
-        self.addresses.read().expect(POISONED).get(&node).cloned()
+        self.addresses.read().get(&node).cloned()
     }
 
     /// All known nodes except this one.
     pub(crate) fn others(&self) -> Vec<NodeId> {
         let me = self.node();
-        self.addresses.read().expect(POISONED).keys().copied().filter(|node| *node != me).collect()
+        self.addresses.read().keys().copied().filter(|node| *node != me).collect()
     }
 
     /// Sets the address of `node`. Requests in flight to its former address continue until they
@@ -203,7 +206,7 @@ impl Peers {
         if node != self.node() {
             self.clock.expect_peers();
         }
-        let mut addresses = self.addresses.write().expect(POISONED);
+        let mut addresses = self.addresses.write();
         if addresses.get(&node).is_none_or(|known| known != address) {
             addresses.insert(node, address.to_owned());
         }
@@ -218,7 +221,7 @@ impl Peers {
         boot: u64,
         retired: &BTreeSet<Incarnation>,
     ) {
-        self.disk_history.lock().expect(POISONED).update_node(node, incarnation, count, boot, retired);
+        self.disk_history.lock().update_node(node, incarnation, count, boot, retired);
     }
 
     /// Admits a node of this cluster that runs on its newest disk.
@@ -227,10 +230,10 @@ impl Peers {
             if from.cluster_id != 0 {
                 let _ = self.first_caller.set(from.clone());
             }
-            return Err(refusal(quipu_protocol::peer::refusal::Reason::NotNow, "this node has no cluster yet"));
+            return Err(refusal(quipu_formats::peer::refusal::Reason::NotNow, "this node has no cluster yet"));
         };
         let now = self.environment.clock.monotonic();
-        let reports = self.disk_history.lock().expect(POISONED).admit(from, cluster, now)?;
+        let reports = self.disk_history.lock().admit(from, cluster, now)?;
         // The newest start of a node has its newest address.
         if NodeId::new(from.node) != self.node() && !from.address.is_empty() {
             self.set_address(NodeId::new(from.node), &from.address);
@@ -247,7 +250,7 @@ impl Peers {
     /// other clusters prove nothing.
     pub(crate) fn check_disk(&self, from: &Introduction) -> Result<(), Refusal> {
         match self.cluster() {
-            Some(cluster) if cluster.get() == from.cluster_id => self.disk_history.lock().expect(POISONED).check(from),
+            Some(cluster) if cluster.get() == from.cluster_id => self.disk_history.lock().check(from),
             _ => Ok(()),
         }
     }
@@ -257,9 +260,9 @@ impl Peers {
     /// reports show this first, except to a peer that has no record of them.
     fn disk_reverted(&self, node: NodeId, boot: u64) {
         tracing::error!(node = node.get(), "a node's disk lacks entries that it acknowledged; it is refused");
-        self.disk_history.lock().expect(POISONED).mark_reverted(node, boot);
+        self.disk_history.lock().mark_reverted(node, boot);
         // New streams begin with introductions, which are checked.
-        self.links.lock().expect(POISONED).retain(|(to, _), _| *to != node);
+        self.links.lock().retain(|(to, _), _| *to != node);
         load::end(&self.served, node);
     }
 
@@ -267,12 +270,12 @@ impl Peers {
     /// and new ones begin with introductions.
     fn disk_lost_commits(&self, node: NodeId, lost: LostCommits) {
         tracing::error!(node = node.get(), reason = %lost, "a node's disk is refused");
-        self.disk_history.lock().expect(POISONED).mark_reverted(node, lost.boot);
+        self.disk_history.lock().mark_reverted(node, lost.boot);
     }
 
     /// Records that `by` refuses this node's disk.
     pub(crate) fn refuse_own_disk(&self, by: NodeId, refusal: &Refusal) {
-        if refusal.reason() == quipu_protocol::peer::refusal::Reason::OlderDisk {
+        if refusal.reason() == quipu_formats::peer::refusal::Reason::OlderDisk {
             self.disk_refused.send_if_modified(|refused| {
                 let first = refused.is_none();
                 refused.get_or_insert_with(|| (by, refusal.message.clone()));
@@ -296,7 +299,7 @@ impl Peers {
 
     /// Restores the commits of other disks that this node's journal has saved.
     pub(crate) fn restore(&self, commits: Vec<(Incarnation, PeerCommit)>) {
-        let mut disk_history = self.disk_history.lock().expect(POISONED);
+        let mut disk_history = self.disk_history.lock();
         for (disk, commit) in commits {
             disk_history.restore(disk, commit);
         }
@@ -304,22 +307,22 @@ impl Peers {
 
     /// Commits that peers have reported since the last call.
     pub(crate) fn unsaved_commits(&self) -> Vec<(Incarnation, PeerCommit)> {
-        self.disk_history.lock().expect(POISONED).unsaved()
+        self.disk_history.lock().unsaved()
     }
 
     /// True if a message from a node on the disk `disk` arrived at `since` or later.
     pub(crate) fn was_active_since(&self, disk: Incarnation, since: Duration) -> bool {
-        self.disk_history.lock().expect(POISONED).was_active_since(disk, since)
+        self.disk_history.lock().was_active_since(disk, since)
     }
 
     /// Last commit that any disk of `node` has reported.
     pub(crate) fn reported_commit(&self, node: NodeId) -> Option<u64> {
-        self.disk_history.lock().expect(POISONED).reported_commit(node)
+        self.disk_history.lock().reported_commit(node)
     }
 
     /// Notified when peers have reported commits.
     pub(crate) fn commits_reported(&self) -> Arc<Notify> {
-        self.disk_history.lock().expect(POISONED).reported()
+        self.disk_history.lock().reported()
     }
 
     /// Discards what streams keep for the local replica `key`, which was removed or has fallen asleep.
@@ -330,19 +333,19 @@ impl Peers {
     /// Records the start of a node, whatever its cluster. Fails if the introduction contradicts
     /// earlier ones.
     pub(crate) fn record_start(&self, from: &Introduction) -> Result<(), Refusal> {
-        self.disk_history.lock().expect(POISONED).record_start(from)
+        self.disk_history.lock().record_start(from)
     }
 
     fn link(self: &Arc<Self>, node: NodeId, stream_kind: StreamKind) -> Link {
-        let mut links = self.links.lock().expect(POISONED);
+        let mut links = self.links.lock();
         links.entry((node, stream_kind)).or_insert_with(|| Link::start(self, node, stream_kind)).clone()
     }
 
     /// Current use of the limits on the traffic with peers.
     pub(crate) fn footprint(&self) -> Vec<Gauge> {
-        let links: Vec<_> = self.links.lock().expect(POISONED).values().map(Link::queued).collect();
+        let links: Vec<_> = self.links.lock().values().map(Link::queued).collect();
         let loads = load::loads(&self.served);
-        let known = self.addresses.read().expect(POISONED).len().max(1);
+        let known = self.addresses.read().len().max(1);
         let worst = |name, bound: usize, level: fn(&load::Load) -> &load::Level| {
             Gauge::worst(name, loads.iter().map(|load| (level(load).get(), bound as u64)))
         };
@@ -367,11 +370,7 @@ impl Peers {
             worst("peer-replies", 2 * MAX_HANDLED, |load| &load.replies),
             worst("peer-receipts", MAX_HANDLED, |load| &load.receipts),
             worst("peer-lanes", MAX_LANES, |load| &load.lanes),
-            Some(Gauge {
-                name: "peer-channels",
-                value: self.channels.lock().expect(POISONED).len() as u64,
-                bound: MAX_CHANNELS as u64,
-            }),
+            Some(Gauge { name: "peer-channels", value: self.channels.lock().len() as u64, bound: MAX_CHANNELS as u64 }),
         ];
         gauges.into_iter().flatten().collect()
     }
@@ -379,8 +378,8 @@ impl Peers {
     /// Ends all links and streams. Requests in flight fail.
     pub(crate) fn close(&self) {
         self.is_closed.send_replace(true);
-        self.links.lock().expect(POISONED).clear();
-        self.channels.lock().expect(POISONED).clear();
+        self.links.lock().clear();
+        self.channels.lock().clear();
         self.registry.close();
     }
 }

@@ -63,3 +63,12 @@ pub enum Refused {
         actual: u64,
     },
 }
+
+outcomes! { CoordinatorAnswer:
+    Result<(MemberId, Generation, u64), Refused> {
+        Joined { member, generation, session_ms } => Ok((member, generation, session_ms)),
+        Refused(refused) => Err(refused)
+    }
+    Result<u64, Refused> { Opened(number) => Ok(number), Refused(refused) => Err(refused) }
+    Result<usize, Refused> { Done(count) => Ok(count), Refused(refused) => Err(refused) }
+}

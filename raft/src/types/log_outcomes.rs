@@ -1,10 +1,12 @@
 //! Outcomes of commands to a log, as its state machine reports them to the proposer.
 
 use bytes::Bytes;
-pub use quipu_protocol::stored::HoldState;
 use quipu_protocol::{
-    Checkpoint, CheckpointId, LogId, Offset, OffsetRange, ProducerEpoch, Sequence, Timestamp, WriterEpoch,
+    Checkpoint, CheckpointId, CursorRefusal, LogId, Offset, OffsetRange, ProducerEpoch, Resolution, Sequence,
+    Timestamp, WriterEpoch, v1,
 };
+
+pub use quipu_formats::stored::HoldState;
 
 /// Outcome of a cursor command that was proposed together with others.
 pub type CommandOutcome = Result<CursorAnswer, CursorRefusal>;
@@ -21,55 +23,6 @@ pub enum CursorAnswer {
         /// True if the cursor existed before.
         existed: bool,
     },
-}
-
-/// Reason why a cursor command was refused. Nothing was changed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CursorRefusal {
-    /// The cursor was claimed under a higher generation.
-    #[error("fenced by the higher generation {generation}")]
-    Fenced {
-        /// The cursor's generation.
-        generation: u64,
-    },
-    /// The cursor is not at the expected position.
-    #[error("not at the expected position, but at {position:?}")]
-    Mismatch {
-        /// Current position; `None` if the cursor has none or does not exist.
-        position: Option<Offset>,
-        /// Log to which `position` refers; `None` for the cursor's own log.
-        of: Option<LogId>,
-    },
-    /// The position lies beyond the log's end.
-    #[error("the position lies beyond the log's end, which is {end}")]
-    BeyondEnd {
-        /// End of the log.
-        end: Offset,
-    },
-    /// The log has the maximum number of cursors.
-    #[error("the log already has {limit} cursors (max_cursors)")]
-    TooMany {
-        /// Maximum number of cursors.
-        limit: u64,
-    },
-    /// The cursor would hold records that are trimmed.
-    #[error("the position lies before the log's start, which is {start}, and cannot be held")]
-    HoldBeforeStart {
-        /// Start of the log.
-        start: Offset,
-    },
-    /// The cursor would hold a position in another log.
-    #[error("a cursor can hold only the log that stores it")]
-    HoldOfOtherLog,
-    /// The log has the maximum number of active holds.
-    #[error("the log already has {limit} holds (max_holds)")]
-    TooManyHolds {
-        /// Maximum number of holds.
-        limit: u64,
-    },
-    /// A cursor with an active hold is not deleted.
-    #[error("the cursor holds records")]
-    Holds,
 }
 
 /// Result of a trim.
@@ -99,18 +52,6 @@ pub struct EpochMismatch {
     pub current: WriterEpoch,
     /// Name of its holder.
     pub holder: String,
-}
-
-/// Final outcome of an append.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Resolution {
-    /// The append's records have these offsets.
-    Appended(OffsetRange),
-    /// The append was not applied and never will be.
-    NotAppended,
-    /// The outcome is not remembered any more: the producer expired, or has appended too much
-    /// since.
-    Forgotten,
 }
 
 /// Outcome of one batch, decided when its entry is applied.
@@ -251,4 +192,48 @@ pub enum CheckpointRefusal {
         /// Number of checkpoints that the log keeps.
         keep: u32,
     },
+}
+
+impl From<Hold> for v1::Hold {
+    fn from(hold: Hold) -> Self {
+        Self { cursor: hold.cursor, offset: hold.offset.get(), until: hold.until.get() }
+    }
+}
+
+/// Response of a log to the proposer of an entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LogReply {
+    /// The command has no outcome.
+    None,
+    /// Outcome of each batch, and of each other command in the entry.
+    Append(Vec<BatchOutcome>, Vec<CommandOutcome>),
+    /// A log was trimmed.
+    Trim(Trimmed),
+    /// The log was not trimmed, because of these holds.
+    Held(Vec<Hold>),
+    /// True if a hold was released.
+    Released(bool),
+    /// Outcome of a command to a checkpoint or an upload.
+    Checkpoint(Result<CheckpointAnswer, CheckpointRefusal>),
+    /// Acquired writer epoch.
+    Acquired(Acquired),
+    /// The writer epoch was not acquired.
+    EpochMismatch(EpochMismatch),
+    /// Final outcome of an append.
+    Resolved(Resolution),
+}
+
+outcomes! { LogReply:
+    (Vec<BatchOutcome>, Vec<CommandOutcome>) { Append(batches, commands) => (batches, commands) }
+    Result<Trimmed, Vec<Hold>> { Trim(trimmed) => Ok(trimmed), Held(holds) => Err(holds) }
+    bool { Released(released) => released }
+    Result<CheckpointAnswer, CheckpointRefusal> { Checkpoint(answer) => answer }
+    Result<Acquired, EpochMismatch> { Acquired(acquired) => Ok(acquired), EpochMismatch(mismatch) => Err(mismatch) }
+    Resolution { Resolved(resolution) => resolution }
+}
+
+outcomes! { CheckpointAnswer:
+    CheckpointId { Running(upload) => upload }
+    Checkpoint { Committed(checkpoint) => checkpoint }
+    bool { Aborted(was_running) => was_running, Deleted(existed) => existed }
 }

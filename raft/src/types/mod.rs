@@ -4,19 +4,36 @@
 //! bytes that only the group's state machine decodes, so that peers, log store and reconciler
 //! exist once.
 
+/// Implements [`Outcome`] for a reply. Each row has a type of outcome, and the variants that contain it.
+macro_rules! outcomes {
+    ($reply:ident: $($outcome:ty { $($variant:ident $fields:tt => $value:expr),+ })+) => {$(
+        impl super::Outcome<$reply> for $outcome {
+            fn of(reply: $reply) -> Self {
+                match reply {
+                    $($reply::$variant $fields => $value,)+
+                    reply => unreachable!("{reply:?} answers a command whose outcome is {}", stringify!($outcome)),
+                }
+            }
+        }
+    )+};
+}
+
 pub(crate) mod coordinator_outcomes;
+pub(crate) mod entry;
 mod log_outcomes;
 
-use bytes::Bytes;
+use std::any::Any;
+
 use openraft::impls::leader_id_std;
 use quipu_protocol::{NodeId, Offset, OffsetRange, Term};
 use quipu_storage::journal::EntryId;
 
-pub use crate::command::Command;
 use crate::runtime::Runtime;
+
+pub use crate::command::Command;
 pub use log_outcomes::{
     Acquired, BatchOutcome, CheckpointAnswer, CheckpointRefusal, CommandOutcome, Cursor, CursorAnswer, CursorHold,
-    CursorRefusal, EpochMismatch, Hold, HoldState, Resolution, Trimmed,
+    EpochMismatch, Hold, HoldState, LogReply, Trimmed,
 };
 
 openraft::declare_raft_types!(
@@ -28,7 +45,7 @@ openraft::declare_raft_types!(
     /// same everywhere.
     pub TypeConfig:
         D = Command,
-        R = Reply,
+        R = AnyReply,
         NodeId = u64,
         Node = Member,
         Term = u64,
@@ -52,33 +69,15 @@ pub struct Member {
     pub node: NodeId,
 }
 
-/// Response of a state machine to the proposer of an entry.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply {
-    /// Response to a blank or a membership.
-    None,
-    /// Outcome of each batch of the entry, in order.
-    Append(Vec<BatchOutcome>),
-    /// Outcome of each batch, and of each other command in the entry.
-    AppendAndCommands(Vec<BatchOutcome>, Vec<CommandOutcome>),
-    /// A log was trimmed.
-    Trim(Trimmed),
-    /// The log was not trimmed, because of these holds.
-    Held(Vec<Hold>),
-    /// True if a hold was released.
-    Released(bool),
-    /// Outcome of a command to a checkpoint or an upload.
-    Checkpoint(Result<CheckpointAnswer, CheckpointRefusal>),
-    /// Acquired writer epoch.
-    Acquired(Acquired),
-    /// The writer epoch was not acquired.
-    EpochMismatch(EpochMismatch),
-    /// Final outcome of an append.
-    Resolved(Resolution),
-    /// The catalog's encoded response.
-    Catalog(Bytes),
-    /// A coordinator's response.
-    Coordinator(coordinator_outcomes::CoordinatorAnswer),
+/// [Reply](crate::Machine::Reply) of any machine on its way through openraft, which is compiled once for
+/// all groups. `None` for a blank or a membership.
+pub type AnyReply = Option<Box<dyn Any + Send + Sync>>;
+
+/// The part of a reply `R` that answers one kind of command.
+pub(crate) trait Outcome<R> {
+    /// # Panics
+    /// If `reply` answers another kind of command.
+    fn of(reply: R) -> Self;
 }
 
 /// Converts an entry id to openraft's.

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quipu_protocol::peer::replica_report::Role;
-use quipu_protocol::{NodeId, Offset, v1};
-use quipu_raft::node::{CreateLogError, LogLookupError, ReplicaDescription};
+use quipu_protocol::v1::replica_description::Role;
+use quipu_protocol::v1::{self, ReplicaDescription};
+use quipu_protocol::{NodeId, Offset};
+use quipu_raft::node::{CreateLogError, LogLookupError};
 
 use crate::cluster::{Cluster, is_up, log_name};
 
@@ -17,13 +18,13 @@ async fn founds(nodes: u64) {
             .eventually("every node is up", async || {
                 let status = cluster.node(id).reports().cluster_status().await;
                 let all_are_up = status.nodes.len() as u64 == nodes && status.nodes.iter().all(is_up);
-                (all_are_up && status.catalog_leader.is_some()).then_some(status)
+                (all_are_up && status.catalog_leader != 0).then_some(status)
             })
             .await;
-        clusters.insert(status.cluster);
+        clusters.insert(status.cluster_id);
     }
     assert_eq!(clusters.len(), 1, "one cluster: {clusters:?}");
-    assert!(!clusters.contains(&None));
+    assert!(!clusters.contains(&0));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -48,7 +49,7 @@ async fn cluster_is_created_only_after_every_listed_node_has_answered() {
     cluster.start(2).await;
     let waiting = cluster.environment.clock.timeout(Duration::from_secs(1), cluster.node(1).ready()).await;
     waiting.expect_err("node 3 has not spoken");
-    assert_eq!(cluster.node(1).reports().cluster_status().await.cluster, None);
+    assert_eq!(cluster.node(1).reports().cluster_status().await.cluster_id, 0);
     cluster.start(3).await;
     cluster.all_ready().await;
 }
@@ -90,15 +91,15 @@ async fn description_contains_the_report_of_each_replica() {
     let described = cluster
         .eventually("every replica has caught up", async || {
             let described = cluster.node(3).describe_log(&log_name("orders"), None).await.expect("a description");
-            let done = |it: &ReplicaDescription| it.lag == 0 && it.state.report().is_some_and(|it| it.end == 1);
+            let done = |it: &ReplicaDescription| it.lag == 0 && it.end == 1;
             described.replicas.iter().all(done).then_some(described)
         })
         .await;
-    assert_eq!((described.foremost.start, described.foremost.end), (0, 1));
-    let leads = |it: &&ReplicaDescription| it.state.report().is_some_and(|it| it.role() == Role::Leader);
+    assert_eq!((described.start, described.end), (0, 1));
+    let leads = |it: &&ReplicaDescription| it.role() == Role::Leader;
     let leaders = described.replicas.iter().filter(leads);
-    assert_eq!(leaders.map(|it| Some(it.node)).collect::<Vec<_>>(), [described.leader]);
-    let nodes: BTreeSet<u64> = described.replicas.iter().map(|it| it.node.get()).collect();
+    assert_eq!(leaders.map(|it| it.node).collect::<Vec<_>>(), [described.leader]);
+    let nodes: BTreeSet<u64> = described.replicas.iter().map(|it| it.node).collect();
     assert_eq!(nodes, [1, 2, 3].into());
 }
 
@@ -124,9 +125,9 @@ async fn producer_ids_are_unique_whichever_node_issues_them() {
     let mut ids = BTreeSet::new();
     for round in 0..3 {
         for id in cluster.ids() {
-            let allotted = cluster.node(id).allocate_producer().await.expect("an id");
-            assert!(allotted.id.get() > 0);
-            assert!(ids.insert(allotted.id), "round {round}: {} again", allotted.id);
+            let (allotted, _) = cluster.node(id).allocate_producer().await.expect("an id");
+            assert!(allotted.get() > 0);
+            assert!(ids.insert(allotted), "round {round}: {allotted} again");
         }
     }
 }
@@ -135,7 +136,7 @@ async fn producer_ids_are_unique_whichever_node_issues_them() {
 async fn all_records_survive_a_kill_of_all_nodes() {
     let mut cluster = Cluster::founded(3).await;
     cluster.create(1, "orders", v1::LogConfig::default()).await;
-    let before = cluster.node(1).reports().cluster_status().await.cluster;
+    let before = cluster.node(1).reports().cluster_status().await.cluster_id;
     for number in 0..10 {
         cluster.append("orders", &format!("before {number}")).await;
     }
@@ -144,7 +145,7 @@ async fn all_records_survive_a_kill_of_all_nodes() {
     }
     cluster.start_all().await;
     cluster.all_ready().await;
-    assert_eq!(cluster.node(2).reports().cluster_status().await.cluster, before);
+    assert_eq!(cluster.node(2).reports().cluster_status().await.cluster_id, before);
     let range = cluster.append("orders", "after").await;
     let mut expected: Vec<String> = (0..10).map(|number| format!("before {number}")).collect();
     expected.push("after".to_owned());

@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quipu_formats::stored;
 use quipu_protocol::batch::{BatchBuilder, Compression, Producer, Record};
 use quipu_protocol::environment::{BoxFuture, Clock, Environment};
-use quipu_protocol::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp, stored, v1};
-use quipu_raft::node::NodeStatus;
+use quipu_protocol::v1::{self, NodeStatus};
+use quipu_protocol::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use quipu_raft::{AppendError, Appended, CommandError, CursorAction, LogReplica, Skew};
 
 use crate::cluster::{Cluster, batch, log_name};
@@ -96,8 +97,8 @@ async fn leader_whose_clock_is_an_hour_ahead_trims_nothing_by_age_until_it_is_ri
     cluster
         .eventually("the others know which of them is wrong", async || {
             let status = cluster.node(1).reports().cluster_status().await;
-            let holds = |node: &&NodeStatus| node.report.as_ref().is_some_and(|report| report.age_retention_held);
-            let held = status.nodes.iter().filter(holds).map(|node| node.node.get());
+            let holds = |node: &&NodeStatus| node.age_retention_held;
+            let held = status.nodes.iter().filter(holds).map(|node| node.id);
             (held.collect::<Vec<_>>() == [leader]).then_some(())
         })
         .await;
@@ -132,7 +133,7 @@ async fn leader_whose_clock_is_days_ahead_forgets_no_producer() {
     let cluster = Cluster::new(3).with_stable_leaders().found().await;
     cluster.create(1, "orders", v1::LogConfig::default()).await;
     let (leader, log) = cluster.leader("orders").await;
-    let id = cluster.node(1).allocate_producer().await.expect("an id is allotted").id;
+    let (id, _) = cluster.node(1).allocate_producer().await.expect("an id is allotted");
     append(&cluster, &log, numbered(id, 0)).await;
     cluster.set_clock_off_by(leader, 72 * HOUR_MS);
     // The first of these appends would have expired the producer, by the leader's clock.
@@ -148,7 +149,7 @@ async fn leader_whose_clock_is_days_ahead_forgets_no_producer() {
 
 /// The first append of a new producer.
 async fn append_as_new(cluster: &Cluster, log: &LogReplica) {
-    let id = cluster.node(1).allocate_producer().await.expect("an id is allotted").id;
+    let (id, _) = cluster.node(1).allocate_producer().await.expect("an id is allotted");
     assert!(!append(cluster, log, numbered(id, 0)).await.duplicate);
 }
 
@@ -156,7 +157,7 @@ async fn append_as_new(cluster: &Cluster, log: &LogReplica) {
 async fn single_node_whose_clock_was_a_year_ahead_loses_nothing() {
     let cluster = Cluster::founded(1).await;
     let (_, log) = log_that_keeps_little(&cluster).await;
-    let id = cluster.node(1).allocate_producer().await.expect("an id is allotted").id;
+    let (id, _) = cluster.node(1).allocate_producer().await.expect("an id is allotted");
     append(&cluster, &log, numbered(id, 0)).await;
     let commit = CursorAction::Commit(stored::CommitCursor { position: 1, ..stored::CommitCursor::default() });
     let committed = log.run_cursor("reader".to_owned(), commit);
@@ -183,7 +184,7 @@ async fn node_that_starts_with_a_clock_a_year_ahead_keeps_and_reports_old_record
     let config = v1::LogConfig { retention_ms: Some(600_000), ..v1::LogConfig::default() };
     cluster.create(1, "orders", config).await;
     let (_, log) = cluster.leader("orders").await;
-    let id = cluster.node(1).allocate_producer().await.expect("an id is allotted").id;
+    let (id, _) = cluster.node(1).allocate_producer().await.expect("an id is allotted");
     append(&cluster, &log, numbered(id, 0)).await;
     drop(log);
     cluster.kill(1);
@@ -194,14 +195,14 @@ async fn node_that_starts_with_a_clock_a_year_ahead_keeps_and_reports_old_record
     assert_eq!(append(&cluster, &log, numbered(id, 1)).await.range.start(), Offset::new(1));
 
     let described = cluster.node(1).describe_log(&log_name("orders"), None).await.expect("it is described");
-    let leader = described.foremost;
+    let leader = described;
     assert_eq!(leader.start, 0);
     let year = YEAR_MS.unsigned_abs();
     assert!((year..=year + 600_000).contains(&leader.uncounted_ms), "{leader:?}");
     let now = cluster.environment.clock.wall().get() + YEAR_MS;
     assert!((now..=now + 600_000).contains(&leader.trimmed_at), "{leader:?}");
     let status = cluster.node(1).reports().cluster_status().await;
-    let report = status.nodes[0].report.as_ref().expect("the node is up");
+    let report = &status.nodes[0];
     assert!(report.largest_logs[0].uncounted_ms.abs_diff(leader.uncounted_ms) < 600_000, "{report:?}");
 }
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_protocol::batch::{BatchBuilder, Compression, Record};
 use quipu_protocol::environment::{Environment, Task};
-use quipu_protocol::{LogName, NodeId, Offset, OffsetRange, ReplicaId, Timestamp, transport, v1};
-use quipu_raft::catalog::LogSummary;
+use quipu_protocol::v1::{self, NodeStatus};
+use quipu_protocol::{LogName, NodeId, Offset, OffsetRange, ReplicaId, Timestamp, transport};
 use quipu_raft::group::{GroupStatus, Role};
-use quipu_raft::node::{NodeStartError, NodeStatus, Recovered, RecoveryError, RecoveryMode, recover};
+use quipu_raft::node::{NodeStartError, Recovered, RecoveryError, RecoveryMode, recover};
 use quipu_raft::{GroupOptions, LogReplica, NodeConfig, RaftNode};
 use quipu_storage::journal::JournalConfig;
 use quipu_storage::{Disk, Kv, MemoryDisk, MemoryKv};
@@ -307,10 +307,14 @@ impl Cluster {
     }
 
     /// Creates a log through the node.
-    pub(crate) async fn create(&self, through: u64, name: &str, config: v1::LogConfig) -> LogSummary {
+    pub(crate) async fn create(&self, through: u64, name: &str, config: v1::LogConfig) -> v1::LogSummary {
         let name = log_name(name);
         let created = self.node(through).create_log(&name, config);
-        self.within("a log is created", created).await.expect("the log is created").log
+        self.within("a log is created", created)
+            .await
+            .expect("the log is created")
+            .log
+            .expect("the answer names the log")
     }
 
     /// Replicas of the log on the nodes that run.
@@ -420,7 +424,7 @@ pub(crate) fn settled_voters(status: &GroupStatus) -> Option<BTreeSet<ReplicaId>
 
 /// True if the node answers, and has no absent replica.
 pub(crate) fn is_up(node: &NodeStatus) -> bool {
-    node.report.as_ref().and_then(|report| report.absent.as_ref()).is_some_and(|absent| absent.count == 0)
+    node.absent_replicas.as_ref().is_some_and(|absent| absent.count == 0)
 }
 
 pub(crate) fn log_name(name: &str) -> LogName {

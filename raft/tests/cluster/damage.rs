@@ -3,11 +3,10 @@
 
 use std::time::Duration;
 
-use quipu_protocol::peer::ReplicaReport;
-use quipu_protocol::peer::replica_report::{Role, State};
-use quipu_protocol::{Offset, ReplicaId, v1};
+use quipu_protocol::v1::replica_description::{Role, State};
+use quipu_protocol::v1::{self, ReplicaDescription};
+use quipu_protocol::{Offset, ReplicaId};
 use quipu_raft::group::StopReason;
-use quipu_raft::node::ReplicaDescription;
 use quipu_storage::journal::ReplicaKey;
 use quipu_storage::{Disk, Kv as _, MemoryDisk, Space};
 
@@ -68,12 +67,12 @@ fn rot_header(disk: &MemoryDisk, number: u64) {
 }
 
 /// Waits until another replica runs and votes in place of `old`.
-async fn replaced(cluster: &Cluster, node: u64, old: ReplicaId) {
+async fn replaced(cluster: &Cluster, node: u64, old: u64) {
     cluster
         .eventually("a new replica runs in its place and votes", async || {
             let replica = described(cluster, node).await;
-            let votes = |it: &ReplicaReport| it.state() == State::Running && it.role() == Role::Follower;
-            (replica.replica != old && replica.state.report().is_some_and(votes)).then_some(())
+            let votes = |it: &ReplicaDescription| it.state() == State::Running && it.role() == Role::Follower;
+            (replica.replica != old && votes(&replica)).then_some(())
         })
         .await;
 }
@@ -82,14 +81,14 @@ async fn replaced(cluster: &Cluster, node: u64, old: ReplicaId) {
 async fn described(cluster: &Cluster, node: u64) -> ReplicaDescription {
     let through = cluster.ids().into_iter().find(|id| *id != node).expect("another node");
     let described = cluster.node(through).describe_log(&log_name("orders"), None).await.expect("a description");
-    described.replicas.into_iter().find(|it| it.node.get() == node).expect("its replica")
+    described.replicas.into_iter().find(|it| it.node == node).expect("its replica")
 }
 
 /// Waits until the node's replica has fetched entries and is intact again.
-async fn refetched(cluster: &Cluster, node: u64) -> ReplicaReport {
+async fn refetched(cluster: &Cluster, node: u64) -> ReplicaDescription {
     cluster
         .eventually("the replica is whole again", async || {
-            let replica = described(cluster, node).await.state.report().cloned()?;
+            let replica = described(cluster, node).await;
             let whole = replica.state() == State::Running && replica.damaged_since == 0;
             (whole && replica.refetched_entries > 0).then_some(replica)
         })
@@ -110,11 +109,10 @@ async fn scrub_finds_damage_on_a_follower_which_repairs_it_from_a_peer() {
     let before = described(&cluster, follower).await;
     rot(&cluster.image(follower).0, 3);
     let after = refetched(&cluster, follower).await;
-    assert_eq!(after.replica, before.replica.get(), "it is the same replica");
+    assert_eq!(after.replica, before.replica, "it is the same replica");
     assert_eq!(own_copy(&cluster, follower).await, all);
     let status = cluster.node(leader).reports().cluster_status().await;
-    let node = status.nodes.into_iter().find(|it| it.node.get() == follower).expect("the node");
-    let node = node.report.expect("the node is up");
+    let node = status.nodes.into_iter().find(|it| it.id == follower).expect("the node");
     assert_eq!((node.damaged_replicas, node.refetched_entries > 0), (0, true));
 }
 
@@ -234,8 +232,8 @@ async fn leader_without_a_majority_replaces_no_damaged_replica() {
             failed.into_iter().find(|it| it.reason.contains("cannot be replaced yet"))
         })
         .await;
-    assert_eq!(refused.replica, before.replica, "it was replaced");
-    let has_entries = |key: &ReplicaKey| key.replica == before.replica;
+    assert_eq!(refused.replica.get(), before.replica, "it was replaced");
+    let has_entries = |key: &ReplicaKey| key.replica.get() == before.replica;
     assert!(cluster.node(damaged).journal().replicas().iter().any(has_entries), "its entries were removed");
     cluster.wires.mend_between(&address(leader), &address(other));
     replaced(&cluster, damaged, before.replica).await;
@@ -259,16 +257,15 @@ async fn two_damaged_replicas_are_replaced_one_after_the_other() {
             let log = cluster.node(leader).describe_log(&log_name("orders"), None).await.ok()?;
             let (_, replica) = cluster.leader("orders").await;
             let membership = replica.group().status().membership;
-            let votes = |it: &ReplicaDescription| membership.is_voter(it.replica);
+            let votes = |it: &ReplicaDescription| membership.is_voter(ReplicaId::new(it.replica));
             let replaced = log.replicas.iter().filter(|it| !votes(it)).count();
             assert!(replaced <= 1, "{replaced} replicas are being replaced at once: {:?}", log.replicas);
-            let is_new =
-                |node: &u64| log.replicas.iter().any(|it| it.node.get() == *node && !old.contains(&it.replica));
+            let is_new = |node: &u64| log.replicas.iter().any(|it| it.node == *node && !old.contains(&it.replica));
             (replaced == 0 && damaged.iter().all(is_new)).then_some(())
         })
         .await;
     for node in damaged {
-        replaced(&cluster, node, ReplicaId::default()).await;
+        replaced(&cluster, node, 0).await;
         assert_eq!(own_copy(&cluster, node).await, all, "node {node}");
     }
 }
@@ -283,9 +280,9 @@ async fn replaced_replica_is_removed_even_if_its_node_crashes_before() {
     let log = cluster.node(follower).log_id(&log_name("orders")).expect("it knows the log");
     let is_left = |cluster: &Cluster| {
         let key = |replica: u64| [log.get().to_be_bytes(), replica.to_be_bytes()].concat();
-        let states = cluster.image(follower).1.scan(Space::State, &key(old.get()), &key(old.get() + 1), 1);
+        let states = cluster.image(follower).1.scan(Space::State, &key(old), &key(old + 1), 1);
         !states.expect("readable").is_empty()
-            || cluster.node(follower).journal().replicas().iter().any(|key| key.replica == old)
+            || cluster.node(follower).journal().replicas().iter().any(|key| key.replica.get() == old)
     };
     cluster.keep_removed_states(follower, true);
     rot_header(&cluster.image(follower).0, 6);

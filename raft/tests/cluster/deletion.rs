@@ -65,7 +65,7 @@ async fn deleted_log_disappears_from_every_node_and_frees_its_name() {
     assert_eq!((again, deleted), (id, false));
 
     let new = cluster.create(3, "orders", v1::LogConfig::default()).await;
-    assert!(new.id > id, "an id is not given twice");
+    assert!(new.id > id.get(), "an id is not given twice");
     assert_eq!(cluster.append("orders", "new").await.start(), Offset::ZERO);
     for node in [1, 2, 3] {
         assert!(is_unknown(cluster.node(node), "orders", Some(id)).await, "the old one stays gone");
@@ -94,7 +94,7 @@ async fn node_that_was_down_during_a_deletion_removes_the_log_when_it_is_back() 
     nothing_is_left(&cluster, &[3], id).await;
     assert!(is_unknown(cluster.node(3), "orders", Some(id)).await);
     let end = cluster.append("orders", "new").await.end();
-    let found = cluster.within("node 3", cluster.node(3).log_as(&log_name("orders"), Some(new.id))).await;
+    let found = cluster.within("node 3", cluster.node(3).log_as(&log_name("orders"), Some(LogId::new(new.id)))).await;
     assert_eq!(cluster.read_all(&found.expect("it has a replica"), end).await, ["new"]);
 }
 

@@ -55,8 +55,8 @@ impl Kv for FailingKv {
         self.kv.has_failed()
     }
 
-    fn recover(&self, meanwhile: &dyn Fn()) -> Result<(), KvError> {
-        self.kv.recover(meanwhile)
+    fn reopen(&self, meanwhile: &dyn Fn()) -> Result<(), KvError> {
+        self.kv.reopen(meanwhile)
     }
 
     fn losses(&self) -> u64 {

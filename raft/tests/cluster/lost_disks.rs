@@ -13,7 +13,7 @@ use crate::cluster::{Cluster, address, is_up, log_name, settled_voters};
 /// Node and id of each of the log's replicas, as described.
 async fn described_replicas(cluster: &Cluster, through: u64, name: &str) -> Vec<(u64, u64)> {
     let described = cluster.node(through).describe_log(&log_name(name), None).await.expect("a description");
-    described.replicas.iter().map(|it| (it.node.get(), it.replica.get())).collect()
+    described.replicas.iter().map(|it| (it.node, it.replica)).collect()
 }
 
 /// Waits until the log's voters are the wanted replicas and all nodes are up. Then the
@@ -37,7 +37,7 @@ async fn wait_until_settled(cluster: &Cluster, through: u64, name: &str) -> BTre
 /// new replica ids and with all records.
 async fn lose_disk_and_rejoin(cluster: &mut Cluster, lost: u64, other: u64) {
     let before = described_replicas(cluster, other, "orders").await;
-    let id = cluster.node(other).reports().cluster_status().await.cluster;
+    let id = cluster.node(other).reports().cluster_status().await.cluster_id;
     let catalog_before = cluster.node(other).catalog_replicas();
 
     cluster.wipe(lost);
@@ -46,7 +46,7 @@ async fn lose_disk_and_rejoin(cluster: &mut Cluster, lost: u64, other: u64) {
     cluster.ready(lost).await;
     let voters = wait_until_settled(cluster, other, "orders").await;
 
-    assert_eq!(cluster.node(lost).reports().cluster_status().await.cluster, id, "it joined the cluster there was");
+    assert_eq!(cluster.node(lost).reports().cluster_status().await.cluster_id, id, "it joined the cluster there was");
     let after = described_replicas(cluster, other, "orders").await;
     for ((node, old), (_, new)) in before.iter().zip(&after) {
         assert_eq!(old == new, *node != lost, "node {node}: {old}, then {new}");
@@ -110,7 +110,7 @@ async fn each_node_may_lose_its_disk_in_turn() {
 async fn two_lost_disks_of_three_do_not_make_a_new_cluster() {
     let mut cluster = Cluster::founded(3).await;
     cluster.create(1, "orders", v1::LogConfig::default()).await;
-    let id = cluster.node(3).reports().cluster_status().await.cluster;
+    let id = cluster.node(3).reports().cluster_status().await.cluster_id;
     for lost in [1, 2] {
         cluster.kill(lost);
     }
@@ -122,9 +122,9 @@ async fn two_lost_disks_of_three_do_not_make_a_new_cluster() {
     for lost in [1, 2] {
         let waiting = cluster.environment.clock.timeout(Duration::from_secs(3), cluster.node(lost).ready()).await;
         waiting.expect_err("a majority is gone: nobody can take it in");
-        assert_eq!(cluster.node(lost).reports().cluster_status().await.cluster, None);
+        assert_eq!(cluster.node(lost).reports().cluster_status().await.cluster_id, 0);
     }
-    assert_eq!(cluster.node(3).reports().cluster_status().await.cluster, id);
+    assert_eq!(cluster.node(3).reports().cluster_status().await.cluster_id, id);
     let loss = cluster.eventually("node 3 says what is lost", async || cluster.node(3).lost_majority()).await;
     assert!(loss.starts_with("nodes 1, 2 have lost their data directories"), "{loss}");
 
@@ -281,7 +281,7 @@ async fn running_leader_of_the_catalog_is_not_replaced_even_if_it_cannot_reach_i
     let mut cluster = Cluster::founded(3).await;
     let leader = cluster
         .eventually("the catalog has a leader", async || {
-            cluster.node(1).reports().cluster_status().await.catalog_leader.map(NodeId::get)
+            Some(cluster.node(1).reports().cluster_status().await.catalog_leader).filter(|leader| *leader != 0)
         })
         .await;
     cluster.wires.cut_between(&address(leader), &address(leader));
@@ -539,7 +539,7 @@ async fn journal_older_than_at_the_last_start_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wiped_node_waits_for_the_cluster_it_cannot_reach() {
     let mut cluster = Cluster::founded(3).await;
-    let id = cluster.node(1).reports().cluster_status().await.cluster;
+    let id = cluster.node(1).reports().cluster_status().await.cluster_id;
     for node in cluster.ids() {
         cluster.kill(node);
     }
@@ -550,7 +550,7 @@ async fn wiped_node_waits_for_the_cluster_it_cannot_reach() {
     cluster.start(1).await;
     cluster.start(2).await;
     cluster.all_ready().await;
-    assert_eq!(cluster.node(3).reports().cluster_status().await.cluster, id);
+    assert_eq!(cluster.node(3).reports().cluster_status().await.cluster_id, id);
     cluster
         .eventually("the catalog has three replicas again", async || {
             (cluster.node(1).catalog_replicas().len() == 3).then_some(())

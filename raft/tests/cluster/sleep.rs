@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use quipu_protocol::v1::LogConfig;
+use quipu_protocol::v1::{self, LogConfig};
 use quipu_protocol::{LogAlteration, Offset};
 use quipu_raft::{LogHandle, NodeConfig};
 
@@ -83,7 +83,7 @@ async fn local_reads_descriptions_and_metrics_wake_nothing() {
         assert_eq!(read(&mut handle).await, ["first"]);
         assert_eq!(handle.confirm_newest().await, Ok(()));
         let described = node.describe_log(&log_name("log-0"), None).await.expect("a description");
-        assert_eq!((described.leader, described.foremost.end), (None, 1));
+        assert_eq!((described.leader, described.end), (0, 1));
         assert_eq!(node.reports().observe_logs(10).await[0].range.end(), Offset::new(1));
         assert_eq!(
             cluster.eventually("its size is known", async || node.reports().largest_logs().pop()).await.log,
@@ -237,8 +237,8 @@ async fn new_disk_gets_sleeping_logs_a_few_at_a_time() {
     let resynced = async || {
         let learners = node.replicas().into_iter().skip(1).filter(|(_, id, status)| !status.membership.is_voter(*id));
         assert!(learners.count() <= NodeConfig::BACKGROUND_WAKE_UPS);
-        let reported = node.reports().cluster_status().await.nodes.pop()?.report?;
-        (!reported.resyncing).then_some(())
+        let reported = node.reports().cluster_status().await.nodes.pop()?;
+        (reported.state() == v1::node_status::State::Up).then_some(())
     };
     cluster.eventually("the node has resynced", resynced).await;
     assert!(node.sleeping_replicas().iter().all(|replica| replica.votes));

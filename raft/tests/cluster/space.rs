@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quipu_protocol::{Offset, stored, v1};
+use quipu_formats::stored;
+use quipu_protocol::{Offset, v1};
 use quipu_raft::group::Role;
 use quipu_raft::{AppendError, CommandError, CursorAction, HoldPolicy, LogReplica};
 
@@ -38,7 +39,7 @@ async fn leader_on_a_full_disk_refuses_appends_serves_reads_and_recovers_by_itse
     let usage = cluster
         .eventually("the status names the hold that keeps the space", async || {
             let status = cluster.node(leader).reports().cluster_status().await;
-            let node = status.nodes.into_iter().find(|node| node.node.get() == leader)?.report?;
+            let node = status.nodes.into_iter().find(|node| node.id == leader)?;
             assert!(node.low_space.is_some_and(|low| low.free_bytes < low.needed_bytes), "{:?}", node.low_space);
             node.largest_logs.into_iter().find(|usage| !usage.hold_cursor.is_empty())
         })

@@ -19,7 +19,7 @@ use quipu_protocol::{ClusterId, Incarnation, NodeId, ReplicaId};
 use quipu_raft::machine::SnapshotBuilder;
 use quipu_raft::runtime::scope;
 use quipu_raft::types::{Entry, RaftLogId, StoredMembership, Vote};
-use quipu_raft::{CompactionPoint, LogStore, Machine, MachineError, MachineStore, Reply, TypeConfig};
+use quipu_raft::{CompactionPoint, LogStore, Machine, MachineError, MachineStore, TypeConfig};
 use quipu_storage::journal::{EntryId, Journal, JournalConfig, Owner, ReplicaKey};
 use quipu_storage::{Disk, Kv, MemoryDisk, MemoryKv, RocksKv, SystemDisk};
 
@@ -34,15 +34,17 @@ type LeaderId = openraft::type_config::alias::LeaderIdOf<TypeConfig>;
 pub(crate) struct Concatenation(Vec<u8>);
 
 impl Machine for Concatenation {
+    type Reply = ();
+
     const COMPACTION_POINT: CompactionPoint = CompactionPoint::Applied;
 
     fn blank(&self) -> Self {
         Self::default()
     }
 
-    fn apply(&mut self, _id: EntryId, command: &Bytes) -> Result<Reply, MachineError> {
+    fn apply(&mut self, _id: EntryId, command: &Bytes) -> Result<(), MachineError> {
         self.0.extend_from_slice(command);
-        Ok(Reply::None)
+        Ok(())
     }
 
     fn snapshot(&self) -> Bytes {

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
 use quipu_raft::{Member, Raft, TypeConfig};
 use tokio::sync::watch;
 
@@ -36,25 +37,25 @@ struct Inner {
 
 impl Switch {
     pub(crate) fn connect(&self, replica: u64, raft: Raft) {
-        self.inner.lock().unwrap().connected.insert(replica, raft);
+        self.inner.lock().connected.insert(replica, raft);
     }
 
     pub(crate) fn disconnect(&self, replica: u64) {
-        self.inner.lock().unwrap().connected.remove(&replica);
+        self.inner.lock().connected.remove(&replica);
     }
 
     /// Cuts all connections of `replica`, until it is mended.
     pub(crate) fn cut(&self, replica: u64) {
-        self.inner.lock().unwrap().cut.insert(replica);
+        self.inner.lock().cut.insert(replica);
     }
 
     pub(crate) fn mend(&self, replica: u64) {
-        self.inner.lock().unwrap().cut.remove(&replica);
+        self.inner.lock().cut.remove(&replica);
     }
 
     /// Number of appends that were sent to all replicas so far, including heartbeats.
     pub(crate) fn appends(&self) -> u64 {
-        self.inner.lock().unwrap().appends
+        self.inner.lock().appends
     }
 
     /// Network of the replica `from`.
@@ -63,7 +64,7 @@ impl Switch {
     }
 
     fn reach(&self, from: u64, to: u64) -> Result<Raft, Unreachable<TypeConfig>> {
-        let inner = self.inner.lock().unwrap();
+        let inner = self.inner.lock();
         let paused = self.paused.borrow();
         let cut_off = |replica: u64| paused.cut_off && paused.replica == Some(replica);
         let severed = inner.cut.contains(&from) || inner.cut.contains(&to) || cut_off(from) || cut_off(to);
@@ -187,7 +188,7 @@ impl Cable {
     ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
-        self.switch.inner.lock().unwrap().appends += 1;
+        self.switch.inner.lock().appends += 1;
         let answer = self.call(async move |target| target.append_entries(request).await).await?;
         Ok(answer.into_stream_result(previous, last))
     }

@@ -1,8 +1,9 @@
 //! Spans that replicas record for traced appends.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quipu_protocol::environment::{Span, Spans};
 use quipu_protocol::trace::TraceContext;
 use quipu_raft::AppendConditions;
@@ -17,7 +18,7 @@ struct Recorder {
 
 impl Spans for Recorder {
     fn record(&self, span: Span) {
-        self.recorded.lock().unwrap().push(span);
+        self.recorded.lock().push(span);
     }
 }
 
@@ -45,7 +46,7 @@ async fn each_replica_traces_when_it_fsynced_and_applied_an_entry() {
         }
         cluster.log(1).group().campaign().await;
         cluster.append(batch(&["nobody follows this"], None)).await;
-        assert!(recorder.recorded.lock().unwrap().is_empty());
+        assert!(recorder.recorded.lock().is_empty());
 
         let asked: TraceContext = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01".parse().unwrap();
         cluster
@@ -56,7 +57,7 @@ async fn each_replica_traces_when_it_fsynced_and_applied_an_entry() {
         for replica in cluster.running() {
             assert_eq!(cluster.values(replica, 2).await.len(), 2);
         }
-        let recorded = std::mem::take(&mut *recorder.recorded.lock().unwrap());
+        let recorded = std::mem::take(&mut *recorder.recorded.lock());
         let once = [
             ("apply", 1),
             ("apply", 2),
@@ -86,7 +87,7 @@ async fn each_replica_traces_when_it_fsynced_and_applied_an_entry() {
         cluster.shut_down(3).await;
         cluster.restart(3).await.unwrap();
         assert_eq!(cluster.values(3, 2).await.len(), 2);
-        assert!(recorder.recorded.lock().unwrap().is_empty());
+        assert!(recorder.recorded.lock().is_empty());
     })
     .await;
 }
@@ -113,7 +114,7 @@ async fn appends_of_one_entry_are_linked_to_one_trace() {
         );
         let (a, b) = tokio::join!(appends.0, appends.1);
         assert_eq!((a.unwrap().range.start().get(), b.unwrap().range.start().get()), (1, 2));
-        let recorded = recorder.recorded.lock().unwrap();
+        let recorded = recorder.recorded.lock();
         let proposed = |trace: TraceContext| {
             recorded.iter().find(|span| span.name == "propose" && span.context.trace() == trace.trace()).unwrap()
         };

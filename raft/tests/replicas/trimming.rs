@@ -179,7 +179,7 @@ async fn refused_append_to_an_exclusive_log_stays_refused_when_it_is_compacted()
         let leader = cluster.leader().await;
         let log = cluster.log(leader);
         let (holder, request_id) = ("db".to_owned(), Bytes::from_static(&[7; 16]));
-        let request = quipu_protocol::stored::AcquireWriter { holder, request_id, ..Default::default() };
+        let request = quipu_formats::stored::AcquireWriter { holder, request_id, ..Default::default() };
         let acquired = log.acquire_writer(request).await.unwrap().unwrap();
         let under = || AppendConditions { writer_epoch: Some(acquired.epoch), ..AppendConditions::default() };
         log.append_for(batch(&["0", "1"], None), under(), None).await.unwrap();

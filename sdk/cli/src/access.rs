@@ -5,10 +5,11 @@ use std::io::{self, Write as _};
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
-use quipu_output::{self as output, Table};
+use quipu_output as output;
+use quipu_output::Table;
 use quipu_protocol::access::ParseError;
 use quipu_sdk::{Access, Action, Client, LogName, LogPattern, Permission, UserName};
-use serde::Serialize;
+use serde_json::json;
 
 use crate::failure::Failure;
 use crate::report;
@@ -195,7 +196,8 @@ async fn list(arguments: &ListArguments, access: &Access) -> Result<(), Failure>
     for (user, permissions) in users.map_err(Failure::from_access_query)? {
         for permission in &permissions {
             if arguments.json {
-                output::print_json(&JsonGrant { user: user.as_str(), permission: permission.into() })?;
+                let (action, pattern) = (permission.action.name(), permission.pattern.as_str());
+                output::print_json(&json!({ "user": user.as_str(), "action": action, "pattern": pattern }))?;
             } else {
                 table.row([&user, &permission.action, &permission.pattern]);
             }
@@ -213,26 +215,6 @@ async fn check(arguments: &CheckArguments, access: &Access) -> Result<(), Failur
         Some(permission) => Ok(writeln!(io::stdout(), "allowed: {user} has {permission}")?),
         None => Err(Failure::Refused(format!("denied: no permission of {user} allows {action} on {log}"))),
     }
-}
-
-/// A permission in JSON.
-#[derive(Serialize)]
-pub(crate) struct JsonPermission<'a> {
-    action: &'static str,
-    pattern: &'a str,
-}
-
-impl<'a> From<&'a Permission> for JsonPermission<'a> {
-    fn from(permission: &'a Permission) -> Self {
-        Self { action: permission.action.name(), pattern: permission.pattern.as_str() }
-    }
-}
-
-#[derive(Serialize)]
-struct JsonGrant<'a> {
-    user: &'a str,
-    #[serde(flatten)]
-    permission: JsonPermission<'a>,
 }
 
 #[cfg(test)]

@@ -5,9 +5,10 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use quipu_output::{self as output, Table};
-use quipu_sdk::{ByteCount, Checkpoint, CheckpointError, CheckpointId, CheckpointUpload, Client, Digest, Offset};
-use serde::Serialize;
+use quipu_output as output;
+use quipu_output::Table;
+use quipu_sdk::{ByteCount, Checkpoint, CheckpointError, CheckpointId, CheckpointUpload, Client, Offset};
+use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 
 use crate::failure::Failure;
@@ -113,24 +114,6 @@ pub(crate) struct AbortArguments {
     id: u64,
 }
 
-#[derive(Serialize)]
-struct JsonCheckpoint {
-    id: u64,
-    offset: u64,
-    bytes: u64,
-    root: Digest,
-    created_at_ms: i64,
-    /// Bytes that a put has sent, or a get has received.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    transferred_bytes: Option<u64>,
-}
-
-impl JsonCheckpoint {
-    fn new(Checkpoint { id, offset, bytes, root, created_at }: Checkpoint, transferred_bytes: Option<u64>) -> Self {
-        Self { id: id.get(), offset: offset.get(), bytes, root, created_at_ms: created_at.get(), transferred_bytes }
-    }
-}
-
 impl CheckpointCommand {
     pub(crate) async fn run(self, client: &Client) -> Result<(), Failure> {
         match self {
@@ -157,7 +140,7 @@ async fn put(arguments: PutArguments, client: &Client) -> Result<(), Failure> {
     }
     let uploaded = upload.finish().await?;
     if arguments.json {
-        return Ok(output::print_json(&JsonCheckpoint::new(uploaded.checkpoint, Some(uploaded.sent_bytes)))?);
+        return Ok(output::print_json(&to_json(uploaded.checkpoint, Some(uploaded.sent_bytes)))?);
     }
     Ok(writeln!(
         std::io::stdout(),
@@ -219,7 +202,7 @@ async fn get(arguments: GetArguments, client: &Client) -> Result<(), Failure> {
     written.await.map_err(|error| of_file(path, error))?;
     drop(bar);
     if arguments.json {
-        return Ok(output::print_json(&JsonCheckpoint::new(checkpoint, Some(download.received_bytes())))?);
+        return Ok(output::print_json(&to_json(checkpoint, Some(download.received_bytes())))?);
     }
     Ok(writeln!(
         std::io::stdout(),
@@ -233,7 +216,7 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
     let log: LogArgument = arguments.log.parse()?;
     let checkpoints = client.checkpoints(&log).list().await?;
     if arguments.json {
-        return Ok(checkpoints.into_iter().try_for_each(|it| output::print_json(&JsonCheckpoint::new(it, None)))?);
+        return Ok(checkpoints.into_iter().try_for_each(|it| output::print_json(&to_json(it, None)))?);
     }
     if checkpoints.is_empty() {
         report(&format!("{log} has no checkpoint"));
@@ -299,4 +282,17 @@ fn of_download(error: CheckpointError) -> Failure {
         }
         error => error.into(),
     }
+}
+
+/// `transferred_bytes` were sent by a put, or received by a get.
+fn to_json(checkpoint: Checkpoint, transferred_bytes: Option<u64>) -> Value {
+    let json = json!({
+        "id": checkpoint.id.get(),
+        "offset": checkpoint.offset.get(),
+        "bytes": checkpoint.bytes,
+        "root": checkpoint.root,
+        "created_at_ms": checkpoint.created_at.get(),
+        "transferred_bytes": transferred_bytes,
+    });
+    output::without_nulls(json, &["transferred_bytes"])
 }

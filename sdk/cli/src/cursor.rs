@@ -4,12 +4,13 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quipu_output::{self as output, Table, counted};
+use quipu_output as output;
+use quipu_output::{Table, counted};
 use quipu_sdk::{Client, Consistency, CursorCommit, CursorDescription, CursorName, LogId, Offset};
-use serde::Serialize;
+use serde_json::{Value, json};
 
 use super::failure::Failure;
-use crate::hold::{self, JsonCursorHold};
+use crate::hold;
 use crate::log_argument::{self, LogArgument};
 
 /// Commit, show, list and delete cursors: positions of readers, which may hold their records.
@@ -205,7 +206,7 @@ async fn get(arguments: &GetArguments, client: &Client) -> Result<(), Failure> {
     let found = client.cursor(&log, &name).get().await?;
     let cursor = found.ok_or_else(|| Failure::Refused(format!("{log} has no cursor {name}")))?;
     if arguments.json {
-        output::print_json(&JsonCursor::from(&cursor))?;
+        output::print_json(&to_json(&cursor))?;
         return Ok(());
     }
     let place = match (cursor.position, cursor.of) {
@@ -228,7 +229,7 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
     let cursors = client.cursors(&log, &arguments.prefix).await?;
     if arguments.json {
         for cursor in &cursors {
-            output::print_json(&JsonCursor::from(cursor))?;
+            output::print_json(&to_json(cursor))?;
         }
         return Ok(());
     }
@@ -241,7 +242,7 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
             &or_dash(cursor.lag()),
             &cursor.generation,
             &or_dash(cursor.of.map(LogId::get)),
-            &JsonCursorHold::of(cursor).map_or("-", |hold| hold.state),
+            &hold::state_name(cursor).unwrap_or("-"),
         ]);
     }
     table.write(&mut output::for_people(), "")?;
@@ -260,40 +261,21 @@ fn names(log: &str, cursor: &str) -> Result<(LogArgument, CursorName), Failure> 
     Ok((log.parse()?, cursor.parse()?))
 }
 
-#[derive(Serialize)]
-struct JsonCursor<'a> {
-    cursor: &'a str,
-    /// Null until the first commit.
-    position: Option<u64>,
-    /// Null if the position belongs to another log.
-    lag: Option<u64>,
-    generation: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    of: Option<u64>,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    metadata: String,
-    committed_at_ms: i64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    hold: Option<JsonCursorHold>,
-    start: u64,
-    end: u64,
-}
-
-impl<'a> From<&'a CursorDescription> for JsonCursor<'a> {
-    fn from(cursor: &'a CursorDescription) -> Self {
-        Self {
-            cursor: cursor.name.as_str(),
-            position: cursor.position.map(Offset::get),
-            lag: cursor.lag(),
-            generation: cursor.generation,
-            of: cursor.of.map(LogId::get),
-            metadata: String::from_utf8_lossy(&cursor.metadata).into_owned(),
-            committed_at_ms: cursor.committed_at.get(),
-            hold: JsonCursorHold::of(cursor),
-            start: cursor.range.start().get(),
-            end: cursor.range.end().get(),
-        }
-    }
+/// `position` is null until the first commit, and `lag` if the position belongs to another log.
+fn to_json(cursor: &CursorDescription) -> Value {
+    let json = json!({
+        "cursor": cursor.name.as_str(),
+        "position": cursor.position.map(Offset::get),
+        "lag": cursor.lag(),
+        "generation": cursor.generation,
+        "of": cursor.of.map(LogId::get),
+        "metadata": (!cursor.metadata.is_empty()).then(|| String::from_utf8_lossy(&cursor.metadata)),
+        "committed_at_ms": cursor.committed_at.get(),
+        "hold": hold::to_json(cursor),
+        "start": cursor.range.start().get(),
+        "end": cursor.range.end().get(),
+    });
+    output::without_nulls(json, &["of", "metadata", "hold"])
 }
 
 #[cfg(test)]

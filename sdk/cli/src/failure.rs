@@ -134,60 +134,6 @@ impl From<ConfigError> for Failure {
     }
 }
 
-impl From<RequestError> for Failure {
-    fn from(error: RequestError) -> Self {
-        Self::from_read(&error, error.is_retryable())
-    }
-}
-
-impl From<LogError> for Failure {
-    fn from(error: LogError) -> Self {
-        Self::from_read(&error, error.is_retryable())
-    }
-}
-
-impl From<ReadError> for Failure {
-    fn from(error: ReadError) -> Self {
-        Self::from_read(&error, error.is_retryable())
-    }
-}
-
-impl From<AccessError> for Failure {
-    fn from(error: AccessError) -> Self {
-        Self::from_change(&error, error.is_retryable(), error.has_no_side_effects())
-    }
-}
-
-impl From<CreateLogError> for Failure {
-    fn from(error: CreateLogError) -> Self {
-        Self::from_change(&error, error.is_retryable(), error.has_no_side_effects())
-    }
-}
-
-impl From<AlterLogError> for Failure {
-    fn from(error: AlterLogError) -> Self {
-        Self::from_change(&error, error.is_retryable(), error.has_no_side_effects())
-    }
-}
-
-impl From<DeleteLogError> for Failure {
-    fn from(error: DeleteLogError) -> Self {
-        Self::from_change(&error, error.is_retryable(), error.has_no_side_effects())
-    }
-}
-
-impl From<CheckpointError> for Failure {
-    fn from(error: CheckpointError) -> Self {
-        Self::from_change(&error, error.is_retryable(), error.has_no_side_effects())
-    }
-}
-
-impl From<ResyncError> for Failure {
-    fn from(error: ResyncError) -> Self {
-        Self::from_read(&error, error.is_retryable())
-    }
-}
-
 impl From<TrimError> for Failure {
     fn from(error: TrimError) -> Self {
         if matches!(error, TrimError::RecordsHeld { .. }) {
@@ -197,47 +143,24 @@ impl From<TrimError> for Failure {
     }
 }
 
-impl From<WriterError> for Failure {
-    fn from(error: WriterError) -> Self {
-        Self::from_change(&error, error.is_retryable(), error.has_no_side_effects())
-    }
+/// Converts errors of the SDK, which classify themselves.
+macro_rules! from_errors {
+    ($($error:ty),*; $convert:expr) => {$(
+        impl From<$error> for Failure {
+            fn from(error: $error) -> Self {
+                let convert: fn(&$error) -> Self = $convert;
+                convert(&error)
+            }
+        }
+    )*};
 }
 
-impl From<GroupError> for Failure {
-    fn from(error: GroupError) -> Self {
-        Self::from_change(&error, error.is_retryable(), error.has_no_side_effects())
-    }
-}
-
-impl From<CursorError> for Failure {
-    fn from(error: CursorError) -> Self {
-        Self::from_change(&error, error.is_retryable(), error.has_no_side_effects())
-    }
-}
-
-impl From<SendError> for Failure {
-    fn from(error: SendError) -> Self {
-        Self::from_change(&error, error.is_retryable(), error.has_no_side_effects())
-    }
-}
-
-impl From<AppendError> for Failure {
-    fn from(error: AppendError) -> Self {
-        Self::from_change(&error, error.is_retryable(), error.has_no_side_effects())
-    }
-}
-
-impl From<ReplicaError> for Failure {
-    fn from(error: ReplicaError) -> Self {
-        Self::from_change(&error, error.is_retryable(), error.has_no_side_effects())
-    }
-}
-
-impl From<ProposeError> for Failure {
-    fn from(error: ProposeError) -> Self {
-        Self::from_change(&error, error.is_retryable(), error.has_no_side_effects())
-    }
-}
+from_errors!(RequestError, LogError, ReadError, ResyncError; |error| Self::from_read(error, error.is_retryable()));
+from_errors!(
+    AccessError, CreateLogError, AlterLogError, DeleteLogError, CheckpointError, WriterError, GroupError,
+    CursorError, SendError, AppendError, ReplicaError, ProposeError;
+    |error| Self::from_change(error, error.is_retryable(), error.has_no_side_effects())
+);
 
 #[cfg(test)]
 mod tests {

@@ -3,39 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use quipu_sdk::{CursorDescription, HoldState, HoldUsage, Timestamp};
-use serde::Serialize;
-
-/// Hold of a cursor.
-#[derive(Serialize)]
-pub(crate) struct JsonCursorHold {
-    pub(crate) state: &'static str,
-    duration_ms: u64,
-    /// Null unless it is active.
-    until_ms: Option<i64>,
-}
-
-impl JsonCursorHold {
-    pub(crate) fn of(cursor: &CursorDescription) -> Option<Self> {
-        let hold = cursor.hold?;
-        let duration_ms = u64::try_from(hold.duration.as_millis()).unwrap_or(u64::MAX);
-        Some(Self { state: words(hold.state).0, duration_ms, until_ms: until(cursor).map(Timestamp::get) })
-    }
-}
-
-/// An active hold of a log.
-#[derive(Serialize)]
-pub(crate) struct JsonHoldUsage<'a> {
-    cursor: &'a str,
-    offset: u64,
-    bytes: u64,
-    until_ms: i64,
-}
-
-impl<'a> From<&'a HoldUsage> for JsonHoldUsage<'a> {
-    fn from(HoldUsage { hold, bytes }: &'a HoldUsage) -> Self {
-        Self { cursor: &hold.cursor, offset: hold.offset.get(), bytes: *bytes, until_ms: hold.until.get() }
-    }
-}
+use serde_json::{Value, json};
 
 /// Describes the present or last hold of a cursor, if it has one.
 pub(crate) fn describe(cursor: &CursorDescription) -> Option<String> {
@@ -73,6 +41,21 @@ const fn words(state: HoldState) -> (&'static str, &'static str) {
         HoldState::Trimmed => ("trimmed", "its hold has ended: a forced trim deleted its records"),
         HoldState::Unknown => ("unknown", "its hold has ended"),
     }
+}
+
+/// Returns the state of a cursor's hold as one word.
+pub(crate) fn state_name(cursor: &CursorDescription) -> Option<&'static str> {
+    cursor.hold.map(|hold| words(hold.state).0)
+}
+
+/// Returns the hold of a cursor. `until_ms` is null unless it is active.
+pub(crate) fn to_json(cursor: &CursorDescription) -> Option<Value> {
+    let until = until(cursor).map(Timestamp::get);
+    Some(json!({ "state": state_name(cursor), "duration_ms": cursor.hold?.duration.as_millis(), "until_ms": until }))
+}
+
+pub(crate) fn usage_to_json(HoldUsage { hold, bytes }: &HoldUsage) -> Value {
+    json!({ "cursor": hold.cursor, "offset": hold.offset.get(), "bytes": bytes, "until_ms": hold.until.get() })
 }
 
 #[cfg(test)]

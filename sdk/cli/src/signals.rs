@@ -73,7 +73,7 @@ pub(crate) fn after_grace(grace: Duration, give_up: impl FnOnce() + Send + 'stat
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
 
     use futures_util::FutureExt as _;
     use quipu_protocol::Timestamp;
@@ -87,7 +87,7 @@ mod tests {
 
     impl Clock for ManualClock {
         fn monotonic(&self) -> Duration {
-            *self.0.lock().expect("no test panicked with the lock")
+            *self.0.lock()
         }
 
         fn wall(&self) -> Timestamp {
@@ -114,7 +114,7 @@ mod tests {
         assert_eq!(signals.next().now_or_never(), Some("SIGTERM"));
         terminate(&mut notified).await;
         assert_eq!(signals.next().now_or_never(), None, "the copy for the process group");
-        *clock.0.lock().expect("no test panicked with the lock") += SAME_REQUEST;
+        *clock.0.lock() += SAME_REQUEST;
         terminate(&mut notified).await;
         assert_eq!(signals.next().now_or_never(), Some("SIGTERM"), "a second request");
     }

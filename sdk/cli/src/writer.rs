@@ -5,7 +5,7 @@ use std::io::Write as _;
 use clap::{Args, Subcommand};
 use quipu_output as output;
 use quipu_sdk::{Client, WriterEpoch, WriterError, WriterState};
-use serde::Serialize;
+use serde_json::json;
 
 use super::failure::Failure;
 use super::stdout;
@@ -112,7 +112,7 @@ async fn acquire(arguments: AcquireArguments, client: &Client) -> Result<(), Fai
     })?;
     let (epoch, end) = (acquired.epoch.get(), acquired.end.get());
     if arguments.json {
-        output::print_json(&JsonAcquired { epoch, end })?;
+        output::print_json(&json!({ "epoch": epoch, "end": end }))?;
         return Ok(());
     }
     writeln!(std::io::stdout(), "{} holds writer epoch {epoch} of {log}, from offset {end} on", arguments.holder)?;
@@ -123,13 +123,13 @@ async fn show(arguments: &ShowArguments, client: &Client) -> Result<(), Failure>
     let log: LogArgument = arguments.name.parse()?;
     let writer = client.describe_writer(&log).await?;
     if arguments.json {
-        output::print_json(&JsonWriter {
-            epoch: writer.epoch.get(),
-            holder: &writer.holder,
-            acquired_at_ms: writer.acquired_at.get(),
-            start: writer.range.start().get(),
-            end: writer.range.end().get(),
-        })?;
+        output::print_json(&json!({
+            "epoch": writer.epoch.get(),
+            "holder": writer.holder,
+            "acquired_at_ms": writer.acquired_at.get(),
+            "start": writer.range.start().get(),
+            "end": writer.range.end().get(),
+        }))?;
         return Ok(());
     }
     let mut output = std::io::stdout();
@@ -150,7 +150,9 @@ async fn watch(arguments: &WatchArguments, client: &Client) -> Result<(), Failur
     loop {
         let WriterState { epoch, holder, is_leader } = changes.next().await?;
         match (epoch.get(), is_leader) {
-            (epoch, _) if arguments.json => output::print_json(&JsonState { epoch, holder: &holder, is_leader })?,
+            (epoch, _) if arguments.json => {
+                output::print_json(&json!({ "epoch": epoch, "holder": holder, "is_leader": is_leader }))?;
+            }
             (0, _) => writeln!(output, "{log} has no writer epoch yet")?,
             (epoch, true) => writeln!(output, "{holder} holds writer epoch {epoch} of {log}, and is its leader")?,
             (epoch, false) => writeln!(output, "{holder} holds writer epoch {epoch} of {log}, which has no leader")?,
@@ -162,28 +164,6 @@ async fn watch(arguments: &WatchArguments, client: &Client) -> Result<(), Failur
 fn bytes_of(hex: &str) -> Option<[u8; 16]> {
     let is_hex = hex.len() == 32 && hex.bytes().all(|digit| digit.is_ascii_hexdigit());
     is_hex.then(|| u128::from_str_radix(hex, 16).ok()).flatten().map(u128::to_be_bytes)
-}
-
-#[derive(Serialize)]
-struct JsonAcquired {
-    epoch: u64,
-    end: u64,
-}
-
-#[derive(Serialize)]
-struct JsonWriter<'a> {
-    epoch: u64,
-    holder: &'a str,
-    acquired_at_ms: i64,
-    start: u64,
-    end: u64,
-}
-
-#[derive(Serialize)]
-struct JsonState<'a> {
-    epoch: u64,
-    holder: &'a str,
-    is_leader: bool,
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Description of a checkpoint.
 
-use crate::{CheckpointId, Digest, DigestError, Offset, Timestamp, stored, v1};
+use crate::{CheckpointId, Digest, DigestError, Offset, Timestamp, v1};
 
 /// A user's state as of an offset, kept beside its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,28 +17,22 @@ pub struct Checkpoint {
     pub created_at: Timestamp,
 }
 
-macro_rules! conversions {
-    ($($package:ident),*) => {$(
-        impl From<Checkpoint> for $package::Checkpoint {
-            fn from(Checkpoint { id, offset, bytes, root, created_at }: Checkpoint) -> Self {
-                Self { id: id.get(), offset: offset.get(), bytes, root: root.to_bytes(), created_at: created_at.get() }
-            }
-        }
-
-        impl TryFrom<$package::Checkpoint> for Checkpoint {
-            type Error = DigestError;
-
-            fn try_from(message: $package::Checkpoint) -> Result<Self, DigestError> {
-                Ok(Self {
-                    id: CheckpointId::new(message.id),
-                    offset: Offset::new(message.offset),
-                    bytes: message.bytes,
-                    root: message.root[..].try_into()?,
-                    created_at: Timestamp::new(message.created_at),
-                })
-            }
-        }
-    )*};
+impl From<Checkpoint> for v1::Checkpoint {
+    fn from(Checkpoint { id, offset, bytes, root, created_at }: Checkpoint) -> Self {
+        Self { id: id.get(), offset: offset.get(), bytes, root: root.to_bytes(), created_at: created_at.get() }
+    }
 }
 
-conversions!(v1, stored);
+impl TryFrom<v1::Checkpoint> for Checkpoint {
+    type Error = DigestError;
+
+    fn try_from(message: v1::Checkpoint) -> Result<Self, DigestError> {
+        Ok(Self {
+            id: CheckpointId::new(message.id),
+            offset: Offset::new(message.offset),
+            bytes: message.bytes,
+            root: message.root[..].try_into()?,
+            created_at: Timestamp::new(message.created_at),
+        })
+    }
+}

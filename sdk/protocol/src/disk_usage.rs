@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::{Timestamp, peer, v1};
+use crate::{Timestamp, v1};
 
 /// Disk space of a log on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,14 +82,6 @@ impl From<DiskUsage> for v1::DiskUsage {
     }
 }
 
-impl From<DiskUsage> for peer::DiskUsage {
-    fn from(usage: DiskUsage) -> Self {
-        let v1::DiskUsage { log, bytes, checkpoint_bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at } =
-            usage.into();
-        Self { log, bytes, checkpoint_bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at }
-    }
-}
-
 impl fmt::Display for DiskUsage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { log, bytes, checkpoint_bytes, hold, .. } = self;
@@ -124,22 +116,6 @@ impl fmt::Display for v1::DiskAccount {
             Some(free) => write!(f, "{} free", ByteCount(free)),
             None => write!(f, "on a file system that reports no size"),
         }
-    }
-}
-
-impl From<peer::DiskAccount> for v1::DiskAccount {
-    fn from(account: peer::DiskAccount) -> Self {
-        let peer::DiskAccount {
-            records,
-            checkpoints,
-            reclaimable,
-            reserved,
-            metadata,
-            other_files,
-            free,
-            needed_for_uploads,
-        } = account;
-        Self { records, checkpoints, reclaimable, reserved, metadata, other_files, free, needed_for_uploads }
     }
 }
 

@@ -40,36 +40,13 @@ impl From<v1::Error> for Status {
     }
 }
 
-impl BatchError {
-    /// Reason on the wire. `None` for [`BatchError::TooLarge`], which is another kind of error
-    /// there.
-    pub const fn reason(&self) -> Option<v1::bad_batch::Reason> {
-        use v1::bad_batch::Reason;
-        Some(match self {
-            Self::Empty => Reason::Empty,
-            Self::Truncated { .. } => Reason::Truncated,
-            Self::Length { .. } => Reason::Length,
-            Self::Magic { .. } => Reason::Magic,
-            Self::BaseOffset { .. } => Reason::BaseOffset,
-            Self::Crc { .. } => Reason::Crc,
-            Self::Count { .. } | Self::MissingRecords { .. } | Self::TrailingBytes { .. } => Reason::Count,
-            Self::Codec { .. } => Reason::Codec,
-            Self::Compression { .. } | Self::Record { .. } | Self::MaxTimestamp { .. } => Reason::Records,
-            Self::Control => Reason::Control,
-            Self::Attributes { .. } => Reason::Attributes,
-            Self::Sequence { .. } => Reason::Sequence,
-            Self::TooLarge { .. } => return None,
-        })
-    }
-}
-
 impl From<BatchError> for v1::Error {
     fn from(error: BatchError) -> Self {
         match error {
             BatchError::TooLarge { bound, limit, actual } => {
                 Self { message: error.to_string(), ..Self::too_large(bound, limit, actual) }
             }
-            malformed => Self::bad_batch(malformed.reason().unwrap_or_default(), malformed),
+            malformed => Self::bad_batch(batch_reason(&malformed).unwrap_or_default(), malformed),
         }
     }
 }
@@ -87,6 +64,29 @@ impl v1::Error {
         let detail = status.details.into_iter().find(|detail| detail.type_url == TYPE_URL)?;
         Self::decode(detail.value.as_slice()).ok()
     }
+}
+
+/// Returns the reason on the wire. `None` for [`BatchError::TooLarge`], which is another kind of error
+/// there.
+const fn batch_reason(error: &BatchError) -> Option<v1::bad_batch::Reason> {
+    use v1::bad_batch::Reason;
+    Some(match error {
+        BatchError::Empty => Reason::Empty,
+        BatchError::Truncated { .. } => Reason::Truncated,
+        BatchError::Length { .. } => Reason::Length,
+        BatchError::Magic { .. } => Reason::Magic,
+        BatchError::BaseOffset { .. } => Reason::BaseOffset,
+        BatchError::Crc { .. } => Reason::Crc,
+        BatchError::Count { .. } | BatchError::MissingRecords { .. } | BatchError::TrailingBytes { .. } => {
+            Reason::Count
+        }
+        BatchError::Codec { .. } => Reason::Codec,
+        BatchError::Compression { .. } | BatchError::Record { .. } | BatchError::MaxTimestamp { .. } => Reason::Records,
+        BatchError::Control => Reason::Control,
+        BatchError::Attributes { .. } => Reason::Attributes,
+        BatchError::Sequence { .. } => Reason::Sequence,
+        BatchError::TooLarge { .. } => return None,
+    })
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ mod log_pattern;
 mod names;
 mod node_address;
 mod offset;
+mod outcomes;
 mod read_response;
 pub mod refusals;
 mod sessions;
@@ -42,40 +43,22 @@ pub use log_pattern::LogPattern;
 pub use names::{CursorName, LogName, NameError, ReaderGroupName, SessionName, UserName};
 pub use node_address::NodeAddress;
 pub use offset::{Offset, OffsetRange, Position};
+pub use outcomes::{CursorRefusal, Resolution};
 pub use sessions::{MAX_SESSION_MS, MIN_SESSION_MS, REMEMBERED_ACQUISITIONS, WriterSessionId};
 
-/// The code generated from `proto/quipu` by the crate quipu-codegen, in the order of its packages.
-mod generated {
+/// Messages and services of the public API: package `quipu.v1`. The crate quipu-codegen generates them
+/// from `proto/quipu`.
+pub mod v1 {
     #![allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all, clippy::pedantic)]
 
-    pub mod v1 {
-        include!("generated/quipu.v1.rs");
+    include!("generated/quipu.v1.rs");
 
-        pub use crate::log_config::{LogAlteration, LogConfig, Writers};
-        pub use crate::read_response::ReadResponse;
-    }
-    pub mod peer {
-        pub mod v1 {
-            include!("generated/quipu.peer.v1.rs");
-        }
-    }
-    pub mod stored {
-        pub mod v1 {
-            include!("generated/quipu.stored.v1.rs");
-        }
-    }
+    pub use crate::log_config::{LogAlteration, LogConfig, Writers};
+    pub use crate::read_response::ReadResponse;
 }
 
-/// Messages and services between nodes: package `quipu.peer.v1`.
-pub use generated::peer::v1 as peer;
-/// Encoding of entries and metadata on disk: package `quipu.stored.v1`.
-pub use generated::stored::v1 as stored;
-/// Messages and services of the public API: package `quipu.v1`.
-pub use generated::v1;
 /// An error that clients can act upon. See [`refusals`].
-pub use generated::v1::Error as ApiError;
+pub use v1::Error as ApiError;
 
 /// The public API's description, an encoded `google.protobuf.FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/quipu.v1.descriptors");
-/// The same for the protocol between nodes. It imports files of [`DESCRIPTORS`].
-pub const PEER_DESCRIPTORS: &[u8] = include_bytes!("generated/quipu.peer.v1.descriptors");

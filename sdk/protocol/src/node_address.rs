@@ -1,6 +1,6 @@
 //! The address of a node.
 
-use crate::{NodeId, peer, v1};
+use crate::{NodeId, v1};
 
 /// A node, and its address for clients and other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,12 +12,6 @@ pub struct NodeAddress {
 }
 
 impl From<NodeAddress> for v1::Peer {
-    fn from(NodeAddress { node, address }: NodeAddress) -> Self {
-        Self { node: node.get(), address }
-    }
-}
-
-impl From<NodeAddress> for peer::NodeAddress {
     fn from(NodeAddress { node, address }: NodeAddress) -> Self {
         Self { node: node.get(), address }
     }

@@ -6,8 +6,9 @@
 
 use prost::DecodeError;
 use prost::bytes::{Buf, BufMut, Bytes};
-use prost::encoding::{DecodeContext, WireType, bytes, encode_key, encode_varint, encoded_len_varint, key_len};
-use prost::encoding::{message, skip_field, uint64};
+use prost::encoding::{
+    DecodeContext, WireType, bytes, encode_key, encode_varint, encoded_len_varint, key_len, message, skip_field, uint64,
+};
 
 use crate::batch::PlacedBatch;
 use crate::v1::Staleness;

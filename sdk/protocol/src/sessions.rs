@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::{stored, v1};
+use crate::v1;
 
 /// Shortest session timeout in ms, of a writer or of a member of a reader group.
 pub const MIN_SESSION_MS: u64 = 200;
@@ -31,20 +31,14 @@ impl fmt::Display for WriterSessionId {
     }
 }
 
-macro_rules! conversions {
-    ($($package:ident),*) => {$(
-        impl From<WriterSessionId> for $package::WriterSessionId {
-            fn from(WriterSessionId { shard, number, fence_key }: WriterSessionId) -> Self {
-                Self { shard, number, fence_key }
-            }
-        }
-
-        impl From<$package::WriterSessionId> for WriterSessionId {
-            fn from($package::WriterSessionId { shard, number, fence_key }: $package::WriterSessionId) -> Self {
-                Self { shard, number, fence_key }
-            }
-        }
-    )*};
+impl From<WriterSessionId> for v1::WriterSessionId {
+    fn from(WriterSessionId { shard, number, fence_key }: WriterSessionId) -> Self {
+        Self { shard, number, fence_key }
+    }
 }
 
-conversions!(v1, stored);
+impl From<v1::WriterSessionId> for WriterSessionId {
+    fn from(v1::WriterSessionId { shard, number, fence_key }: v1::WriterSessionId) -> Self {
+        Self { shard, number, fence_key }
+    }
+}

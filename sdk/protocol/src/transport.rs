@@ -269,7 +269,8 @@ impl AsyncWrite for Incoming {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use parking_lot::Mutex;
+    use std::sync::Arc;
 
     use futures_util::FutureExt;
     use tokio::io::{AsyncReadExt, DuplexStream};
@@ -310,7 +311,7 @@ mod tests {
         }
 
         fn listen<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-            let listener = self.listener.lock().expect("not poisoned").take().expect("listened to once");
+            let listener = self.listener.lock().take().expect("listened to once");
             Box::pin(async move { Ok(Box::new(Arrivals(listener)) as Box<dyn Listener>) })
         }
     }

@@ -3,8 +3,9 @@
 //! that is not polled does not block the others.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quipu_protocol::environment::Environment;
 use quipu_protocol::transport::{AddressError, ChannelOptions, MAX_WINDOW_BYTES, channel};
 
@@ -67,7 +68,7 @@ impl Channels {
 
     /// Returns the shared connection to `address`.
     pub(super) fn shared(&self, address: &str) -> Result<Channel, AddressError> {
-        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.shared.lock();
         if let Some(channel) = shared.get(address) {
             return Ok(channel.clone());
         }
@@ -81,7 +82,7 @@ impl Channels {
 
     /// Returns a place for another reader of `address`.
     pub(super) fn reading(&self, address: &str) -> Result<ReadingChannel, AddressError> {
-        let mut reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reading = self.reading.lock();
         reading.retain(|_, connections| {
             connections.retain(|connection| connection.readers() > 0);
             !connections.is_empty()
@@ -99,7 +100,7 @@ impl Channels {
 
     /// Assigns no further readers to this connection.
     pub(super) fn discard_reading(&self, address: &str, discarded: &ReadingChannel) {
-        let mut reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reading = self.reading.lock();
         if let Some(connections) = reading.get_mut(address) {
             connections.retain(|connection| !Arc::ptr_eq(&connection.places, &discarded.places));
         }
@@ -108,11 +109,11 @@ impl Channels {
     /// Assigns no further calls and readers to any connection to `address`.
     pub(super) fn discard_all(&self, address: &str) {
         self.discard(address);
-        self.reading.lock().unwrap_or_else(PoisonError::into_inner).remove(address);
+        self.reading.lock().remove(address);
     }
 
     /// Removes the shared connection to `address` from the cache. Its present users keep it.
     pub(super) fn discard(&self, address: &str) {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner).remove(address);
+        self.shared.lock().remove(address);
     }
 }

@@ -14,6 +14,9 @@
 //! Retries go in rounds. Within a round, each node is tried at most once and without a wait, the
 //! known leader first. The waits between rounds grow. [`error_class`] decides what an error means
 //! for the next step. Before its first request, a client makes [`contact`] with its cluster.
+//!
+//! Invariant: A client belongs to the cluster of its first contact. Every call names it, and nodes of other clusters
+//! reject the call. A saved position names its cluster too, and is checked before anything is read at it.
 
 mod backoff;
 mod binding;
@@ -27,16 +30,24 @@ mod round;
 mod silence;
 mod writer_session;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_protocol::access::KeyId;
 use quipu_protocol::environment::{Environment, Task};
-use quipu_protocol::v1;
 use quipu_protocol::v1::cluster_client::ClusterClient;
-use quipu_protocol::{ClusterId, NodeId};
+use quipu_protocol::{ClusterId, NodeId, v1};
 use tokio::sync::{Semaphore, watch};
 use tonic::{Response, Status};
+
+use crate::{ClientConfig, ClusterMismatch, ConfigError};
+use binding::Binding;
+use channels::Channels;
+use contact::Contact;
+use directory::Directory;
+use error_class::Failure;
+use silence::Unanswered;
 
 pub(crate) use binding::Channel;
 pub(crate) use channels::{MAX_MESSAGE_BYTES, ReadingChannel};
@@ -47,13 +58,6 @@ pub(crate) use silence::SilenceTimer;
 pub(crate) use writer_session::{SessionState, WriterSession};
 
 pub(crate) use crate::errors::{CallError, Refusal};
-use crate::{ClientConfig, ClusterMismatch, ConfigError};
-use binding::Binding;
-use channels::Channels;
-use contact::Contact;
-use directory::Directory;
-use error_class::Failure;
-use silence::Unanswered;
 
 /// Connections to a cluster and its cached metadata, shared by all clones of a client.
 pub(crate) struct Cluster {
@@ -276,7 +280,7 @@ impl Cluster {
 
     /// Returns the address of `node`, if it is cached.
     pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
-        self.directory().address_of(node)
+        self.directory.lock().address_of(node)
     }
 
     /// Updates the cache from a status that the node at `address` has returned. The first node that
@@ -289,14 +293,14 @@ impl Cluster {
                 return Err(ClusterMismatch::Moved { address: address.to_owned(), expected, found });
             }
         }
-        self.directory().on_status(status);
+        self.directory.lock().on_status(status);
         Ok(())
     }
 
     /// Returns how long the cluster has not answered; `None` if no request is open.
     pub(crate) fn describe_silence(&self) -> Option<Silence> {
         let Unanswered { since, last } = self.silence.unanswered()?;
-        let addresses = self.directory().candidates(&Target::Any, 0);
+        let addresses = self.directory.lock().candidates(&Target::Any, 0);
         Some(Silence { waited: self.now().saturating_sub(since), addresses, last })
     }
 
@@ -332,7 +336,7 @@ impl Cluster {
 
     /// Updates the list of nodes in the background, unless that is under way.
     pub(crate) fn discover(self: &Arc<Self>) {
-        let mut discovering = self.discovering.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut discovering = self.discovering.lock();
         if self.discovery.borrow().is_under_way {
             return;
         }
@@ -347,7 +351,7 @@ impl Cluster {
                 end.contact = contact::make(&cluster).await;
                 return;
             }
-            let addresses = cluster.directory().candidates(&Target::Any, 0);
+            let addresses = cluster.directory.lock().candidates(&Target::Any, 0);
             drop(cluster);
             for address in addresses {
                 let Some(cluster) = weak.upgrade() else { return };
@@ -359,10 +363,6 @@ impl Cluster {
             }
         };
         *discovering = Some(self.environment.tasks.spawn("sdk-discovery", Box::pin(discover)));
-    }
-
-    fn directory(&self) -> std::sync::MutexGuard<'_, Directory> {
-        self.directory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -53,7 +53,7 @@ impl Cluster {
     }
 
     async fn successor(&self, target: &Target, address: &str) -> ErrorClass {
-        let mut others = self.directory().candidates(&Target::Any, 0);
+        let mut others = self.directory.lock().candidates(&Target::Any, 0);
         others.retain(|other| other != address);
         if target.is_chosen() || others.is_empty() || !self.is_silent(address).await {
             return pending().await;
@@ -95,14 +95,14 @@ impl Cluster {
     /// Completes with the address of a node other than `silent`, once a majority confirms that it
     /// leads `log`. Never completes if there is none.
     pub(crate) async fn find_new_leader(&self, log: &LogName, silent: &str) -> String {
-        let others = self.directory().other_nodes(silent);
+        let others = self.directory.lock().other_nodes(silent);
         self.find_leader_among(log, others).await
     }
 
     /// Same as [`find_new_leader`](Self::find_new_leader), but the result may be another address of the
     /// same node.
     pub(crate) async fn find_leader_elsewhere(&self, log: &LogName, silent: &str) -> String {
-        let mut others = self.directory().candidates(&Target::Any, 0);
+        let mut others = self.directory.lock().candidates(&Target::Any, 0);
         others.retain(|other| other != silent);
         self.find_leader_among(log, others).await
     }

@@ -77,11 +77,11 @@ impl RetryLoop {
         loop {
             self.wait_until_resumed().await;
             if self.make_contact().await? {
-                if self.cluster.is_bound() && !self.cluster.directory().has_nodes() {
+                if self.cluster.is_bound() && !self.cluster.directory.lock().has_nodes() {
                     self.cluster.discover();
                 }
                 let turn = self.cluster.environment.random.next();
-                let candidates = self.cluster.directory().candidates(&self.target, turn);
+                let candidates = self.cluster.directory.lock().candidates(&self.target, turn);
                 if let Some(address) = self.round.next(candidates) {
                     self.attempts += 1;
                     return Ok(address);
@@ -146,7 +146,7 @@ impl RetryLoop {
     /// Records that `address` has answered. The next failure starts a new round and a new time
     /// limit.
     pub(crate) fn succeeded(&mut self, address: &str) {
-        self.cluster.directory().set_leader(&self.target, address);
+        self.cluster.directory.lock().set_leader(&self.target, address);
         self.reset();
     }
 
@@ -161,7 +161,7 @@ impl RetryLoop {
             self.round.end();
             return Ok(());
         }
-        let mut directory = self.cluster.directory();
+        let mut directory = self.cluster.directory.lock();
         if !matches!(failure.class, ErrorClass::Later(_)) {
             directory.remove_leader(&self.target, address);
         }

@@ -8,8 +8,9 @@
 //! All requests of a client share one timer. It shows whether the cluster answers at all, not the
 //! state of a single request.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::FailedAttempt;
 
@@ -41,28 +42,24 @@ pub(super) struct Unanswered {
 impl SilenceTimer {
     /// Records a request. Starts the timer if it is the only open one.
     pub(crate) fn on_request(&self, now: Duration) {
-        self.lock().get_or_insert(Unanswered { since: now, last: None });
+        self.unanswered.lock().get_or_insert(Unanswered { since: now, last: None });
     }
 
     /// Records a failed attempt. Ignored if no request is open, for example if an idle stream
     /// breaks.
     pub(super) fn on_failure(&self, attempt: &FailedAttempt) {
-        if let Some(unanswered) = &mut *self.lock() {
+        if let Some(unanswered) = &mut *self.unanswered.lock() {
             unanswered.last = Some(attempt.clone());
         }
     }
 
     /// Records an answer. `next` is the time since which another one is awaited; `None` if none is.
     pub(crate) fn on_response(&self, next: Option<Duration>) {
-        *self.lock() = next.map(|since| Unanswered { since, last: None });
+        *self.unanswered.lock() = next.map(|since| Unanswered { since, last: None });
     }
 
     /// Returns the open requests; `None` if there are none.
     pub(super) fn unanswered(&self) -> Option<Unanswered> {
-        self.lock().clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Unanswered>> {
-        self.unanswered.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unanswered.lock().clone()
     }
 }

@@ -9,7 +9,7 @@
 //! node must not delay the search. They have connections of their own, since records could delay them too.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt as _, WeakShared};
@@ -62,7 +62,7 @@ impl Cluster {
     /// Returns the client's session. Opens one if it has none.
     pub(crate) async fn writer_session(self: &Arc<Self>) -> Opened {
         let opening = {
-            let mut shared = self.shared_session();
+            let mut shared = self.writer_session.lock();
             if let Some(session) = shared.open.upgrade().filter(|session| session.state.borrow().end.is_none()) {
                 return Ok(session);
             }
@@ -70,7 +70,7 @@ impl Cluster {
             let open = async move {
                 let opened = cluster.open_session().await;
                 let open = opened.as_ref().map(Arc::downgrade).unwrap_or_default();
-                *cluster.shared_session() = SharedSession { open, opening: None };
+                *cluster.writer_session.lock() = SharedSession { open, opening: None };
                 opened
             };
             let opening =
@@ -79,10 +79,6 @@ impl Cluster {
             opening
         };
         opening.await
-    }
-
-    fn shared_session(&self) -> MutexGuard<'_, SharedSession> {
-        self.writer_session.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn open_session(self: &Arc<Self>) -> Opened {
@@ -163,7 +159,7 @@ impl Heartbeats {
             let is_search = failed_rounds > 0;
             let (nodes, pause) =
                 if is_search { (MAX_NODES, MAX_SEARCH_PAUSE.min(self.timeout / 8)) } else { (1, self.timeout / 4) };
-            let candidates = cluster.directory().candidates(&target, cluster.environment.random.next());
+            let candidates = cluster.directory.lock().candidates(&target, cluster.environment.random.next());
             for address in named.iter().cloned().chain(candidates).take(nodes) {
                 attempts.extend(
                     self.next_channel(&mut connections, &address).map(|channel| self.attempt(address, channel)),
@@ -187,7 +183,7 @@ impl Heartbeats {
                     Ok(answer) => {
                         self.on_acknowledged(sent_at, answer.fences);
                         (acknowledged_at, failed_rounds, named) = (cluster.now(), 0, Vec::new());
-                        cluster.directory().set_leader(&target, &address);
+                        cluster.directory.lock().set_leader(&target, &address);
                         connections.retain(|other, _| *other == address);
                     }
                     Err(_) if failed_rounds == 0 => {}

@@ -3,10 +3,11 @@
 //! A task acquires, holds and releases it. The task outlives a campaign that is dropped: the log may
 //! have granted the lease already, and other leaderships may keep its session alive for ever.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_protocol::v1::records_client::RecordsClient;
 use quipu_protocol::{LogId, LogName, WriterEpoch, point, v1};
 use tokio::sync::{SetOnce, oneshot, watch};
@@ -132,7 +133,7 @@ impl LeaseState {
     /// Stops answering, and lets the task release the lease. The first reason stays.
     pub(crate) fn end(&self, reason: Lost) {
         let _ = self.lost.set(reason);
-        self.session.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.session.lock().take();
     }
 
     pub(crate) async fn lost(&self) -> Lost {

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use quipu_protocol::batch::BatchError;
-use quipu_protocol::{LogName, Offset, WriterEpoch};
+use quipu_protocol::{CursorRefusal, LogName, Offset, WriterEpoch};
 
-use super::{ClusterMismatch, CursorRefusal, Denial, FailedAttempt, Refusal};
+use super::{ClusterMismatch, Denial, FailedAttempt, Refusal};
 use crate::AppendId;
 
 /// Error of a producer that did not accept records. Nothing was sent.

@@ -1,7 +1,7 @@
 //! Errors of cursors.
 
 use quipu_protocol::v1::error::Kind;
-use quipu_protocol::{CursorName, LogId, LogName, Offset, v1};
+use quipu_protocol::{CursorName, CursorRefusal, LogName};
 
 use super::operation::operation_error;
 
@@ -24,77 +24,4 @@ impl CursorError {
         let Kind::CursorRefused(refused) = kind else { return None };
         Some(Self::Refused { cursor: refused.cursor.parse().ok()?, refusal: CursorRefusal::of(refused)? })
     }
-}
-
-/// Reason why a cursor rejected a change. Nothing was changed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CursorRefusal {
-    /// The cursor was claimed under a higher generation, so that it belongs to another client.
-    #[error("it was claimed under generation {generation}, which is higher")]
-    Fenced {
-        /// The cursor's generation.
-        generation: u64,
-    },
-    /// The cursor is not at the expected position: another client has moved it.
-    #[error("it is at {}, and not where it was expected to be", or_nowhere(*.position))]
-    Mismatch {
-        /// Its position; `None` if it has none or does not exist.
-        position: Option<Offset>,
-        /// The log that the position belongs to, if it is not the cursor's own.
-        of: Option<LogId>,
-    },
-    /// The position lies beyond the log's end.
-    #[error("the position lies beyond the log's end, which is {end}")]
-    BeyondEnd {
-        /// The end.
-        end: Offset,
-    },
-    /// The log has as many cursors as it may have. Delete some, or wait until some expire.
-    #[error("the log cannot have another one: max_cursors is {limit}")]
-    TooMany {
-        /// Maximum number of cursors.
-        limit: u64,
-    },
-    /// The cursor would hold records that are trimmed already.
-    #[error("it cannot hold trimmed records: the log starts at {start}")]
-    HoldBeforeStart {
-        /// The log's start.
-        start: Offset,
-    },
-    /// The cursor would hold a position in another log. Hold it with a cursor of that log.
-    #[error("it can hold only the log that stores it")]
-    HoldOfOtherLog,
-    /// The log has as many active holds as it may have.
-    #[error("the log cannot have another hold: max_holds is {limit}")]
-    TooManyHolds {
-        /// Maximum number of active holds.
-        limit: u64,
-    },
-    /// A cursor with an active hold cannot be deleted.
-    #[error("it holds records: release its hold first")]
-    Holds,
-}
-
-impl CursorRefusal {
-    /// Converts a node's error. `None` if it has no reason that this client knows.
-    pub(crate) fn of(refused: &v1::CursorRefused) -> Option<Self> {
-        use v1::cursor_refused::Reason;
-        Some(match refused.reason? {
-            Reason::Fenced(v1::CursorFenced { generation }) => Self::Fenced { generation },
-            Reason::Mismatch(v1::CursorMismatch { position, of }) => Self::Mismatch {
-                position: position.map(Offset::new),
-                of: Some(of).filter(|of| *of != 0).map(LogId::new),
-            },
-            Reason::BeyondEnd(v1::CursorBeyondEnd { end }) => Self::BeyondEnd { end: Offset::new(end) },
-            Reason::TooMany(v1::TooManyCursors { limit }) => Self::TooMany { limit },
-            Reason::HoldBeforeStart(log) => Self::HoldBeforeStart { start: Offset::new(log.start) },
-            Reason::HoldOfOtherLog(_) => Self::HoldOfOtherLog,
-            Reason::TooManyHolds(v1::TooManyHolds { limit }) => Self::TooManyHolds { limit },
-            Reason::Holds(_) => Self::Holds,
-        })
-    }
-}
-
-fn or_nowhere(position: Option<Offset>) -> String {
-    position.map_or_else(|| "no position".to_owned(), |position| position.to_string())
 }

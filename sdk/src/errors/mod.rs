@@ -18,7 +18,7 @@ mod request;
 pub use access::AccessError;
 pub use append::{AppendError, SendError};
 pub use checkpoints::{CheckpointError, ResyncError};
-pub use cursors::{CursorError, CursorRefusal};
+pub use cursors::CursorError;
 pub use groups::{GroupError, PositionError};
 pub use logs::{AlterLogError, CreateLogError, DeleteLogError, LogError, TrimError, WriterError};
 pub use read::{Divergence, ReadError};

@@ -20,8 +20,8 @@ use quipu_protocol::{Generation, LogId, LogName, Offset, Position};
 
 use super::commits::{CommitTarget, Commits};
 use super::log_reader::{LogReader, RecordBatch};
+use super::membership::Assignment;
 use super::renewal::{Claim, Renewal};
-use super::session::Assignment;
 use super::{PositionError, Positions, RETRY_AFTER_REFUSAL, retry_after};
 use crate::cluster::Cluster;
 use crate::{GroupError, OnTrimmed, ReadError, ReadFrom, Reader, ReaderConfig};

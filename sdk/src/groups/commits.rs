@@ -149,8 +149,8 @@ async fn run(
 
 #[cfg(test)]
 mod tests {
+    use parking_lot::Mutex;
     use std::future::poll_fn;
-    use std::sync::Mutex;
 
     use quipu_protocol::environment::BoxFuture;
     use tokio::sync::Semaphore;
@@ -183,7 +183,7 @@ mod tests {
             let (permits, commits, fenced) = (Arc::clone(&self.permits), Arc::clone(&self.commits), self.fenced);
             Box::pin(async move {
                 permits.acquire().await.expect("the semaphore stays open").forget();
-                commits.lock().expect("nobody panicked").push(position.next.get());
+                commits.lock().push(position.next.get());
                 if fenced { Err(PositionError::Fenced) } else { Ok(()) }
             })
         }
@@ -223,7 +223,7 @@ mod tests {
         permits.add_permits(1);
         settle(&mut commits).await;
         assert_eq!(commits.committed(), Some(Offset::new(9)));
-        assert_eq!(*made.lock().expect("nobody panicked"), [1, 9], "no position moves back");
+        assert_eq!(*made.lock(), [1, 9], "no position moves back");
     }
 
     #[tokio::test]
@@ -235,6 +235,6 @@ mod tests {
         assert!(commits.is_fenced());
         commits.request(Offset::new(4));
         assert!(commits.is_settled(), "nothing more is requested");
-        assert_eq!((commits.committed(), made.lock().expect("nobody panicked").len()), (None, 1));
+        assert_eq!((commits.committed(), made.lock().len()), (None, 1));
     }
 }

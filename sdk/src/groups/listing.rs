@@ -6,6 +6,7 @@ use std::time::Duration;
 use quipu_protocol::v1::reader_groups_client::ReaderGroupsClient;
 use quipu_protocol::{Generation, LogId, LogName, MemberId, ReaderGroupName, v1};
 
+use super::failure::group_error_of;
 use crate::cluster::{Cluster, MAX_MESSAGE_BYTES, Target};
 use crate::{GroupError, RequestError};
 
@@ -81,7 +82,7 @@ pub(crate) async fn delete(cluster: &Arc<Cluster>, group: &ReaderGroupName) -> R
     let request = || v1::DeleteReaderGroupRequest { group: group.to_string() };
     let call = |channel| async { ReaderGroupsClient::new(channel).delete(request()).await };
     let answer = cluster.call(Target::Coordinator(group.clone()), call).await;
-    Ok(answer.map_err(|error| GroupError::of(group, error))?.value.deleted)
+    Ok(answer.map_err(|error| group_error_of(group, error))?.value.deleted)
 }
 
 /// Describes one group.
@@ -91,7 +92,7 @@ pub(crate) async fn describe(cluster: &Arc<Cluster>, group: &ReaderGroupName) ->
         ReaderGroupsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES).describe(request()).await
     };
     let answer = cluster.call(Target::Coordinator(group.clone()), call).await;
-    let answer = answer.map_err(|error| GroupError::of(group, error))?;
+    let answer = answer.map_err(|error| group_error_of(group, error))?;
     let (address, found) = (answer.address, answer.value);
     let members: Result<Vec<GroupMember>, RequestError> =
         found.members.into_iter().map(|it| member(it).map_err(|why| malformed(&address, why))).collect();

@@ -1,7 +1,7 @@
 //! Reader groups: members that share the logs of a pattern.
 //!
 //! ```text
-//!   GroupReader ── Session   a task: joins, sends heartbeats, joins again
+//!   GroupReader ── MembershipTask   a task: joins, sends heartbeats, joins again
 //!        │            │
 //!        │            └─▶ the assigned logs, and their generations
 //!        ├─ AssignedLog   one log: claimed, read, committed, released
@@ -20,11 +20,11 @@ mod commits;
 mod failure;
 mod listing;
 mod log_reader;
+mod membership;
 mod pacing;
 mod positions;
 mod ready;
 mod renewal;
-mod session;
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -41,9 +41,9 @@ use crate::cluster::Cluster;
 use crate::{ConfigError, GroupError, OnTrimmed, PositionError, ReadRecord};
 use assigned_log::AssignedLog;
 use log_reader::RecordBatch;
+use membership::MembershipTask;
 use pacing::PacedPositions;
 use ready::ReadyLogs;
-use session::Session;
 
 pub use listing::{GroupDescription, GroupMember, GroupSummary, LogAssignment};
 pub(crate) use listing::{delete, describe, list};
@@ -134,7 +134,7 @@ impl ReaderGroup {
     pub async fn join(self) -> Result<GroupReader, GroupError> {
         self.config.validate()?;
         let Self { cluster, name, pattern, positions, config } = self;
-        let session = Session::join(Arc::clone(&cluster), name, pattern, &config).await?;
+        let session = MembershipTask::join(Arc::clone(&cluster), name, pattern, &config).await?;
         let positions = Arc::new(PacedPositions::new(positions, Arc::clone(&cluster.environment.clock)));
         let (assigned_logs, lost, ready) = (BTreeMap::new(), Vec::new(), ReadyLogs::default());
         Ok(GroupReader { cluster, session, positions, config, assigned_logs, lost, ready })
@@ -147,7 +147,7 @@ impl ReaderGroup {
 /// timeout.
 pub struct GroupReader {
     cluster: Arc<Cluster>,
-    session: Session,
+    session: MembershipTask,
     positions: Arc<dyn Positions>,
     config: GroupConfig,
     /// The logs that are assigned to it.

@@ -67,8 +67,8 @@ impl Positions for CursorPositions {
         };
         Box::pin(async move {
             let call = |channel| async { CursorsClient::new(channel).claim_cursor(request.clone()).await };
-            let claimed = cluster.call(Target::Leader(log), call).await.map_err(PositionError::of)?.value.cursor;
-            let cluster = cluster.bind().await.map_err(PositionError::of)?;
+            let claimed = cluster.call(Target::Leader(log), call).await.map_err(position_error_of)?.value.cursor;
+            let cluster = cluster.bind().await.map_err(position_error_of)?;
             let position = |next| Position { cluster, log: id, next: Offset::new(next) };
             Ok(claimed.and_then(|cursor| cursor.position).map(position))
         })
@@ -95,25 +95,27 @@ impl Positions for CursorPositions {
         };
         Box::pin(async move {
             let call = |channel| async { CursorsClient::new(channel).commit_cursor(request.clone()).await };
-            cluster.call(Target::Leader(log), call).await.map(drop).map_err(PositionError::of)
+            cluster.call(Target::Leader(log), call).await.map(drop).map_err(position_error_of)
         })
     }
 }
 
-impl PositionError {
-    /// Converts the error of a request to a log's cursor.
-    fn of(error: CallError) -> Self {
-        use v1::cursor_refused::Reason;
-        if let CallError::Refused { refusal: Refusal { error: refused, .. }, .. } = &error {
-            match &refused.kind {
-                Some(Kind::CursorRefused(v1::CursorRefused { reason: Some(Reason::Fenced(_)), .. })) => {
-                    return Self::Fenced;
-                }
-                Some(Kind::UnknownLog(_)) => return Self::LogDeleted,
-                _ => {}
+/// Converts the error of a request to a log's cursor.
+fn position_error_of(error: CallError) -> PositionError {
+    use v1::cursor_refused::Reason;
+    if let CallError::Refused { refusal: Refusal { error: refused, .. }, .. } = &error {
+        match &refused.kind {
+            Some(Kind::CursorRefused(v1::CursorRefused { reason: Some(Reason::Fenced(_)), .. })) => {
+                return PositionError::Fenced;
             }
+            Some(Kind::UnknownLog(_)) => return PositionError::LogDeleted,
+            _ => {}
         }
-        let error: RequestError = error.into_request_error();
-        if error.is_retryable() { Self::Unavailable(Arc::new(error)) } else { Self::Failed(Arc::new(error)) }
+    }
+    let error: RequestError = error.into_request_error();
+    if error.is_retryable() {
+        PositionError::Unavailable(Arc::new(error))
+    } else {
+        PositionError::Failed(Arc::new(error))
     }
 }

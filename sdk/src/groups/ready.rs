@@ -1,9 +1,10 @@
 //! The logs of a member that have something to do, so that a poll does not visit the others.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Wake, Waker};
 
+use parking_lot::Mutex;
 use quipu_protocol::LogId;
 
 /// Logs that have to be polled, in the order in which they became ready. Clones are the same queue.
@@ -38,7 +39,7 @@ impl ReadyLogs {
 
     /// Adds `log` unless it is ready already, and wakes the registered task.
     pub(super) fn push(&self, log: LogId) {
-        let mut queue = self.lock();
+        let mut queue = self.0.lock();
         if queue.members.insert(log) {
             queue.order.push_back(log);
         }
@@ -49,21 +50,16 @@ impl ReadyLogs {
 
     /// Makes the next [`push`](Self::push) wake `task`. Returns the number of logs that are ready now.
     pub(super) fn register(&self, task: &Waker) -> usize {
-        let mut queue = self.lock();
+        let mut queue = self.0.lock();
         queue.task = Some(task.clone());
         queue.order.len()
     }
 
     pub(super) fn pop(&self) -> Option<LogId> {
-        let mut queue = self.lock();
+        let mut queue = self.0.lock();
         let log = queue.order.pop_front()?;
         queue.members.remove(&log);
         Some(log)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        // No change under the lock can panic.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -12,13 +12,15 @@ mod driver;
 mod open_batch;
 mod request_stream;
 mod send_queue;
+pub(crate) mod settling;
 mod shared;
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_protocol::batch::{BatchBuilder, Record};
 use quipu_protocol::{LogName, Offset, OffsetRange, v1};
 use tokio::sync::oneshot;
@@ -229,14 +231,14 @@ impl Producer {
     }
 
     fn encode(&self, records: &[Record]) -> Result<Bytes, SendError> {
-        let spare = self.handle.encoder.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let spare = self.handle.encoder.lock().take();
         let mut encoder = spare.unwrap_or_else(|| BatchBuilder::new(self.handle.config.compression));
         let batch = records
             .iter()
             .try_for_each(|record| encoder.push(record))
             .and_then(|()| encoder.finish(None))
             .map_err(|reason| SendError::Unencodable { reason })?;
-        *self.handle.encoder.lock().unwrap_or_else(PoisonError::into_inner) = Some(encoder);
+        *self.handle.encoder.lock() = Some(encoder);
         Ok(batch)
     }
 }

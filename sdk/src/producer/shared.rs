@@ -9,10 +9,10 @@
 //! One lock protects it, and is held only for single decisions. Tasks are woken after the lock is
 //! released.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use super::send_queue::{Next, SendQueue};
@@ -50,7 +50,7 @@ impl Shared {
 
     /// Changes the queue, then wakes the tasks that the change concerns.
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut SendQueue) -> T) -> T {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let result = change(&mut state.queue);
         self.release(state);
         result
@@ -58,7 +58,7 @@ impl Shared {
 
     /// Same as [`change`](Self::change), unless the producer is closed.
     pub(super) fn push<T>(&self, push: impl FnOnce(&mut SendQueue) -> Result<T, SendError>) -> Result<T, SendError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let result = state.closed.clone().map_or_else(|| push(&mut state.queue), Err);
         self.release(state);
         result
@@ -66,7 +66,7 @@ impl Shared {
 
     /// Closes the producer: it accepts no more records. The first reason stays.
     pub(super) fn close(&self, reason: SendError) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.closed.get_or_insert(reason);
         // Callers that wait for buffer space get the error.
         self.buffer.close();
@@ -77,7 +77,7 @@ impl Shared {
 
     /// Returns the reason why no more records are accepted.
     pub(super) fn closed(&self) -> SendError {
-        self.lock().closed.clone().unwrap_or(SendError::Closed)
+        self.state.lock().closed.clone().unwrap_or(SendError::Closed)
     }
 
     /// Completes when there are batches, or the producer is closed and all are settled.
@@ -86,7 +86,7 @@ impl Shared {
     }
 
     fn poll_work(&self, context: &Context<'_>) -> Poll<Work> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if !state.queue.is_empty() {
             return Poll::Ready(Work::Waiting);
         }
@@ -99,13 +99,13 @@ impl Shared {
 
     /// True if the producer is closed, and all batches are settled.
     pub(super) fn is_over(&self) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         state.closed.is_some() && state.queue.is_empty()
     }
 
     /// Begins a stream. Earlier ones end.
     pub(super) fn begin_stream(&self, now: Duration) -> u64 {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.stream += 1;
         state.queue.stream_begins(now);
         state.stream_waker = None;
@@ -114,7 +114,7 @@ impl Shared {
 
     /// Ends the present stream, and decides on its unanswered batches.
     pub(super) fn end_stream(&self, now: Duration) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.stream += 1;
         state.queue.stream_ended(now);
         self.release(state);
@@ -123,7 +123,7 @@ impl Shared {
     /// Returns the next step for `stream`; `None` if the stream ends. Unless it is a request, the
     /// task of `context` is woken when that may change.
     pub(super) fn next(&self, stream: u64, context: &Context<'_>, now: Duration) -> Option<Next> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.stream != stream || (state.closed.is_some() && state.queue.is_empty()) {
             return None;
         }
@@ -149,9 +149,5 @@ impl Shared {
             self.buffer.add_permits(freed);
         }
         stream.into_iter().chain(driver).for_each(Waker::wake);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, SharedState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -27,7 +27,7 @@ use futures_util::Stream;
 use futures_util::future::{Either, select};
 use quipu_protocol::batch::{Header, PlacedBatch, Record};
 use quipu_protocol::environment::BoxFuture;
-use quipu_protocol::{LogId, LogName, Offset, Position, Timestamp, v1};
+use quipu_protocol::{Digest, LogId, LogName, Offset, Position, Timestamp, v1};
 
 use crate::cluster::Cluster;
 use crate::cluster::error_class::{self, Failure};
@@ -394,5 +394,14 @@ impl ReadRecord {
     fn new(offset: Offset, record: Record) -> Self {
         let Record { timestamp, key, value, headers } = record;
         Self { offset, timestamp, key, value, headers }
+    }
+
+    /// The [hash of these fields](Digest::of_fields): offset and timestamp as 8 bytes each,
+    /// little-endian, key, value, and the key and value of each header.
+    pub fn digest(&self) -> Digest {
+        let (offset, timestamp) = (self.offset.get().to_le_bytes(), self.timestamp.get().to_le_bytes());
+        let headers = self.headers.iter().flat_map(|header| [Some(header.key.as_bytes()), header.value.as_deref()]);
+        let fields = [Some(&offset[..]), Some(&timestamp[..]), self.key.as_deref(), self.value.as_deref()];
+        Digest::of_fields(fields.into_iter().chain(headers))
     }
 }

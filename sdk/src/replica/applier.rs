@@ -96,7 +96,7 @@ impl<M: StateMachine> Applier<M> {
             self.since_checkpoint.0 += series.outputs.len() as u64;
             self.since_checkpoint.1 += series.bytes;
             self.shared.on_applied(self.next());
-            self.shared.waiters().on_applied(series.outputs);
+            self.shared.waiters.lock().on_applied(series.outputs);
             series.undecodable.map_or(Ok(()), Err)?;
         }
         Ok(())
@@ -138,7 +138,7 @@ impl<M: StateMachine> Applier<M> {
         point!("replica-restored");
         (self.position, self.since_checkpoint) = (Some(position), (0, 0));
         self.shared.on_checkpoint_at(position.next);
-        self.shared.waiters().skip_to(position.next);
+        self.shared.waiters.lock().skip_to(position.next);
         self.shared.on_applied(position.next);
         Ok(())
     }

@@ -1,8 +1,9 @@
 //! Configures and starts a replica.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use quipu_protocol::{LogConfig, LogId, LogName, Offset};
 use tokio::sync::{Notify, Semaphore, SetOnce, mpsc, watch};
 

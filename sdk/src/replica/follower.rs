@@ -131,7 +131,7 @@ impl<M: StateMachine> Follower<M> {
         loop {
             self.request_checkpoint();
             let (own, is_sole_writer) = {
-                let waiters = self.shared.waiters();
+                let waiters = self.shared.waiters.lock();
                 (waiters.own_records(), waiters.is_sole_writer())
             };
             if own.is_empty() {
@@ -153,9 +153,9 @@ impl<M: StateMachine> Follower<M> {
     async fn receive(&mut self, source: &mut Source) -> Result<(), ReplicaError> {
         let next = self.applier.next();
         let is_behind = self.shared.known_end() > next;
-        if source.reader.is_none() && is_behind && !self.shared.waiters().may_own_next() {
+        if source.reader.is_none() && is_behind && !self.shared.waiters.lock().may_own_next() {
             // An acknowledgement may have arrived just now.
-            if !self.shared.waiters().own_records().is_empty() {
+            if !self.shared.waiters.lock().own_records().is_empty() {
                 return Ok(());
             }
             self.open(source)?;
@@ -192,7 +192,7 @@ impl<M: StateMachine> Follower<M> {
     }
 
     fn open(&self, source: &mut Source) -> Result<(), ReplicaError> {
-        self.shared.waiters().expect_other_writers();
+        self.shared.waiters.lock().expect_other_writers();
         (source.reader, source.check) = (Some(self.reader()?), None);
         Ok(())
     }

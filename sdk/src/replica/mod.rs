@@ -7,6 +7,9 @@
 //! ```
 //!
 //! Every replica is a client of the log, and knows no other replica. Any number of them may propose.
+//!
+//! Invariant: `apply`, `restore`, `commit` and images of a user's state machine never block the async runtime. Reads
+//! and outputs see a state only after its `commit`.
 
 mod applier;
 mod barriers;
@@ -23,21 +26,15 @@ mod state_lock;
 mod waiters;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::{Checkpoint, ClusterId, LogId, LogName, Offset};
 use tokio::sync::{Notify, Semaphore, SetOnce, watch};
-
-pub use builder::ReplicaBuilder;
-pub use checkpointing::CheckpointPolicy;
-pub use comparison::StateDivergence;
-pub use leadership::Leadership;
-pub use machine::{BoxError, Image, StateMachine, View};
-pub use progress::Progress;
 
 use crate::election::LeaseState;
 use crate::{Client, LogError, LogRef, Lost, ProducerConfig, ProposeError, ReplicaError, ResyncConfig};
@@ -45,6 +42,13 @@ use barriers::SharedCalls;
 use proposer::Proposer;
 use state_lock::{Locked, StateLock};
 use waiters::Waiters;
+
+pub use builder::ReplicaBuilder;
+pub use checkpointing::CheckpointPolicy;
+pub use comparison::StateDivergence;
+pub use leadership::Leadership;
+pub use machine::{BoxError, Image, StateMachine, View};
+pub use progress::Progress;
 
 /// Largest number of a replica's batches that are sent and not applied yet.
 const MAX_BATCHES: u8 = 64;
@@ -198,12 +202,12 @@ impl<M: StateMachine> Replica<M> {
         let shared = &self.inner.shared;
         let (clock, limit) = (&shared.environment().clock, shared.client.cluster().config.request_timeout);
         shared.is_closing.store(true, Ordering::SeqCst);
-        let leases: Vec<_> = lock(&shared.leases).iter().filter_map(Weak::upgrade).collect();
+        let leases: Vec<_> = shared.leases.lock().iter().filter_map(Weak::upgrade).collect();
         // A release that fails is retried in the background.
         let _ = clock.timeout(limit, join_all(leases.iter().map(|lease| lease.resign()))).await;
         let _idle = clock.timeout(limit, shared.batches.acquire_many(MAX_BATCHES.into())).await;
         shared.stop(ReplicaError::Closed);
-        let tasks = std::mem::take(&mut *lock(&self.inner.tasks));
+        let tasks = std::mem::take(&mut *self.inner.tasks.lock());
         join_all(tasks.into_iter().map(Task::abort)).await;
         drop(shared.view.read().await);
         let _ = clock.timeout(limit, shared.upload.acquire()).await;
@@ -238,10 +242,6 @@ impl<M: StateMachine> Shared<M> {
 
     fn now(&self) -> Duration {
         self.client.cluster().now()
-    }
-
-    fn waiters(&self) -> MutexGuard<'_, Waiters<M::Output>> {
-        lock(&self.waiters)
     }
 
     fn known_end(&self) -> Offset {
@@ -312,7 +312,7 @@ impl<M: StateMachine> Shared<M> {
 
     /// Makes `lease` end with this replica.
     fn add_lease(&self, lease: &Arc<LeaseState>) {
-        let mut leases = lock(&self.leases);
+        let mut leases = self.leases.lock();
         leases.retain(|lease| lease.strong_count() > 0);
         leases.push(Arc::downgrade(lease));
         self.stopped.get().inspect(|reason| lease.end(Lost::Stopped((*reason).clone())));
@@ -323,12 +323,8 @@ impl<M: StateMachine> Shared<M> {
         if self.stopped.set(reason.clone()).is_err() {
             return;
         }
-        lock(&self.leases).iter().filter_map(Weak::upgrade).for_each(|lease| lease.end(Lost::Stopped(reason.clone())));
+        self.leases.lock().iter().filter_map(Weak::upgrade).for_each(|lease| lease.end(Lost::Stopped(reason.clone())));
         self.progress.send_replace(Progress::Stopped(reason));
-        self.waiters().stop();
+        self.waiters.lock().stop();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

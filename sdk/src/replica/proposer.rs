@@ -113,7 +113,7 @@ impl<M: StateMachine> Appender<M> {
         let _ = cluster.environment.clock.timeout(cluster.config.request_timeout, settled).await;
         fail(self.waiting, &error);
         for batch in self.sent {
-            self.shared.waiters().on_settled(batch.timestamp);
+            self.shared.waiters.lock().on_settled(batch.timestamp);
             fail(batch.proposals, &ProposeError::OutcomeUnknown { append: None });
         }
     }
@@ -141,7 +141,7 @@ impl<M: StateMachine> Appender<M> {
         let timestamp = self.shared.environment().clock.wall();
         let records = proposals.iter().map(|proposal| Record::new(timestamp, proposal.command.clone())).collect();
         let expected_end = proposals[0].expected_end;
-        self.shared.waiters().on_sent(timestamp);
+        self.shared.waiters.lock().on_sent(timestamp);
         self.sent.push_back(Batch { timestamp, proposals, permit });
         let append = match expected_end {
             Some(expected) => self.producer.enqueue_at(expected, records).await,
@@ -162,12 +162,12 @@ impl<M: StateMachine> Appender<M> {
         let Some(batch) = self.sent.pop_front() else { unreachable!("every outcome has a batch") };
         let error = match outcome {
             Ok(range) => {
-                self.shared.waiters().on_appended(batch, range);
+                self.shared.waiters.lock().on_appended(batch, range);
                 return self.shared.on_end(range.end());
             }
             Err(error) => error,
         };
-        self.shared.waiters().on_settled(batch.timestamp);
+        self.shared.waiters.lock().on_settled(batch.timestamp);
         let is_too_large =
             matches!(error, AppendError::TooLarge { .. } | AppendError::NotSent(crate::SendError::TooLarge { .. }));
         if is_too_large && batch.proposals.len() > 1 {

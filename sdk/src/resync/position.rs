@@ -35,17 +35,6 @@ impl From<Position> for ResyncPosition {
     }
 }
 
-impl ReadRecord {
-    /// The [hash of these fields](Digest::of_fields): offset and timestamp as 8 bytes each,
-    /// little-endian, key, value, and the key and value of each header.
-    pub fn digest(&self) -> Digest {
-        let (offset, timestamp) = (self.offset.get().to_le_bytes(), self.timestamp.get().to_le_bytes());
-        let headers = self.headers.iter().flat_map(|header| [Some(header.key.as_bytes()), header.value.as_deref()]);
-        let fields = [Some(&offset[..]), Some(&timestamp[..]), self.key.as_deref(), self.value.as_deref()];
-        Digest::of_fields(fields.into_iter().chain(headers))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use quipu_protocol::Timestamp;

@@ -1,7 +1,6 @@
 //! The operating system's randomness.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use quipu_protocol::environment::Random;
 use rand::rngs::{StdRng, SysRng};
 use rand::{Rng, SeedableRng};
@@ -23,6 +22,6 @@ impl SystemRandom {
 
 impl Random for SystemRandom {
     fn next(&self) -> u64 {
-        self.generator.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
+        self.generator.lock().next_u64()
     }
 }

@@ -152,9 +152,6 @@ fn check(files: &[PathBuf]) -> Result<(), Failure> {
                 if let Err(error) = check_exposure(&draft) {
                     report(&format!("{}: {error}", file.display()));
                 }
-                for setting in draft.ignored_settings() {
-                    report(&format!("{}: {setting} is no longer a setting and is ignored", file.display()));
-                }
             }
             Err(error) => {
                 invalid += 1;
@@ -174,9 +171,6 @@ fn show(arguments: ShowArguments) -> Result<(), Failure> {
     draft.check().map_err(refused)?;
     for variable in draft.ignored_variables().iter().filter(|variable| !variable.is_of_kubernetes) {
         report(&variable.to_string());
-    }
-    for setting in draft.ignored_settings() {
-        report(&format!("{setting} is no longer a setting and is ignored"));
     }
     let entries = draft.entries();
     if arguments.json {

@@ -15,7 +15,6 @@ mod completions;
 mod config;
 mod core_dumps;
 mod demo;
-mod local_cluster;
 mod man;
 mod postgres;
 mod probe;
@@ -138,9 +137,7 @@ impl Arguments {
             on_files.iter().fold(certs, |certs, name| certs.mut_subcommand(name, hide))
         });
         let command = command.mut_subcommand("postgres", |postgres| postgres.mut_subcommand("init", hide));
-        command.mut_subcommand("bench", |bench| {
-            ["disk", "failover", "takeover", "tls"].iter().fold(bench, |bench, name| bench.mut_subcommand(name, hide))
-        })
+        command.mut_subcommand("bench", |bench| bench.mut_subcommand("disk", hide))
     }
 }
 

@@ -16,7 +16,7 @@ use quipu_cli::signals::Signals;
 use quipu_protocol::NodeId;
 use quipu_protocol::environment::Environment;
 
-use crate::local_cluster::{LocalCluster, LocalClusterConfig, LocalClusterError, Transport};
+use quipu::local_cluster::{LocalCluster, LocalClusterConfig, LocalClusterError, Transport};
 
 /// Time after which a node that does not serve yet is reported.
 const SLOW_START: Duration = Duration::from_secs(15);

@@ -81,9 +81,6 @@ fn help_lists_connection_options_only_for_commands_that_connect() {
         &["config", "show"],
         &["profile", "list"],
         &["bench", "disk"],
-        &["bench", "failover"],
-        &["bench", "takeover"],
-        &["bench", "tls"],
         &["certs", "init"],
         &["postgres", "init"],
     ] {

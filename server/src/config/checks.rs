@@ -5,7 +5,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use quipu_protocol::NodeId;
 
-use super::draft::{Draft, HTTP, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT, PEERS};
+use super::draft::Draft;
+use super::keys::{HTTP, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT, PEERS};
 use super::settings::{INTERNAL, SETTINGS, Setting, Settings};
 use super::{ConfigError, MAX_NODES, ServerConfig};
 

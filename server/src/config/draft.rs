@@ -7,22 +7,10 @@ use quipu_protocol::NodeId;
 use toml::{Table, Value};
 
 use super::ConfigError;
-use super::environment::IgnoredVariable;
+use super::keys::{CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, LISTEN, METRICS, NODE_ID, OTHERS, OTLP_ENDPOINT, PEERS};
 use super::nearest::nearest;
-use super::origin::Origin;
+use super::origin::{Entry, Origin};
 use super::settings::{SETTINGS, Setting, Settings, Unit};
-
-/// Keys that are not settings.
-pub(super) const NODE_ID: &str = "node_id";
-pub(super) const LISTEN: &str = "listen";
-pub(super) const HTTP: &str = "http";
-pub(super) const METRICS: &str = "metrics";
-pub(super) const CERTS_DIR: &str = "security.certs_dir";
-pub(super) const DATA_DIR: &str = "data_dir";
-pub(super) const PEERS: &str = "peers";
-pub(super) const OTLP_ENDPOINT: &str = "telemetry.otlp_endpoint";
-/// All of them, in order of the example file.
-pub(super) const OTHERS: [&str; 8] = [NODE_ID, LISTEN, HTTP, METRICS, DATA_DIR, PEERS, CERTS_DIR, OTLP_ENDPOINT];
 
 /// Maximum size of a configuration file, bytes.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -40,7 +28,6 @@ pub struct Draft {
     pub(super) data_directory: Option<PathBuf>,
     pub(super) settings: Settings,
     pub(super) ignored_variables: Vec<IgnoredVariable>,
-    pub(super) ignored_settings: Vec<String>,
     /// Source of the values that are being set.
     layer: Origin,
     /// Source of each key's value. Keys with default values are missing.
@@ -102,7 +89,6 @@ impl Draft {
             Value::String(endpoint) if key == OTLP_ENDPOINT => Ok(self.otlp_endpoint(endpoint)),
             Value::String(path) if key == CERTS_DIR => Ok(self.certs_directory(path)),
             value if key == OTLP_ENDPOINT || key == CERTS_DIR => Err(bad(key, value, "a string")),
-            _ if Setting::find_internal(key).is_some() => Ok(self.ignoring(key)),
             _ if Setting::find(key).is_none() => Err(unknown(key)),
             Value::Boolean(yes) if Setting::find(key).is_some_and(|setting| setting.unit == Unit::Switch) => {
                 self.set(key, u64::from(*yes))
@@ -131,16 +117,6 @@ impl Draft {
     /// Environment variables that begin with `QUIPU_` and are not settings, by name.
     pub fn ignored_variables(&self) -> &[IgnoredVariable] {
         &self.ignored_variables
-    }
-
-    /// Keys and variables that were settings once, and are ignored.
-    pub fn ignored_settings(&self) -> &[String] {
-        &self.ignored_settings
-    }
-
-    pub(super) fn ignoring(mut self, name: &str) -> Self {
-        self.ignored_settings.push(name.to_owned());
-        self
     }
 
     /// Address to listen on, if it is known already.
@@ -242,9 +218,6 @@ impl Draft {
         if key == CERTS_DIR {
             return Ok(self.certs_directory(value));
         }
-        if Setting::find_internal(key).is_some() {
-            return Ok(self.ignoring(key));
-        }
         let setting = Setting::find(key).ok_or_else(|| unknown(key))?;
         self.set(key, number(setting, value)?)
     }
@@ -255,6 +228,24 @@ impl Draft {
         let (key, value) = key_and_value("--internal", text)?;
         let parameter = Setting::find_internal(key).ok_or_else(|| unknown(key))?;
         self.set(key, number(parameter, value)?)
+    }
+
+    /// Every key, in the order of the example file.
+    pub fn entries(&self) -> Vec<Entry> {
+        let peers: Vec<String> = self.peers.iter().map(|(node, address)| format!("{node}={address}")).collect();
+        let others = [
+            (NODE_ID, self.node.map(|node| node.to_string())),
+            (LISTEN, self.effective_listen().map(ToOwned::to_owned)),
+            (HTTP, self.http.clone()),
+            (METRICS, self.metrics.clone()),
+            (DATA_DIR, self.data_directory.as_ref().map(|path| path.display().to_string())),
+            (PEERS, (!peers.is_empty()).then(|| peers.join(","))),
+            (CERTS_DIR, self.certs_directory.as_ref().map(|path| path.display().to_string())),
+        ];
+        let endpoint = [(OTLP_ENDPOINT, self.otlp_endpoint.clone())];
+        let settings = SETTINGS.iter().map(|setting| (setting.key, Some(setting.text(&self.settings))));
+        let entry = |(key, value)| Entry { key, value, origin: self.origin(key) };
+        others.into_iter().chain(settings).chain(endpoint).map(entry).collect()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests of accepted and rejected drafts, and of the messages.
 
-use super::super::{ConfigError, Settings};
+use super::super::ConfigError;
+use super::super::settings::SETTINGS;
 use super::Draft;
 
 fn three_nodes() -> Draft {
@@ -88,17 +89,9 @@ fn missing_settings_are_named_with_their_flags() {
 }
 
 #[test]
-fn former_settings_are_ignored_and_reported() {
-    let draft = three_nodes()
-        .toml("[raft]\nreplication_bytes = 7\nheartbeat_ms = 100")
-        .and_then(|draft| draft.set_text("log.floor_step_bytes=7"))
-        .and_then(|draft| draft.environment([("QUIPU_SERVER_HTTP_CONNECTIONS".into(), "7".into())]))
-        .expect("they are no error");
-    let ignored = ["raft.replication_bytes", "log.floor_step_bytes", "QUIPU_SERVER_HTTP_CONNECTIONS"];
-    assert_eq!(draft.ignored_settings(), ignored);
-    assert!(draft.ignored_variables().is_empty());
-    let expected = Settings { heartbeat_ms: 100, ..Settings::default() };
-    assert_eq!(draft.validate().expect("is valid").settings(), &expected);
+fn internal_parameters_are_no_settings() {
+    assert!(matches!(three_nodes().toml("[raft]\nreplication_bytes = 7"), Err(ConfigError::UnknownKey { .. })));
+    assert!(matches!(three_nodes().set_text("log.floor_step_bytes=7"), Err(ConfigError::UnknownKey { .. })));
     let changed = three_nodes().set_internal_text("log.floor_step_bytes=7").and_then(Draft::validate);
     assert_eq!(changed.expect("is valid").settings().floor_step_bytes, 7, "a test may change them");
 }
@@ -156,4 +149,24 @@ fn node_without_certificates_listens_on_loopback_only_unless_it_is_insecure() {
             assert_eq!(exposed(draft().set("security.insecure", 1).expect("a setting")), None);
         }
     }
+}
+
+#[test]
+fn each_value_is_shown_with_its_origin() {
+    let draft = Draft::new()
+        .environment([("QUIPU_RAFT_HEARTBEAT_MS".into(), "60".into())])
+        .and_then(|draft| draft.node(1).peers_text("1=a:7001"))
+        .expect("is read");
+    let entries = draft.entries();
+    let check = |key: &str, value: Option<&str>, origin: &str| {
+        let entry = entries.iter().find(|entry| entry.key == key).expect(key);
+        assert_eq!((entry.value.as_deref(), entry.origin.to_string().as_str()), (value, origin), "{key}");
+    };
+    check("node_id", Some("1"), "flag");
+    check("peers", Some("1=a:7001"), "flag");
+    check("listen", Some("a:7001"), "default");
+    check("http", None, "default");
+    check("raft.heartbeat_ms", Some("60"), "QUIPU_RAFT_HEARTBEAT_MS");
+    check("log.check_records", Some("true"), "default");
+    assert_eq!(entries.len(), SETTINGS.len() + 8);
 }

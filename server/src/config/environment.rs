@@ -8,15 +8,17 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::fmt;
 
-use super::draft::{self, CERTS_DIR, DATA_DIR, Draft, HTTP, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT, PEERS};
+use super::draft::Draft;
+use super::keys::{
+    self, CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT, PEERS, PREFIX,
+    variable_of,
+};
 use super::nearest::nearest;
 use super::origin::Origin;
-use super::settings::{INTERNAL, SETTINGS};
+use super::settings::SETTINGS;
 use super::{ConfigError, Setting};
 
-const PREFIX: &str = "QUIPU_";
 /// Variables of the command line.
 const OTHERS: [&str; 12] = [
     "QUIPU_BOOTSTRAP",
@@ -32,27 +34,6 @@ const OTHERS: [&str; 12] = [
     "QUIPU_THREADS",
     "QUIPU_USER",
 ];
-
-/// A variable that begins with `QUIPU_` and is not a setting.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IgnoredVariable {
-    /// Its name.
-    pub name: String,
-    /// True if Kubernetes sets it for a service.
-    pub is_of_kubernetes: bool,
-    /// Most similar variable of a setting, if one is similar.
-    pub nearest: Option<String>,
-}
-
-impl fmt::Display for IgnoredVariable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "unknown variable {} is ignored", self.name)?;
-        match &self.nearest {
-            Some(nearest) => write!(f, "; did you mean {nearest}?"),
-            None => Ok(()),
-        }
-    }
-}
 
 /// Returns true if Kubernetes sets a variable of this name and value for a service: the service's
 /// host and ports, also in the format of Docker's links.
@@ -72,11 +53,6 @@ fn is_of_kubernetes(name: &str, value: &str) -> bool {
         || name.split_once("_PORT_").is_some_and(|(_, rest)| is_link(rest))
 }
 
-/// The environment variable of a key.
-pub fn variable_of(key: &str) -> String {
-    format!("{PREFIX}{}", key.to_ascii_uppercase().replace('.', "_"))
-}
-
 impl Draft {
     /// Sets the values in `variables`: those of a process, such as `std::env::vars_os()`.
     /// [`ignored_variables`](Self::ignored_variables) then contains those that begin with `QUIPU_`
@@ -85,7 +61,7 @@ impl Draft {
         mut self,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self, ConfigError> {
-        let keys = SETTINGS.iter().map(|setting| setting.key).chain(draft::OTHERS);
+        let keys = SETTINGS.iter().map(|setting| setting.key).chain(keys::OTHERS);
         let keys: BTreeMap<String, &str> = keys.map(|key| (variable_of(key), key)).collect();
         // Sorted by name, so that the same one of several errors is always reported.
         let ours: BTreeMap<String, OsString> = variables
@@ -94,10 +70,6 @@ impl Draft {
             .filter(|(name, _)| name.starts_with(PREFIX) && !OTHERS.contains(&name.as_str()))
             .collect();
         for (variable, value) in ours {
-            if INTERNAL.iter().any(|parameter| variable_of(parameter.key) == variable) {
-                self = self.ignoring(&variable);
-                continue;
-            }
             let Some(key) = keys.get(&variable) else {
                 let is_of_kubernetes = is_of_kubernetes(&variable, &value.to_string_lossy());
                 // The common prefix would make any two of them similar.
@@ -160,7 +132,7 @@ mod tests {
 
     #[test]
     fn no_two_keys_share_a_variable() {
-        let keys = SETTINGS.iter().map(|setting| setting.key).chain(draft::OTHERS);
+        let keys = SETTINGS.iter().map(|setting| setting.key).chain(keys::OTHERS);
         let variables: Vec<String> = keys.map(variable_of).chain(OTHERS.map(str::to_owned)).collect();
         let distinct: BTreeSet<&String> = variables.iter().collect();
         assert_eq!(distinct.len(), variables.len());
@@ -230,7 +202,7 @@ mod tests {
             draft.ignored_variables().iter().filter(|it| !it.is_of_kubernetes || it.nearest.is_some()).collect();
         assert_eq!((draft.ignored_variables().len(), unknown), (OF_KUBERNETES.len(), vec![]));
         // A setting of such a name would get its value from any service of a fitting name.
-        let keys = SETTINGS.iter().map(|setting| setting.key).chain(draft::OTHERS);
+        let keys = SETTINGS.iter().map(|setting| setting.key).chain(keys::OTHERS);
         for variable in keys.map(variable_of).chain(OTHERS.map(str::to_owned)) {
             assert!(!is_of_kubernetes(&variable, "tcp://10.96.0.17:7001"), "{variable}");
         }

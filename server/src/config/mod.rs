@@ -12,12 +12,17 @@
 //! Unknown keys are refused, with the nearest known one; contradictory values
 //! are refused, with the names of both. Unknown environment variables are ignored
 //! and reported.
+//!
+//! Invariant: Configuration is parsed, and then validated into a type that exists only for valid values. Unknown keys
+//! are rejected, unknown variables reported. Each setting is one row of `settings`, from which its flag, variable,
+//! checks and the example file are derived.
 
 mod checks;
 mod draft;
 mod environment;
 mod error;
 mod example;
+mod keys;
 mod nearest;
 mod origin;
 mod settings;
@@ -28,9 +33,9 @@ use std::path::{Path, PathBuf};
 use quipu_protocol::NodeId;
 
 pub use draft::Draft;
-pub use environment::{IgnoredVariable, variable_of};
 pub use error::ConfigError;
 pub use example::example;
+pub use keys::{IgnoredVariable, variable_of};
 pub use origin::{Entry, Origin};
 pub use settings::{SETTINGS, Setting, Settings, Unit};
 

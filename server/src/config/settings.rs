@@ -95,8 +95,7 @@ macro_rules! settings {
         /// The table of all settings, in the order of the example file.
         pub const SETTINGS: &[Setting] = &[$(row!($field = $key, $unit, $default, $least => $most, $about),)*];
 
-        /// Parameters that were settings once. Simulations and tests change them. Values that an
-        /// operator sets are ignored with a warning.
+        /// Parameters that only simulations and tests change. For an operator, they are unknown keys.
         pub(super) const INTERNAL: &[Setting] = &[$(row!($hidden = $name, $of, $at_first, $from => $to, $note),)*];
     };
 }
@@ -133,7 +132,7 @@ settings! {
             "Number of sleeping logs that the node wakes at a time for clients. Connections take turns. A request that has waited for 2 s is rejected, and the SDK retries it.";
         background_wake_ups = "raft.background_wake_ups", Count, NodeConfig::BACKGROUND_WAKE_UPS as u64, 1 => 4_096,
             "Number of sleeping logs that the node wakes at a time, to resync or to trim them. With more, a resync is faster and delays clients more.";
-        checkpoint_bytes = "raft.checkpoint_bytes", Bytes, GROUP.checkpoint_bytes, KIB => 16 * GIB,
+        save_state_bytes = "raft.save_state_bytes", Bytes, GROUP.save_state_bytes, KIB => 16 * GIB,
             "A replica saves its state after it has applied this many bytes of entries. After a crash, it applies at most as many again.";
         max_batch_bytes = "log.max_batch_bytes", Bytes, NodeConfig::DEFAULT_BATCH_BYTES as u64, KIB => 64 * MIB,
             "Largest batch that an append may carry, for logs that are created without max_batch_bytes.";

@@ -1,7 +1,7 @@
 //! Identifies the sender of every call, before any message of it is decoded.
 //!
 //! Calls need a login unless they are listed here. Those between nodes need a node's certificate.
-//! [`permissions`](super::permissions) has the rest.
+//! The [services](crate::services) check the rest.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -20,7 +20,7 @@ use tonic::body::Body;
 use tonic::transport::server::Connected;
 use tower::{Layer, Service};
 
-use crate::security::{Accepted, Caller, Need, Security, Session};
+use crate::security::{Accepted, Caller, Connection, Need, Security};
 
 /// Calls without a login: probes, and a new node that has no certificate yet.
 const CHECK_HEALTH: &str = "grpc.health.v1.Health/Check";
@@ -38,7 +38,7 @@ const ANONYMOUS_BYTES: usize = 16 << 10;
 #[derive(Clone)]
 pub(crate) struct ConnectionInfo {
     /// `None` on a node without TLS.
-    session: Option<Arc<Session>>,
+    client: Option<Arc<Connection>>,
     pub(super) wake_lane: WakeLane,
     /// Closes the connection.
     pub(super) close: AbortHandle,
@@ -48,7 +48,7 @@ impl Connected for Accepted {
     type ConnectInfo = ConnectionInfo;
 
     fn connect_info(&self) -> Self::ConnectInfo {
-        ConnectionInfo { session: self.session(), wake_lane: WakeLane::default(), close: self.close_handle() }
+        ConnectionInfo { client: self.client(), wake_lane: WakeLane::default(), close: self.close_handle() }
     }
 }
 
@@ -99,8 +99,8 @@ where
             match admitted {
                 Ok(Admitted::Any) => call(body).await,
                 Ok(Admitted::UpTo(bytes)) => call(Body::new(Limited::new(body, bytes))).await,
-                Ok(Admitted::HealthCheck(session)) => {
-                    session.check_health(call(Body::new(Limited::new(body, ANONYMOUS_BYTES)))).await
+                Ok(Admitted::HealthCheck(client)) => {
+                    client.check_health(call(Body::new(Limited::new(body, ANONYMOUS_BYTES)))).await
                 }
                 Err(error) => Ok(Status::from(error).into_http()),
             }
@@ -115,25 +115,26 @@ enum Admitted {
     /// Up to so many bytes.
     UpTo(usize),
     /// A health check on this connection.
-    HealthCheck(Arc<Session>),
+    HealthCheck(Arc<Connection>),
 }
 
 async fn identify(security: Arc<Security>, head: &mut http::request::Parts) -> Result<Admitted, v1::Error> {
-    let session = head.extensions.get_mut::<ConnectionInfo>().and_then(|connection| connection.session.take());
-    let session = session.ok_or_else(|| v1::Error::unauthenticated("the connection is unknown"))?;
-    let (call, header) = (head.uri.path().trim_start_matches('/'), head.headers.remove(AUTHORIZATION));
+    let client = head.extensions.get_mut::<ConnectionInfo>().and_then(|connection| connection.client.take());
+    let client = client.ok_or_else(|| v1::Error::unauthenticated("the connection is unknown"))?;
+    let call = head.uri.path().trim_start_matches('/');
+    let header = head.headers.remove(AUTHORIZATION);
     if matches!(call, CHECK_HEALTH | WATCH_HEALTH) {
-        session.mark_probed();
+        client.mark_probed();
     }
     if call == CHECK_HEALTH {
-        return Ok(Admitted::HealthCheck(session));
+        return Ok(Admitted::HealthCheck(client));
     }
     if matches!(call, WATCH_HEALTH | REDEEM_TOKEN) {
-        let caller = Caller::anonymous(security, session, call).await?;
+        let caller = Caller::anonymous(security, client, call).await?;
         head.extensions.insert(caller);
         return Ok(Admitted::UpTo(ANONYMOUS_BYTES));
     }
-    let caller = Caller::log_in(security, session, header.as_ref().map(http::HeaderValue::as_bytes), call).await?;
+    let caller = Caller::log_in(security, client, header.as_ref().map(http::HeaderValue::as_bytes), call).await?;
     if call.starts_with(BETWEEN_NODES) {
         caller.authorize(&Need::Node).await?;
     }

@@ -5,20 +5,21 @@
 //! of tonic's.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::{BufMut as _, Bytes};
 use futures_util::{Stream, StreamExt as _, stream};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
+use parking_lot::Mutex;
 use prost::Message;
 use quipu_protocol::v1;
 use tonic::body::Body;
 use tonic::{Request, Response, Status};
 
 use super::login::ConnectionInfo;
-use crate::services::Shared;
-use crate::services::read_buffers::{Buffer, SendQueue};
+use crate::services::Services;
+use crate::services::read_buffers::{Buffered, SendQueue};
 
 /// Size of the flag and the length before each message of gRPC.
 const PREFIX_BYTES: usize = 5;
@@ -28,23 +29,23 @@ const PREFIX_BYTES: usize = 5;
 struct Attached(Arc<Mutex<Body>>);
 
 /// Adds the sender of `request` to the node's readers.
-pub(super) fn send_queue<T>(shared: &Shared, request: &Request<T>) -> Result<Arc<SendQueue>, v1::Error> {
+pub(super) fn send_queue<T>(services: &Services, request: &Request<T>) -> Result<Arc<SendQueue>, v1::Error> {
     let connection = request.extensions().get::<ConnectionInfo>();
     let connection = connection.ok_or_else(|| v1::Error::unauthenticated("the connection is unknown"))?;
-    Ok(shared.read_buffers.send_queue(connection.close.clone()))
+    Ok(services.0.read_buffers.send_queue(connection.close.clone()))
 }
 
 /// Returns a response that sends `answers` up to the first error. Its own message is never sent.
 pub(super) fn response<T, M: Message>(
     unused: T,
     queue: Arc<SendQueue>,
-    answers: impl Stream<Item = Result<(M, Buffer), v1::Error>> + Send + 'static,
+    answers: impl Stream<Item = Result<Buffered<M>, v1::Error>> + Send + 'static,
 ) -> Response<T> {
     let frames = stream::unfold(Some((Box::pin(answers), queue, Bytes::new())), |state| async move {
         let (mut answers, queue, mut rest) = state?;
         if rest.is_empty() {
             rest = match answers.next().await {
-                Some(Ok((message, buffer))) => queue.add(encode(&message), buffer),
+                Some(Ok(Buffered { message, buffer })) => queue.add(encode(&message), buffer),
                 Some(Err(error)) => return Some((trailers(&error.into()), None)),
                 None => return Some((trailers(&Status::ok("")), None)),
             };
@@ -60,7 +61,7 @@ pub(super) fn response<T, M: Message>(
 /// Gives a response the body that is attached to it, if there is one.
 pub(crate) fn replace(mut response: http::Response<Body>) -> http::Response<Body> {
     if let Some(Attached(body)) = response.extensions_mut().remove() {
-        *response.body_mut() = std::mem::take(&mut *body.lock().unwrap_or_else(PoisonError::into_inner));
+        *response.body_mut() = std::mem::take(&mut *body.lock());
     }
     response
 }

@@ -18,7 +18,7 @@ mod metrics;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
@@ -30,14 +30,16 @@ use hyper::body::{Bytes, Incoming as Body};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use quipu_protocol::environment::{Environment, Listener, Task};
 use quipu_protocol::transport::Incoming;
-use quipu_protocol::v1::{self, error::Kind};
+use quipu_protocol::v1;
+use quipu_protocol::v1::error::Kind;
 use tokio_util::sync::CancellationToken;
 
 use crate::health::Health;
 use crate::listener::{self, ConnectionLimit};
-use crate::security::{Accepted, Caller, Need, Port, Session};
+use crate::security::{Accepted, Caller, Connection, Need, Port};
 use crate::services::SharedNode;
 
 /// Maximum size of a request's line and headers together, bytes: the smallest that hyper allows.
@@ -101,7 +103,7 @@ impl Http {
 
     /// Waits until it has stopped listening.
     pub(crate) async fn ended(&self) {
-        let serving = self.serving.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let serving = self.serving.lock().take();
         if let Some(serving) = serving {
             let _ = serving.join().await;
         }
@@ -140,10 +142,10 @@ async fn answer_one(connection: Incoming, environment: &Environment, state: Arc<
     let limit = Duration::from_millis(state.shared.settings.http_connection_ms);
     let connection =
         Accepted::new(state.shared.security.as_ref().filter(|_| state.paths == Paths::All), connection, Port::Http);
-    let session = connection.session();
+    let client = connection.client();
     let service = service_fn(move |request: Request<Body>| {
-        let (state, session) = (Arc::clone(&state), session.clone());
-        async move { Ok::<_, Infallible>(answer(&state, session, request.into_parts().0).await) }
+        let (state, client) = (Arc::clone(&state), client.clone());
+        async move { Ok::<_, Infallible>(answer(&state, client, request.into_parts().0).await) }
     });
     let served = http1::Builder::new()
         .keep_alive(false)
@@ -163,7 +165,7 @@ async fn answer_one(connection: Incoming, environment: &Environment, state: Arc<
 
 async fn answer(
     state: &HttpState,
-    session: Option<Arc<Session>>,
+    client: Option<Arc<Connection>>,
     request: http::request::Parts,
 ) -> Response<Full<Bytes>> {
     let path = request.uri.path();
@@ -181,14 +183,14 @@ async fn answer(
     }
     let header = request.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
     let Some(probe) = probe else {
-        return match authorize(state, session, header, path).await {
+        return match authorize(state, client, header, path).await {
             Ok(()) => metrics(state).await,
             Err(error) => refusal(&error),
         };
     };
     // A probe without credentials is no failed login.
-    let has_credentials = session.as_ref().is_none_or(|session| header.is_some() || session.has_identity());
-    if has_credentials && authorize(state, session, header, path).await.is_ok() {
+    let has_credentials = client.as_ref().is_none_or(|client| header.is_some() || client.has_identity());
+    if has_credentials && authorize(state, client, header, path).await.is_ok() {
         return probe(state);
     }
     let status = probe(state).status();
@@ -198,12 +200,12 @@ async fn answer(
 /// Checks that the caller may read the metrics, which name logs.
 async fn authorize(
     state: &HttpState,
-    session: Option<Arc<Session>>,
+    client: Option<Arc<Connection>>,
     header: Option<&[u8]>,
     path: &str,
 ) -> Result<(), v1::Error> {
-    let Some((security, session)) = state.shared.security.clone().zip(session) else { return Ok(()) };
-    Caller::log_in(security, session, header, &format!("GET {path}")).await?.authorize(&Need::Metrics).await
+    let Some((security, client)) = state.shared.security.clone().zip(client) else { return Ok(()) };
+    Caller::log_in(security, client, header, &format!("GET {path}")).await?.authorize(&Need::Metrics).await
 }
 
 fn refusal(error: &v1::Error) -> Response<Full<Bytes>> {

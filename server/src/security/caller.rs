@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quipu_protocol::access::{Action, KeyId, Permission};
 use quipu_protocol::refusals::{Changed, Retry};
 use quipu_protocol::{LogName, NodeId, UserName, point, v1};
-use quipu_raft::catalog::AccessRules;
-use quipu_raft::coordinator::Owner;
+use quipu_raft::{AccessRules, Owner};
 
 use super::audit::{Event, Outcome};
-use super::connections::Session;
+use super::connections::Connection;
 use super::need::Need;
 use super::quotas::{MAX_DELAY, Traffic};
 use super::{Principal, Security, UnlessDisarmed, count, reconnect};
@@ -35,7 +35,7 @@ pub(crate) struct Caller(Option<Arc<CheckedCall>>);
 /// A call to a node with TLS.
 struct CheckedCall {
     security: Arc<Security>,
-    session: Arc<Session>,
+    client: Arc<Connection>,
     /// `None` for a call that needs no login.
     principal: Option<Principal>,
     /// Name of the call.
@@ -67,22 +67,22 @@ impl Caller {
     /// Identifies the sender of `call`, whose `authorization` is `header`.
     pub(crate) async fn log_in(
         security: Arc<Security>,
-        session: Arc<Session>,
+        client: Arc<Connection>,
         header: Option<&[u8]>,
         call: &str,
     ) -> Result<Self, v1::Error> {
-        let principal = Some(security.log_in(&session, header, call).await?);
-        Ok(Self(Some(Arc::new(CheckedCall { security, session, principal, call: call.to_owned() }))))
+        let principal = Some(security.log_in(&client, header, call).await?);
+        Ok(Self(Some(Arc::new(CheckedCall { security, client, principal, call: call.to_owned() }))))
     }
 
     /// The sender of a call that needs no login. It has no permission.
     pub(crate) async fn anonymous(
         security: Arc<Security>,
-        session: Arc<Session>,
+        client: Arc<Connection>,
         call: &str,
     ) -> Result<Self, v1::Error> {
-        security.admit_without_login(&session).await?;
-        Ok(Self(Some(Arc::new(CheckedCall { security, session, principal: None, call: call.to_owned() }))))
+        security.admit_without_login(&client).await?;
+        Ok(Self(Some(Arc::new(CheckedCall { security, client, principal: None, call: call.to_owned() }))))
     }
 
     /// Returns true on a node without TLS, which allows everything.
@@ -92,7 +92,7 @@ impl Caller {
 
     /// The node's access control, if the call has arrived over TLS.
     pub(crate) fn security(&self) -> Result<&Security, v1::Error> {
-        let call = self.0.as_ref().filter(|call| call.session.uses_tls());
+        let call = self.0.as_ref().filter(|call| call.client.uses_tls());
         call.map(|call| &*call.security).ok_or_else(needs_tls)
     }
 
@@ -112,7 +112,7 @@ impl Caller {
 
     /// Key of the caller's certificate.
     pub(crate) fn key(&self) -> Option<KeyId> {
-        self.0.as_ref()?.session.key()
+        self.0.as_ref()?.client.key()
     }
 
     /// The user with its quotas at a coordinator.
@@ -140,7 +140,7 @@ impl Caller {
         self.0.as_ref().is_none_or(|call| {
             // Checked before the rules are read, which can only be newer then.
             let is_fresh = call.security.has_fresh_rules() || call.accepts_old_rules(need);
-            is_fresh && !call.session.closed.is_cancelled() && self.may(need)
+            is_fresh && !call.client.closed.is_cancelled() && self.may(need)
         })
     }
 
@@ -160,7 +160,7 @@ impl Caller {
             cancelled.disarm();
             caught_up?;
         }
-        if call.session.closed.is_cancelled() {
+        if call.client.closed.is_cancelled() {
             return Err(reconnect());
         }
         if self.may(need) { Ok(()) } else { Err(call.deny(need, target)) }
@@ -185,11 +185,17 @@ impl Caller {
         let audit = &call.security.audit;
         // Clients without TLS may do what they could before the cluster had users.
         let records_first = without == WithoutAudit::Refused && self.user().is_some();
-        match self.pace(Traffic::Audit, 0).await {
-            Err(_) if without == WithoutAudit::Allowed => {
+        // The quota is read once: another call of the user may use it up at any moment.
+        match self.charge_within(Traffic::Audit, 0, MAX_DELAY).filter(|_| without == WithoutAudit::Allowed) {
+            Some((.., wait)) if wait > MAX_DELAY => {
                 self.pace(Traffic::UrgentAudit, RECORD_BYTES + target.len() as u64).await?;
             }
-            paced => paced?,
+            Some((security, _, wait)) if !wait.is_zero() => {
+                count(&security.counters.delayed);
+                security.clock.sleep(wait).await;
+            }
+            Some(_) => {}
+            None => self.pace(Traffic::Audit, 0).await?,
         }
         if records_first {
             audit.check_progress()?;
@@ -216,6 +222,14 @@ impl Caller {
         }
     }
 
+    /// Records that a quota has refused the call, at most once an hour for each user and call.
+    pub(crate) fn record_over_quota(&self, error: &v1::Error) {
+        if let Some(call) = &self.0 {
+            let key = Bytes::from(call.call.clone());
+            call.security.audit.record_hourly(&call.event(""), key, Outcome::OverQuota, &error.message);
+        }
+    }
+
     /// The user's quota for `traffic`, in bytes per period.
     pub(crate) fn rate(&self, traffic: Traffic) -> Option<u64> {
         self.0.as_ref()?.security.rules().limit(self.user()?, traffic.quota()).amount()
@@ -223,7 +237,8 @@ impl Caller {
 
     /// Charges `bytes` of records or chunks to the user's quota of stored bytes.
     pub(crate) fn store(&self, log: &LogName, bytes: u64) -> Result<(), v1::Error> {
-        self.0.as_ref().zip(self.user()).map_or(Ok(()), |(call, user)| call.security.charge_stored(user, log, bytes))
+        let Some((call, user)) = self.0.as_ref().zip(self.user()) else { return Ok(()) };
+        call.security.charge_stored(user, log, bytes).inspect_err(|error| self.record_over_quota(error))
     }
 
     /// Charges `bytes` to the user's quota, and returns the time that they have to wait: at most a second.
@@ -237,11 +252,10 @@ impl Caller {
         if wait > MAX_DELAY {
             point!("quota-exceeded");
             count(&security.counters.throttled);
-            return Err(v1::Error::throttled(
-                traffic.quota().name(),
-                self.rate(traffic).unwrap_or(rate),
-                u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
-            ));
+            let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
+            let error = v1::Error::throttled(traffic.quota().name(), self.rate(traffic).unwrap_or(rate), wait_ms);
+            self.record_over_quota(&error);
+            return Err(error);
         }
         if !wait.is_zero() {
             count(&security.counters.delayed);
@@ -278,7 +292,10 @@ impl CheckedCall {
             | (Some(Principal::User(_)), Need::Node)
             | (Some(Principal::Plaintext), Need::Administer(_) | Need::Oneself(_)) => false,
             (Some(Principal::Node(_)), need) => match need {
-                Need::Log(_, log) => log.is_audit() && CALLS_OF_NODES.contains(&&*self.call),
+                // The name of the call comes from a protocol, and the actions from the table.
+                Need::Log([Action::Append | Action::Monitor], log) => {
+                    log.is_audit() && CALLS_OF_NODES.contains(&&*self.call)
+                }
                 Need::AnyLog([Action::Append]) => CALLS_OF_NODES.contains(&&*self.call),
                 need => matches!(need, Need::Node | Need::Login),
             },
@@ -319,9 +336,17 @@ impl CheckedCall {
     }
 
     fn record(&self, target: &str, outcome: Outcome, message: &str) -> u64 {
-        let (principal, Session { from, .. }) = (self.principal.as_ref(), &*self.session);
-        let event = Event { principal, key: self.session.key(), from: *from, call: &self.call, target };
-        self.security.audit.record(&event, outcome, message)
+        self.security.audit.record(&self.event(target), outcome, message)
+    }
+
+    fn event<'a>(&'a self, target: &'a str) -> Event<'a> {
+        Event {
+            principal: self.principal.as_ref(),
+            key: self.client.key(),
+            from: self.client.from,
+            call: &self.call,
+            target,
+        }
     }
 }
 
@@ -340,6 +365,9 @@ impl AuditedCall {
             Some(error) => match error.kind.as_ref().map(v1::error::Kind::refusal) {
                 // The leader records the call.
                 Some(refusal) if refusal.retry == Retry::Leader => None,
+                _ if matches!(error.kind, Some(v1::error::Kind::QuotaExceeded(_))) => {
+                    Some((Outcome::OverQuota, error.message))
+                }
                 // The catalog may still apply a change after it was unavailable.
                 Some(refusal) if refusal.changed == Changed::Nothing && refusal.name != "unavailable" => {
                     Some((Outcome::Failed, error.message))

@@ -7,17 +7,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_protocol::access::{KeyId, Limit, Quota};
 use quipu_protocol::environment::{Clock, HttpVersion, PeerIdentity, Tls};
-use quipu_protocol::{Timestamp, UserName, peer, point};
-use quipu_raft::catalog::AccessRules;
+use quipu_protocol::{Timestamp, UserName, point, v1};
+use quipu_raft::AccessRules;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{Principal, count, lock};
+use super::{Principal, count};
 use crate::config::Settings;
 
 /// Maximum number of connections without a login on the gRPC port.
@@ -59,7 +60,7 @@ impl Port {
 }
 
 /// One connection.
-pub(crate) struct Session {
+pub(crate) struct Connection {
     number: u64,
     pub(super) from: SocketAddr,
     port: Port,
@@ -110,15 +111,15 @@ pub(super) enum Rejection {
 }
 
 /// Removes a connection from the open ones when it is dropped.
-pub(super) struct Registration {
+pub(crate) struct Registration {
     pub(super) connections: Arc<Connections>,
-    pub(super) session: Arc<Session>,
+    pub(super) client: Arc<Connection>,
 }
 
 #[derive(Default)]
 struct Open {
     last_number: u64,
-    sessions: BTreeMap<u64, Arc<Session>>,
+    by_number: BTreeMap<u64, Arc<Connection>>,
     /// Connections without a login, for each [`Port`].
     pending: [Pending; 2],
     /// Connections of each user, for each [`Port`].
@@ -138,9 +139,9 @@ struct Pending {
     by_address: BTreeMap<IpAddr, BTreeSet<u64>>,
 }
 
-impl Session {
+impl Connection {
     pub(super) fn login(&self) -> Option<Login> {
-        lock(&self.login).clone()
+        self.login.lock().clone()
     }
 
     /// Key of the peer's certificate.
@@ -214,7 +215,7 @@ impl Connections {
 
     /// Adds a connection without a login. Closes the oldest such one if there are too many.
     pub(super) fn register(self: &Arc<Self>, from: SocketAddr, port: Port) -> Registration {
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         let pending = &open.pending[port as usize];
         let of_address = pending.by_address.get(&from.ip());
         let crowded = of_address.filter(|it| it.len() as u64 >= self.max_pending_of_address(port));
@@ -225,19 +226,19 @@ impl Connections {
         }
         let registration = self.add(&mut open, from, port);
         let pending = &mut open.pending[port as usize];
-        pending.all.insert(registration.session.number);
-        pending.by_address.entry(from.ip()).or_default().insert(registration.session.number);
+        pending.all.insert(registration.client.number);
+        pending.by_address.entry(from.ip()).or_default().insert(registration.client.number);
         registration
     }
 
     /// Adds a connection that this node has opened.
     pub(super) fn register_outbound(self: &Arc<Self>) -> Registration {
-        self.add(&mut lock(&self.open), OUTBOUND, Port::Grpc)
+        self.add(&mut self.open.lock(), OUTBOUND, Port::Grpc)
     }
 
     fn add(self: &Arc<Self>, open: &mut Open, from: SocketAddr, port: Port) -> Registration {
         open.last_number += 1;
-        let session = Arc::new(Session {
+        let client = Arc::new(Connection {
             number: open.last_number,
             from,
             port,
@@ -251,8 +252,8 @@ impl Connections {
             failed: CancellationToken::new(),
             closed: CancellationToken::new(),
         });
-        open.sessions.insert(session.number, Arc::clone(&session));
-        Registration { connections: Arc::clone(self), session }
+        open.by_number.insert(client.number, Arc::clone(&client));
+        Registration { connections: Arc::clone(self), client }
     }
 
     /// Half of a port's connections stay free for clients that have logged in.
@@ -295,37 +296,37 @@ impl Connections {
     }
 
     /// Sets the login of a connection, or replaces it by one of the same principal.
-    pub(super) fn log_in(&self, session: &Session, login: Login) -> Result<(), Rejection> {
-        let mut open = lock(&self.open);
-        if !open.sessions.contains_key(&session.number) {
+    pub(super) fn log_in(&self, client: &Connection, login: Login) -> Result<(), Rejection> {
+        let mut open = self.open.lock();
+        if !open.by_number.contains_key(&client.number) {
             return Err(Rejection::Closed);
         }
         let rules = self.rules();
-        let end = session.check(&login, &rules, self.clock.wall()).map_err(Rejection::Invalid)?;
+        let end = client.check(&login, &rules, self.clock.wall()).map_err(Rejection::Invalid)?;
         // The CAs may have changed since the handshake.
-        if let Some(PeerIdentity::Certified(certificate)) = session.peer.get()
+        if let Some(PeerIdentity::Certified(certificate)) = client.peer.get()
             && !self.tls.trusts(certificate)
         {
             return Err(Rejection::Invalid("the certificate is no longer trusted"));
         }
-        match (session.login(), &login.principal) {
+        match (client.login(), &login.principal) {
             (Some(before), principal) if before.principal == *principal => {}
             (Some(_), _) => return Err(Rejection::Invalid("the connection belongs to another user")),
             (None, Principal::User(name)) => {
-                self.check_quota(&rules, name, session.port, open.by_user.get(name).copied().unwrap_or_default())?;
+                self.check_quota(&rules, name, client.port, open.by_user.get(name).copied().unwrap_or_default())?;
                 if !name.is_admin() && open.of_users >= self.max_of_users() {
                     return Err(Rejection::Full(self.max_of_users()));
                 }
                 open.of_users += 1;
-                open.by_user.entry(name.clone()).or_default()[session.port as usize] += 1;
+                open.by_user.entry(name.clone()).or_default()[client.port as usize] += 1;
             }
-            (None, Principal::Plaintext) => open.plaintext += u64::from(session.port == Port::Grpc),
+            (None, Principal::Plaintext) => open.plaintext += u64::from(client.port == Port::Grpc),
             (None, Principal::Node(_)) => {}
         }
-        open.pending[session.port as usize].remove(session);
+        open.pending[client.port as usize].remove(client);
         open.next_end = open.next_end.into_iter().chain(end).min();
-        *lock(&session.login) = Some(login);
-        session.logged_in.cancel();
+        *client.login.lock() = Some(login);
+        client.logged_in.cancel();
         Ok(())
     }
 
@@ -333,7 +334,7 @@ impl Connections {
     /// has changed or ended, and returns true then.
     pub(super) fn enforce(&self, rules: Option<Arc<AccessRules>>) -> bool {
         let (trust_version, now) = (self.tls.trust_version(), self.clock.wall());
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         let has_other_authorities = std::mem::replace(&mut open.trust_version, trust_version) != trust_version;
         let changed = rules.filter(|rules| !Arc::ptr_eq(rules, &self.rules()));
         let has_changed = changed.map(|rules| self.rules.send_replace(rules)).is_some();
@@ -341,21 +342,21 @@ impl Connections {
             return false;
         }
         let (rules, mut next_end, mut ended) = (self.rules(), None, Vec::new());
-        for session in open.sessions.values() {
-            let Some(login) = session.login() else { continue };
-            let checked = match session.peer.get() {
+        for client in open.by_number.values() {
+            let Some(login) = client.login() else { continue };
+            let checked = match client.peer.get() {
                 Some(PeerIdentity::Certified(it)) if has_other_authorities && !self.tls.trusts(it) => {
                     Err("the certificate is no longer trusted")
                 }
-                _ => session.check(&login, &rules, now),
+                _ => client.check(&login, &rules, now),
             };
             match checked {
                 Ok(end) => next_end = next_end.into_iter().chain(end).min(),
                 Err(reason) => {
-                    let from = (session.from != OUTBOUND).then(|| tracing::field::display(session.from));
+                    let from = (client.from != OUTBOUND).then(|| tracing::field::display(client.from));
                     tracing::info!(of = %login.principal, from, reason, "closing a connection");
                     point!("login-ended");
-                    ended.push(session.number);
+                    ended.push(client.number);
                 }
             }
         }
@@ -366,7 +367,7 @@ impl Connections {
 
     /// Number of gRPC connections without a login, and its limit.
     pub(crate) fn pending(&self) -> (u64, u64) {
-        (lock(&self.open).pending[Port::Grpc as usize].all.len() as u64, self.max_pending(Port::Grpc))
+        (self.open.lock().pending[Port::Grpc as usize].all.len() as u64, self.max_pending(Port::Grpc))
     }
 
     /// Reason why others refuse this node's certificate, if they do.
@@ -383,13 +384,13 @@ impl Connections {
     }
 
     /// State of the node's TLS.
-    pub(crate) fn report(&self) -> Option<peer::SecurityReport> {
+    pub(crate) fn report(&self) -> Option<v1::NodeSecurity> {
         let own = self.tls.own()?;
-        Some(peer::SecurityReport {
+        Some(v1::NodeSecurity {
             certificate_expires_at: own.certificate.expires_at.get(),
             authority_expires_at: own.authority_expires_at.get(),
             allows_plaintext: self.allows_plaintext(),
-            plaintext_connections: lock(&self.open).plaintext,
+            plaintext_connections: self.open.lock().plaintext,
             key_id: own.certificate.key.to_bytes(),
         })
     }
@@ -402,38 +403,44 @@ impl Connections {
 
 impl Open {
     fn close(&mut self, number: u64) {
-        let Some(session) = self.sessions.remove(&number) else { return };
-        session.closed.cancel();
-        match session.login().map(|login| login.principal) {
-            None => self.pending[session.port as usize].remove(&session),
+        let Some(client) = self.by_number.remove(&number) else { return };
+        client.closed.cancel();
+        match client.login().map(|login| login.principal) {
+            None => self.pending[client.port as usize].remove(&client),
             Some(Principal::User(name)) => {
                 self.of_users -= 1;
                 let counts = self.by_user.entry(name.clone()).or_default();
-                counts[session.port as usize] -= 1;
+                counts[client.port as usize] -= 1;
                 if *counts == [0; 2] {
                     self.by_user.remove(&name);
                 }
             }
-            Some(Principal::Plaintext) => self.plaintext -= u64::from(session.port == Port::Grpc),
+            Some(Principal::Plaintext) => self.plaintext -= u64::from(client.port == Port::Grpc),
             Some(Principal::Node(_)) => {}
         }
     }
 }
 
 impl Pending {
-    fn remove(&mut self, session: &Session) {
-        self.all.remove(&session.number);
-        if let Some(of_address) = self.by_address.get_mut(&session.from.ip()) {
-            of_address.remove(&session.number);
+    fn remove(&mut self, client: &Connection) {
+        self.all.remove(&client.number);
+        if let Some(of_address) = self.by_address.get_mut(&client.from.ip()) {
+            of_address.remove(&client.number);
             if of_address.is_empty() {
-                self.by_address.remove(&session.from.ip());
+                self.by_address.remove(&client.from.ip());
             }
         }
     }
 }
 
+impl Registration {
+    pub(crate) fn connection(&self) -> Arc<Connection> {
+        Arc::clone(&self.client)
+    }
+}
+
 impl Drop for Registration {
     fn drop(&mut self) {
-        lock(&self.connections.open).close(self.session.number);
+        self.connections.open.lock().close(self.client.number);
     }
 }

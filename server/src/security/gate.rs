@@ -17,7 +17,7 @@ use quipu_protocol::transport::Incoming;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::Security;
-use super::connections::{Port, Registration, Session};
+use super::connections::{self, Port, Registration};
 
 /// Bytes that are read from a connection before its login. Reading then pauses, since the first
 /// call of a real client may carry a large batch. The count begins anew after a health check.
@@ -29,7 +29,7 @@ const TIME_AFTER_FAILURE: Duration = Duration::from_secs(1);
 pub(crate) struct Accepted {
     state: State,
     /// `None` on a node without TLS.
-    session: Option<Arc<Session>>,
+    client: Option<Arc<connections::Connection>>,
     /// Completes when the node closes the connection, and the handle that does so.
     closed: (Abortable<Pending<()>>, AbortHandle),
 }
@@ -45,11 +45,11 @@ impl Accepted {
     pub(crate) fn new(security: Option<&Arc<Security>>, connection: Incoming, port: Port) -> Self {
         let closed = abortable(pending());
         let Some(security) = security.cloned() else {
-            return Self { state: State::Open(Box::new(connection)), session: None, closed };
+            return Self { state: State::Open(Box::new(connection)), client: None, closed };
         };
         let registration = security.connections.register(connection.peer_address(), port);
-        let session = Arc::clone(&registration.session);
-        let (gate, shaking) = (Box::new(Gate::new(Box::new(connection), registration)), Arc::clone(&session));
+        let client = Arc::clone(&registration.client);
+        let (gate, shaking) = (Box::new(Gate::new(Box::new(connection), registration)), Arc::clone(&client));
         let handshake = async move {
             let accepted = security.connections.tls().accept(gate, shaking.from, port.protocol()).await;
             let Handshake { connection, peer } =
@@ -57,12 +57,12 @@ impl Accepted {
             security.on_handshake(&shaking, peer);
             Ok(connection)
         };
-        Self { state: State::Handshake(Box::pin(handshake)), session: Some(session), closed }
+        Self { state: State::Handshake(Box::pin(handshake)), client: Some(client), closed }
     }
 
-    /// The connection's session; `None` on a node without TLS.
-    pub(crate) fn session(&self) -> Option<Arc<Session>> {
-        self.session.clone()
+    /// The connection's client; `None` on a node without TLS.
+    pub(crate) fn client(&self) -> Option<Arc<connections::Connection>> {
+        self.client.clone()
     }
 
     /// Returns a handle that closes the connection.
@@ -86,7 +86,7 @@ impl Accepted {
     }
 }
 
-/// A connection that fails once its session is closed, or has neither logged in nor checked the
+/// A connection that fails once its client is closed, or has neither logged in nor checked the
 /// node's health in time.
 pub(super) struct Gate {
     connection: Box<dyn Connection>,
@@ -94,31 +94,31 @@ pub(super) struct Gate {
     end: Option<BoxFuture<'static, ()>>,
     /// Bytes that may still be read, and the login that lifts this limit.
     before_login: Option<(usize, BoxFuture<'static, ()>)>,
-    session: Arc<Session>,
+    client: Arc<connections::Connection>,
     /// Number of finished health checks that have renewed the limit.
     checks: u64,
 }
 
 impl Gate {
     pub(super) fn new(connection: Box<dyn Connection>, registration: Registration) -> Self {
-        let login: BoxFuture<'static, ()> = Box::pin(registration.session.logged_in.clone().cancelled_owned());
-        let session = Arc::clone(&registration.session);
+        let login: BoxFuture<'static, ()> = Box::pin(registration.client.logged_in.clone().cancelled_owned());
+        let client = Arc::clone(&registration.client);
         let end = async move {
-            let Registration { connections, session } = &registration;
+            let Registration { connections, client } = &registration;
             let (clock, timeout) = (connections.clock(), Duration::from_millis(connections.settings.login_timeout_ms));
             let after_failure = async {
-                session.failed.cancelled().await;
+                client.failed.cancelled().await;
                 clock.sleep(TIME_AFTER_FAILURE).await;
             };
             let deadline = async {
-                if session.probed.run_until_cancelled(clock.sleep(timeout)).await.is_none() {
+                if client.probed.run_until_cancelled(clock.sleep(timeout)).await.is_none() {
                     pending::<()>().await;
                 }
             };
             tokio::select! {
                 biased;
-                () = session.closed.cancelled() => {}
-                () = session.logged_in.cancelled() => session.closed.cancelled().await,
+                () = client.closed.cancelled() => {}
+                () = client.logged_in.cancelled() => client.closed.cancelled().await,
                 () = after_failure => {}
                 () = deadline => connections.on_login_timeout(),
             }
@@ -127,7 +127,7 @@ impl Gate {
             connection,
             end: Some(Box::pin(end)),
             before_login: Some((BYTES_BEFORE_LOGIN, login)),
-            session,
+            client,
             checks: 0,
         }
     }
@@ -153,7 +153,7 @@ impl AsyncRead for Gate {
         self.before_login.take_if(|(_, login)| login.as_mut().poll(cx).is_ready());
         let gate = &mut *self;
         if let Some((left, _)) = &mut gate.before_login {
-            let checks = gate.session.finished_checks.load(Ordering::Relaxed);
+            let checks = gate.client.finished_checks.load(Ordering::Relaxed);
             if std::mem::replace(&mut gate.checks, checks) != checks {
                 *left = BYTES_BEFORE_LOGIN;
             }

@@ -12,7 +12,7 @@ use quipu_protocol::environment::PeerIdentity;
 use quipu_protocol::v1;
 
 use super::audit::{Event, Outcome};
-use super::connections::{Login, Rejection, Session, VerifiedSecret};
+use super::connections::{Connection, Login, Rejection, VerifiedSecret};
 use super::{Principal, Security, UnlessDisarmed, count, reconnect};
 
 /// Number of calls that a connection may make without a login.
@@ -26,32 +26,39 @@ const NEEDS_LOGIN: &str = "this node requires a login: a user's certificate, or 
 const WRONG_SECRET: &str = "wrong user name or secret";
 
 impl Security {
+    /// Adds a connection whose handshake another protocol has made.
+    pub(crate) fn connect(&self, from: std::net::SocketAddr, peer: PeerIdentity) -> super::Registration {
+        let registration = self.connections.register(from, super::Port::Grpc);
+        self.on_handshake(&registration.client, peer);
+        registration
+    }
+
     /// Logs in a connection with a certificate, or without TLS if that is allowed.
-    pub(super) fn on_handshake(&self, session: &Session, peer: PeerIdentity) {
-        let principal = match session.peer.get_or_init(|| peer) {
+    pub(super) fn on_handshake(&self, client: &Connection, peer: PeerIdentity) {
+        let principal = match client.peer.get_or_init(|| peer) {
             PeerIdentity::Plaintext if self.connections.allows_plaintext() => Principal::Plaintext,
             PeerIdentity::Certified(certificate) => Principal::of(certificate),
             PeerIdentity::Plaintext | PeerIdentity::Anonymous => return,
         };
         // After a failure, the first call tries again and reports it.
-        let _ = self.accept_login(session, Login { principal, secret: None }, "handshake");
+        let _ = self.accept_login(client, Login { principal, secret: None }, "handshake");
     }
 
-    pub(super) fn on_failed_handshake(&self, session: &Session, error: &io::Error) {
-        tracing::debug!(from = %session.from, %error, "a handshake has failed");
+    pub(super) fn on_failed_handshake(&self, client: &Connection, error: &io::Error) {
+        tracing::debug!(from = %client.from, %error, "a handshake has failed");
         if error.kind() == io::ErrorKind::PermissionDenied {
-            self.record_failed_login(session, None, "handshake", &error.to_string());
+            self.record_failed_login(client, None, "handshake", &error.to_string());
         }
     }
 
     /// Counts a call that needs no login, and may last.
-    pub(crate) async fn admit_without_login(&self, session: &Session) -> Result<(), v1::Error> {
-        let mut calls = session.calls_without_login.lock().await;
-        if session.logged_in.is_cancelled() {
+    pub(crate) async fn admit_without_login(&self, client: &Connection) -> Result<(), v1::Error> {
+        let mut calls = client.calls_without_login.lock().await;
+        if client.logged_in.is_cancelled() {
             return Ok(());
         }
         if *calls >= CALLS_WITHOUT_LOGIN {
-            session.failed.cancel();
+            client.failed.cancel();
             return Err(reconnect());
         }
         *calls += 1;
@@ -61,55 +68,55 @@ impl Security {
     /// Returns the principal of a call named `call`, after a login if that is needed.
     pub(super) async fn log_in(
         &self,
-        session: &Session,
+        client: &Connection,
         header: Option<&[u8]>,
         call: &str,
     ) -> Result<Principal, v1::Error> {
-        if let Some(known) = known_principal(session, header) {
+        if let Some(known) = known_principal(client, header) {
             return known;
         }
-        let mut calls = session.calls_without_login.lock().await;
-        if let Some(known) = known_principal(session, header) {
+        let mut calls = client.calls_without_login.lock().await;
+        if let Some(known) = known_principal(client, header) {
             return known;
         }
         if *calls >= CALLS_WITHOUT_LOGIN {
             // A connection with a login has no deadline that would end it.
-            if session.logged_in.is_cancelled() { &session.closed } else { &session.failed }.cancel();
+            if client.logged_in.is_cancelled() { &client.closed } else { &client.failed }.cancel();
             return Err(reconnect());
         }
         // Counted first, since the client may cancel the call.
         *calls += 1;
-        let outcome = self.log_in_by_newest_rules(session, header, call).await;
+        let outcome = self.log_in_by_newest_rules(client, header, call).await;
         match outcome {
             Ok(_) => *calls -= 1,
-            Err(_) => session.failed.cancel(),
+            Err(_) => client.failed.cancel(),
         }
         outcome
     }
 
     async fn log_in_by_newest_rules(
         &self,
-        session: &Session,
+        client: &Connection,
         header: Option<&[u8]>,
         call: &str,
     ) -> Result<Principal, v1::Error> {
         let rules = self.rules();
-        let mut outcome = self.try_log_in(session, header, call).await;
+        let mut outcome = self.try_log_in(client, header, call).await;
         // The user or its secret may be newer than this node's rules.
         if let Err(Rejection::Invalid(reason)) = outcome
-            && may_be_new(session, header)
+            && may_be_new(client, header)
         {
             // The delay shows that the secret was wrong, so the attempt counts even without an answer.
-            let unanswered = UnlessDisarmed::new(|| self.record_failed_login(session, header, call, reason));
+            let unanswered = UnlessDisarmed::new(|| self.record_failed_login(client, header, call, reason));
             self.catch_up().await?;
             if !Arc::ptr_eq(&rules, &self.rules()) {
-                outcome = self.try_log_in(session, header, call).await;
+                outcome = self.try_log_in(client, header, call).await;
             }
             unanswered.disarm();
         }
         outcome.map_err(|rejection| match rejection {
             Rejection::Invalid(reason) => {
-                self.record_failed_login(session, header, call, reason);
+                self.record_failed_login(client, header, call, reason);
                 v1::Error::unauthenticated(reason)
             }
             Rejection::TooManyConnections(limit) => {
@@ -121,8 +128,8 @@ impl Security {
         })
     }
 
-    async fn try_log_in(&self, session: &Session, header: Option<&[u8]>, call: &str) -> Result<Principal, Rejection> {
-        let login = match (session.peer.get(), header) {
+    async fn try_log_in(&self, client: &Connection, header: Option<&[u8]>, call: &str) -> Result<Principal, Rejection> {
+        let login = match (client.peer.get(), header) {
             (Some(PeerIdentity::Plaintext) | None, _) => return Err(Rejection::Invalid(NEEDS_TLS)),
             (Some(PeerIdentity::Anonymous), None) => return Err(Rejection::Invalid(NEEDS_LOGIN)),
             (Some(PeerIdentity::Anonymous), Some(header)) => {
@@ -135,14 +142,24 @@ impl Security {
                 Login { principal: Principal::of(certificate), secret: None }
             }
         };
-        self.accept_login(session, login, call)
+        self.accept_login(client, login, call)
     }
 
-    fn accept_login(&self, session: &Session, login: Login, call: &str) -> Result<Principal, Rejection> {
+    fn accept_login(&self, client: &Connection, login: Login, call: &str) -> Result<Principal, Rejection> {
         let (principal, secret) = (login.principal.clone(), login.secret.as_ref().map(|it| it.stored_key.clone()));
-        self.connections.log_in(session, login)?;
-        let event = Event { principal: Some(&principal), key: session.key(), from: session.from, call, target: "" };
-        self.audit.record_login(&event, secret.or(session.key().map(KeyId::to_bytes)).unwrap_or_default());
+        let event = Event { principal: Some(&principal), key: client.key(), from: client.from, call, target: "" };
+        self.connections.log_in(client, login).inspect_err(|rejection| {
+            if let Rejection::TooManyConnections(limit) = rejection {
+                let message = format!("the user has {limit} connections, which is its quota");
+                self.audit.record_hourly(&event, Quota::Connections.name().into(), Outcome::OverQuota, &message);
+            }
+        })?;
+        self.audit.record_hourly(
+            &event,
+            secret.or(client.key().map(KeyId::to_bytes)).unwrap_or_default(),
+            Outcome::Login,
+            "",
+        );
         Ok(principal)
     }
 
@@ -162,9 +179,9 @@ impl Security {
         })
     }
 
-    fn record_failed_login(&self, session: &Session, header: Option<&[u8]>, call: &str, reason: &str) {
+    fn record_failed_login(&self, client: &Connection, header: Option<&[u8]>, call: &str, reason: &str) {
         count(&self.counters.failed_logins);
-        let principal = match session.peer.get() {
+        let principal = match client.peer.get() {
             Some(PeerIdentity::Certified(certificate)) => Some(Principal::of(certificate)),
             // An unknown name is left out: it may be a secret in the wrong place.
             _ => header
@@ -173,12 +190,12 @@ impl Security {
                 .filter(|name| self.rules().user(name).is_some())
                 .map(Principal::User),
         };
-        let event = Event { principal: principal.as_ref(), key: session.key(), from: session.from, call, target: "" };
+        let event = Event { principal: principal.as_ref(), key: client.key(), from: client.from, call, target: "" };
         self.audit.record(&event, Outcome::LoginFailed, reason);
     }
 }
 
-impl Session {
+impl Connection {
     /// Lets the connection stay open without a login, for the health service.
     pub(crate) fn mark_probed(&self) {
         self.probed.cancel();
@@ -198,17 +215,17 @@ impl Session {
 }
 
 /// Returns the principal if the connection's login also holds for a call with this header.
-fn known_principal(session: &Session, header: Option<&[u8]>) -> Option<Result<Principal, v1::Error>> {
-    if session.closed.is_cancelled() {
+fn known_principal(client: &Connection, header: Option<&[u8]>) -> Option<Result<Principal, v1::Error>> {
+    if client.closed.is_cancelled() {
         return Some(Err(reconnect()));
     }
-    let Login { principal, secret } = session.login()?;
+    let Login { principal, secret } = client.login()?;
     header.is_none_or(|header| secret.is_some_and(|secret| secret.header == sha256(header))).then_some(Ok(principal))
 }
 
 /// Returns true if newer rules could accept a login that has failed.
-fn may_be_new(session: &Session, header: Option<&[u8]>) -> bool {
-    match (session.peer.get(), header) {
+fn may_be_new(client: &Connection, header: Option<&[u8]>) -> bool {
+    match (client.peer.get(), header) {
         (Some(PeerIdentity::Anonymous), Some(header)) => parse_basic_header(header).is_some(),
         (Some(PeerIdentity::Certified(certificate)), None) => matches!(certificate.subject, Subject::User(_)),
         _ => false,

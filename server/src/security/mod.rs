@@ -16,6 +16,11 @@
 //! - A login or a permission is denied only by rules that are newer than the call. A lagging node
 //!   answers that it is unavailable.
 //! - No secret is stored, logged or audited.
+//!
+//! Invariants:
+//! - A call is allowed only by access rules that are at most `security.max_rules_age_ms` old, and denied only by rules
+//!   that are newer than the call. The age is the catalog replica's staleness.
+//! - Without TLS, `security` does not run at all.
 
 mod audit;
 mod caller;
@@ -29,10 +34,11 @@ mod quotas;
 mod rules;
 mod stored_bytes;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_protocol::access::{Certificate, Subject};
 use quipu_protocol::environment::{Clock, Environment, Task};
 use quipu_protocol::{NodeId, UserName, v1};
@@ -43,7 +49,7 @@ use crate::config::ServerConfig;
 
 pub(crate) use audit::check_alteration as check_audit_alteration;
 pub(crate) use caller::{AuditedCall, Caller, WithoutAudit};
-pub(crate) use connections::{Connections, Port, Session};
+pub(crate) use connections::{Connection, Connections, Port, Registration};
 pub(crate) use gate::Accepted;
 pub(crate) use need::Need;
 pub use node_tls::SecurityError;
@@ -202,8 +208,4 @@ impl<F: FnOnce()> Drop for UnlessDisarmed<F> {
 
 fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -88,8 +88,8 @@ impl NodeTls {
             return Ok(Handshake { connection, peer });
         };
         let registration = self.connections.register_outbound();
-        registration.session.peer.get_or_init(|| peer.clone());
-        match self.connections.log_in(&registration.session, Login { principal: Principal::Node(node), secret: None }) {
+        registration.client.peer.get_or_init(|| peer.clone());
+        match self.connections.log_in(&registration.client, Login { principal: Principal::Node(node), secret: None }) {
             Ok(()) => Ok(Handshake { connection: Box::new(Gate::new(connection, registration)), peer }),
             Err(Rejection::Invalid(reason)) => {
                 Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("node {node}: {reason}")))

@@ -5,14 +5,12 @@
 //! it, so that every batch passes some time.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_protocol::UserName;
 use quipu_protocol::access::Quota;
-use quipu_raft::catalog::AccessRules;
-
-use super::lock;
+use quipu_raft::{AccessRules, RateLimiter};
 
 /// Bytes per second of [`Traffic::UrgentAudit`].
 const URGENT_AUDIT_RATE: u64 = 1 << 10;
@@ -52,29 +50,9 @@ impl Traffic {
     }
 }
 
-/// Limits a rate: the generic cell rate algorithm.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Bucket {
-    /// Time at which everything so far is paid for, plus the burst.
-    paid_at: Duration,
-}
-
-impl Bucket {
-    /// Time until everything but a `burst` is paid for.
-    pub(super) fn wait(self, now: Duration, burst: Duration) -> Duration {
-        self.paid_at.saturating_sub(now + burst)
-    }
-
-    /// Adds `amount` at `rate` per second.
-    pub(super) fn charge(&mut self, now: Duration, amount: u64, rate: u64) {
-        let nanos = u128::from(amount) * 1_000_000_000 / u128::from(rate.max(1));
-        self.paid_at = self.paid_at.max(now).saturating_add(Duration::from_nanos(nanos.try_into().unwrap_or(u64::MAX)));
-    }
-}
-
 /// The buckets of the users that have used a quota, each with its rate.
 #[derive(Default)]
-pub(super) struct ByteQuotas(Mutex<BTreeMap<(UserName, Traffic), (u64, Bucket)>>);
+pub(super) struct ByteQuotas(Mutex<BTreeMap<(UserName, Traffic), (u64, RateLimiter)>>);
 
 impl ByteQuotas {
     /// Returns the wait before a request. Charges its `bytes` unless that exceeds `patience`.
@@ -86,11 +64,11 @@ impl ByteQuotas {
         now: Duration,
         patience: Duration,
     ) -> Duration {
-        let (mut buckets, seconds) = (lock(&self.0), key.1.period_seconds());
+        let (mut buckets, seconds) = (self.0.lock(), key.1.period_seconds());
         let (known_rate, bucket) = buckets.entry(key).or_default();
         // A debt at the former rate would delay a raised quota.
         if std::mem::replace(known_rate, rate) != rate {
-            *bucket = Bucket::default();
+            *bucket = RateLimiter::default();
         }
         let wait = bucket.wait(now, Duration::from_secs(seconds));
         if wait <= patience {
@@ -101,7 +79,7 @@ impl ByteQuotas {
 
     /// Drops the buckets of deleted users.
     pub(super) fn retain_users_of(&self, rules: &AccessRules) {
-        lock(&self.0).retain(|(user, _), _| rules.user(user).is_some());
+        self.0.lock().retain(|(user, _), _| rules.user(user).is_some());
     }
 }
 

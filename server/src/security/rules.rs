@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use quipu_protocol::access::Action;
 use quipu_protocol::{LogName, UserName, point, v1};
-use quipu_raft::catalog::AccessRules;
+use quipu_raft::AccessRules;
 
-use super::{Security, lock};
+use super::Security;
 
 /// Pause before the catalog's leader is asked. All callers until then share the request, so that
 /// denied calls cause a bounded load.
@@ -23,7 +23,7 @@ impl Security {
 
     /// Returns the time since which the rules may have changed unnoticed; `None` if it is unknown.
     pub(crate) fn rules_age(&self) -> Option<Duration> {
-        let as_of = (*lock(&self.rules_as_of))?;
+        let as_of = (*self.rules_as_of.lock())?;
         Some(self.clock.monotonic().saturating_sub(as_of))
     }
 
@@ -36,7 +36,7 @@ impl Security {
     /// That catalog is known to be complete as of `confirmed`.
     pub(crate) fn update_rules(&self, confirmed: Option<Duration>) {
         // Locked throughout, so that older rules never replace newer ones.
-        let mut as_of = lock(&self.rules_as_of);
+        let mut as_of = self.rules_as_of.lock();
         let local = self.node.access_rules();
         if let Some(local) = &local {
             *as_of = (*as_of).max(local.as_of).max(confirmed);
@@ -58,7 +58,7 @@ impl Security {
         let arrived = self.clock.monotonic();
         let caught_up = async {
             let _alone = self.catching_up.lock().await;
-            if *lock(&self.rules_as_of) > Some(arrived) {
+            if *self.rules_as_of.lock() > Some(arrived) {
                 return true;
             }
             self.clock.sleep(CATCH_UP_PAUSE).await;

@@ -7,14 +7,14 @@
 //! between, the user's accepted bytes are added.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_protocol::access::{Limit, Quota};
 use quipu_protocol::{LogName, UserName, v1};
-use quipu_raft::catalog::User;
+use quipu_raft::User;
 
-use super::{Security, count, lock};
+use super::{Security, count};
 
 /// Time for which a count is used, in ms.
 const COUNT_MS: u64 = 1_000;
@@ -38,7 +38,7 @@ struct Count {
 impl StoredBytes {
     /// Forgets all counts: quotas or permissions may have changed.
     pub(super) fn clear(&self) {
-        lock(&self.0).clear();
+        self.0.lock().clear();
     }
 }
 
@@ -50,12 +50,12 @@ impl Security {
         let Some((user, limit)) = limited.filter(|(_, limit)| *limit != Limit::Unlimited) else { return Ok(()) };
         let account = (name.clone(), user.sponsors_of(log));
         let known =
-            lock(&self.stored_bytes.0).get(&account).copied().filter(|it| self.clock.monotonic() < it.valid_until);
+            self.stored_bytes.0.lock().get(&account).copied().filter(|it| self.clock.monotonic() < it.valid_until);
         let fresh = match known {
             Some(known) if known.is_exact || known.stored < known.limit => None,
             _ => Some(self.count_stored(user, &account.1, limit, known.is_some())),
         };
-        let mut counts = lock(&self.stored_bytes.0);
+        let mut counts = self.stored_bytes.0.lock();
         counts.extend(fresh.map(|fresh| (account.clone(), fresh)));
         let Some(Count { stored, limit, .. }) = counts.get_mut(&account) else { return Ok(()) };
         if *stored >= *limit {

@@ -3,65 +3,162 @@
 use std::io::ErrorKind;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use quipu_formats::stored;
+use quipu_formats::stored::change_access::{Change, Create, CreateToken, Permissions, RedeemToken, Rotate};
 use quipu_protocol::access::{Action, KeyId, Permission, Secret, join_token_id};
-use quipu_protocol::stored::change_access::{Change, RedeemToken};
-use quipu_protocol::{LogName, UserName, stored, v1};
-use quipu_raft::catalog::{AccessRules, JoinToken};
+use quipu_protocol::{LogName, UserName, v1};
+use quipu_raft::{AccessRules, JoinToken, User};
 
-use super::SharedNode;
-use crate::security::{Caller, WithoutAudit};
+use super::permit::Permit;
+use super::{parse, parse_optional};
+use crate::security::WithoutAudit;
 
-/// Changes the rules. Returns false if everything was as requested before.
-pub(crate) async fn change(
-    shared: &SharedNode,
-    caller: &Caller,
-    change: stored::ChangeAccess,
-) -> Result<bool, v1::Error> {
-    let security = caller.security()?;
-    let changed = shared.node.change_access(change).await.map_err(v1::Error::outcome_unknown)?;
-    security.update_rules(None);
-    changed
+/// Number of users on a page. With all their permissions, they fit into a message of 4 MiB.
+const PAGE: usize = 16;
+
+pub(super) async fn create_user(
+    permit: &Permit,
+    request: v1::CreateUserRequest,
+) -> Result<v1::AccessChanged, v1::Error> {
+    let v1::CreateUserRequest { request_id, user, credentials, quotas } = request;
+    change(permit, request_id, user, Change::CreateUser(Create { credentials, quotas })).await
 }
 
-/// Returns rules with every change that was acknowledged before.
-pub(crate) async fn newest_rules(caller: &Caller) -> Result<Arc<AccessRules>, v1::Error> {
-    let security = caller.security()?;
-    security.catch_up().await?;
-    Ok(security.rules())
+pub(super) async fn delete_user(
+    permit: &Permit,
+    request: v1::DeleteUserRequest,
+) -> Result<v1::AccessChanged, v1::Error> {
+    let v1::DeleteUserRequest { request_id, user } = request;
+    change(permit, request_id, user, Change::DeleteUser(stored::Blank {})).await
 }
 
-/// Returns a permission of `user` that allows `action` on `log`.
-pub(crate) async fn check(
-    caller: &Caller,
-    user: &UserName,
-    action: Action,
-    log: &LogName,
-) -> Result<Option<Permission>, v1::Error> {
-    let rules = newest_rules(caller).await?;
-    if user.is_admin() {
-        return Ok(Some(Permission::everything()).filter(|permission| permission.allows(action, log)));
+pub(super) async fn rotate_secret(
+    permit: &Permit,
+    request: v1::RotateSecretRequest,
+) -> Result<v1::AccessChanged, v1::Error> {
+    let v1::RotateSecretRequest { request_id, user, credentials, keep_old_ms } = request;
+    change(permit, request_id, user, Change::RotateSecret(Rotate { credentials, keep_old_ms })).await
+}
+
+pub(super) async fn set_quotas(permit: &Permit, request: v1::SetQuotasRequest) -> Result<v1::AccessChanged, v1::Error> {
+    let v1::SetQuotasRequest { request_id, user, quotas } = request;
+    change(permit, request_id, user, Change::SetQuotas(quotas.unwrap_or_default())).await
+}
+
+pub(super) async fn grant(
+    permit: &Permit,
+    request: v1::ChangePermissionsRequest,
+) -> Result<v1::AccessChanged, v1::Error> {
+    let v1::ChangePermissionsRequest { request_id, user, permissions } = request;
+    change(permit, request_id, user, Change::Grant(Permissions { permissions })).await
+}
+
+pub(super) async fn revoke(
+    permit: &Permit,
+    request: v1::ChangePermissionsRequest,
+) -> Result<v1::AccessChanged, v1::Error> {
+    let v1::ChangePermissionsRequest { request_id, user, permissions } = request;
+    change(permit, request_id, user, Change::Revoke(Permissions { permissions })).await
+}
+
+pub(super) async fn revoke_key(permit: &Permit, request: v1::RevokeKeyRequest) -> Result<v1::AccessChanged, v1::Error> {
+    let v1::RevokeKeyRequest { request_id, key_id } = request;
+    change(permit, request_id, String::new(), Change::RevokeKey(key_id)).await
+}
+
+pub(super) async fn create_join_token(
+    permit: &Permit,
+    request: v1::CreateJoinTokenRequest,
+) -> Result<v1::AccessChanged, v1::Error> {
+    let v1::CreateJoinTokenRequest { request_id, hash, node, hosts, valid_ms } = request;
+    change(permit, request_id, String::new(), Change::CreateToken(CreateToken { hash, node, hosts, valid_ms })).await
+}
+
+pub(super) async fn revoke_join_token(
+    permit: &Permit,
+    request: v1::RevokeJoinTokenRequest,
+) -> Result<v1::AccessChanged, v1::Error> {
+    let v1::RevokeJoinTokenRequest { request_id, id } = request;
+    change(permit, request_id, String::new(), Change::RevokeToken(id)).await
+}
+
+pub(super) async fn list_users(
+    permit: &Permit,
+    request: v1::ListUsersRequest,
+) -> Result<v1::ListUsersResponse, v1::Error> {
+    let rules = newest_rules(permit).await?;
+    if let Some(name) = parse_optional("user", &request.user)? {
+        let users = rules.user(&name).map(|user| describe(permit, &name, user)).into_iter().collect();
+        return Ok(v1::ListUsersResponse { users, more: false });
     }
-    let user = rules.user(user).ok_or_else(|| v1::Error::unknown_user(user.as_str()))?;
-    Ok(user.permissions.iter().find(|permission| permission.allows(action, log)).cloned())
+    let mut later = rules.users_after(&request.after);
+    let users = later.by_ref().take(PAGE).map(|(name, user)| describe(permit, name, user)).collect();
+    Ok(v1::ListUsersResponse { users, more: later.next().is_some() })
 }
 
-/// Returns a node's certificate for `public_key`, and uses up the token with this `secret`.
-pub(crate) async fn redeem(
-    shared: &SharedNode,
-    caller: &Caller,
-    secret: &str,
-    public_key: &[u8],
-) -> Result<String, v1::Error> {
+/// Returns a permission of a user that allows an action on a log.
+pub(super) async fn check_permission(
+    permit: &Permit,
+    request: v1::CheckPermissionRequest,
+) -> Result<v1::CheckPermissionResponse, v1::Error> {
+    let action: Action = parse("action", &request.action)?;
+    let user: UserName = parse("user", &request.user)?;
+    let log: LogName = parse("log", &request.log)?;
+    let rules = newest_rules(permit).await?;
+    let allows = |permission: &&Permission| permission.allows(action, &log);
+    let allowed_by = match rules.user(&user) {
+        _ if user.is_admin() => Some(&Permission::everything()).filter(allows).map(Into::into),
+        Some(user) => user.permissions.iter().find(allows).map(Into::into),
+        None => return Err(v1::Error::unknown_user(user.as_str())),
+    };
+    Ok(v1::CheckPermissionResponse { allowed_by })
+}
+
+pub(super) async fn list_revoked_keys(
+    permit: &Permit,
+    _: v1::ListRevokedKeysRequest,
+) -> Result<v1::ListRevokedKeysResponse, v1::Error> {
+    let rules = newest_rules(permit).await?;
+    let keys =
+        rules.revoked_keys().iter().map(|(key, at)| v1::RevokedKey { key_id: key.to_bytes(), revoked_at: at.get() });
+    Ok(v1::ListRevokedKeysResponse { keys: keys.collect() })
+}
+
+pub(super) async fn list_join_tokens(
+    permit: &Permit,
+    _: v1::ListJoinTokensRequest,
+) -> Result<v1::ListJoinTokensResponse, v1::Error> {
+    let rules = newest_rules(permit).await?;
+    let tokens = rules.tokens(permit.shared().environment.clock.wall()).map(|(id, token)| v1::JoinToken {
+        id,
+        node: token.node.get(),
+        hosts: token.hosts.clone(),
+        creator: token.creator.user.to_string(),
+        ends_at: token.ends_at.get(),
+        key_id: token.redeemed_for.map(KeyId::to_bytes).unwrap_or_default(),
+    });
+    Ok(v1::ListJoinTokensResponse { tokens: tokens.collect() })
+}
+
+/// Returns a node's certificate for a public key, and uses up the token.
+pub(super) async fn redeem_join_token(
+    permit: &Permit,
+    request: v1::RedeemJoinTokenRequest,
+) -> Result<v1::RedeemJoinTokenResponse, v1::Error> {
+    let shared = permit.shared();
+    let caller = permit.caller();
     let refused = || {
         caller.record_failed_login(&JoinToken::refusal());
         JoinToken::refusal()
     };
     let tls = caller.security()?.connections.tls();
-    let (hash, key) = (secret.parse::<Secret>().map_err(|_| refused())?.hash(), KeyId::of(public_key));
+    let hash = request.secret.parse::<Secret>().map_err(|_| refused())?.hash();
+    let key = KeyId::of(&request.public_key);
     // Without a valid token, nothing is signed or written.
-    let rules = newest_rules(caller).await?;
+    let rules = newest_rules(permit).await?;
     let token = rules.token(&hash, key, shared.environment.clock.wall()).ok_or_else(refused)?;
-    let certificate = tls.sign(token.node, &token.hosts, public_key).map_err(|error| match error.kind() {
+    let certificate = tls.sign(token.node, &token.hosts, &request.public_key).map_err(|error| match error.kind() {
         ErrorKind::InvalidInput => v1::Error::invalid_argument("public_key", error),
         _ => v1::Error::unavailable(format!("node {} cannot issue certificates: {error}", shared.node_id)),
     })?;
@@ -74,9 +171,48 @@ pub(crate) async fn redeem(
         change: Some(Change::RedeemToken(RedeemToken { hash, key_id: key.to_bytes() })),
         ..stored::ChangeAccess::default()
     };
-    let redeemed = change(shared, caller, redemption).await;
+    let redeemed = propose(permit, redemption).await;
     if let Some(audit) = audit {
         audit.finish(redeemed.clone().err());
     }
-    redeemed.map(|_| certificate)
+    redeemed.map(|_| v1::RedeemJoinTokenResponse { certificate })
+}
+
+/// Changes the rules in the caller's name.
+async fn change(
+    permit: &Permit,
+    request_id: Bytes,
+    user: String,
+    change: Change,
+) -> Result<v1::AccessChanged, v1::Error> {
+    let actor = permit.caller().user().map(UserName::to_string).unwrap_or_default();
+    let actor_key_id = permit.caller().key().map(KeyId::to_bytes).unwrap_or_default();
+    propose(permit, stored::ChangeAccess { request_id, user, change: Some(change), actor, actor_key_id }).await
+}
+
+async fn propose(permit: &Permit, change: stored::ChangeAccess) -> Result<v1::AccessChanged, v1::Error> {
+    let security = permit.caller().security()?;
+    let changed = permit.node().change_access(change).await.map_err(v1::Error::outcome_unknown)?;
+    security.update_rules(None);
+    Ok(v1::AccessChanged { changed: changed? })
+}
+
+/// Returns rules with every change that was acknowledged before.
+async fn newest_rules(permit: &Permit) -> Result<Arc<AccessRules>, v1::Error> {
+    let security = permit.caller().security()?;
+    security.catch_up().await?;
+    Ok(security.rules())
+}
+
+fn describe(permit: &Permit, name: &UserName, user: &User) -> v1::User {
+    let now = permit.shared().environment.clock.wall();
+    v1::User {
+        name: name.to_string(),
+        created_at: user.created_at.get(),
+        secret_set_at: user.secret.as_ref().map(|(_, at)| at.get()),
+        old_secret_ends_at: user.secrets(now).find_map(|(_, end)| end).map(quipu_protocol::Timestamp::get),
+        permissions: user.permissions.iter().map(Into::into).collect(),
+        quotas: Some(user.quotas),
+        logs: permit.node().logs_of(name),
+    }
 }

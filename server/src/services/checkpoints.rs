@@ -1,29 +1,29 @@
 //! Checkpoints: uploads, the list, and reads of chunks.
 
-use bytes::Bytes;
+use quipu_formats::stored;
 use quipu_protocol::chunk_list::{MAX_CHUNK_BYTES, MAX_CHUNKS_PER_CALL};
 use quipu_protocol::v1::checkpoint_refused::Reason;
 use quipu_protocol::v1::session::Phase;
-use quipu_protocol::{Checkpoint, CheckpointId, Digest, LogId, Offset, OffsetRange, stored, v1};
+use quipu_protocol::{CheckpointId, Digest, Offset, OffsetRange, v1};
 use quipu_raft::{CheckpointError, CheckpointRefusal};
 
-use super::log::{Log, LogRef};
-use super::read_buffers::Buffer;
-use super::sessions::{Report, SessionRead};
-use super::{SharedNode, background, error_mapping};
-use crate::security::Caller;
+use super::log::{Log, open_local};
+use super::permit::Permit;
+use super::read_buffers::Buffered;
+use super::resync::{self, SessionRead};
+use super::{background, unless_disk_hangs};
 
-/// Begins an upload of the state before `offset`.
-pub(crate) async fn begin(
-    shared: &SharedNode,
-    log: LogRef,
-    request: stored::BeginUpload,
-) -> Result<(LogId, CheckpointId), v1::Error> {
-    let log = Log::find(shared, log).await?;
-    match shared.node.checkpoints().begin_upload(log.replica()?, request).await {
-        Ok(upload) => Ok((log.id(), upload)),
+pub(super) async fn begin_upload(
+    permit: &Permit,
+    request: v1::BeginUploadRequest,
+) -> Result<v1::BeginUploadResponse, v1::Error> {
+    let v1::BeginUploadRequest { offset, request_id, unless_checkpoint_from, .. } = request;
+    let log = Log::open(permit, request.log_id).await?;
+    let begin = stored::BeginUpload { offset, request_id, unless_checkpoint_from };
+    match permit.node().checkpoints().begin_upload(log.replica()?, begin).await {
+        Ok(upload) => Ok(v1::BeginUploadResponse { upload: upload.get(), log_id: log.id().get() }),
         Err(CheckpointError::Refused(CheckpointRefusal::OutOfRange(range))) => {
-            Err(v1::Error::out_of_range(Offset::new(request.offset), range))
+            Err(v1::Error::out_of_range(Offset::new(offset), range))
         }
         Err(
             error @ CheckpointError::Refused(CheckpointRefusal::OtherUpload(id) | CheckpointRefusal::NotNeeded(id)),
@@ -32,89 +32,98 @@ pub(crate) async fn begin(
     }
 }
 
-/// Stores chunks of `upload`. Returns the positions of those whose data is needed.
-pub(crate) async fn put(
-    shared: &SharedNode,
-    log: LogRef,
-    upload: CheckpointId,
-    chunks: Vec<(Digest, Option<Bytes>)>,
-) -> Result<Vec<u32>, v1::Error> {
-    if chunks.len() > MAX_CHUNKS_PER_CALL {
-        return Err(v1::Error::too_large("max_chunks_per_call", MAX_CHUNKS_PER_CALL as u64, chunks.len() as u64));
+pub(super) async fn put_chunks(
+    permit: &Permit,
+    request: v1::PutChunksRequest,
+) -> Result<v1::PutChunksResponse, v1::Error> {
+    if request.chunks.len() > MAX_CHUNKS_PER_CALL {
+        return Err(v1::Error::too_large(
+            "max_chunks_per_call",
+            MAX_CHUNKS_PER_CALL as u64,
+            request.chunks.len() as u64,
+        ));
     }
-    let log = Log::find(shared, log).await?;
-    shared
-        .node
-        .checkpoints()
-        .put_chunks(log.replica()?, upload, chunks)
-        .await
-        .map_err(|error| refused(Some(&log), upload, error))
+    let chunk = |v1::Chunk { hash, data }| Ok((digest("chunks", &hash)?, Some(data).filter(|data| !data.is_empty())));
+    let chunks = request.chunks.into_iter().map(chunk).collect::<Result<_, v1::Error>>()?;
+    let upload = CheckpointId::new(request.upload);
+    let log = Log::open(permit, request.log_id).await?;
+    let answer = permit.node().checkpoints().put_chunks(log.replica()?, upload, chunks).await;
+    Ok(v1::PutChunksResponse { missing: answer.map_err(|error| refused(Some(&log), upload, error))? })
 }
 
-/// Turns `upload` into a checkpoint with this root and size; `None` if the call has to be repeated.
-pub(crate) async fn commit(
-    shared: &SharedNode,
-    log: LogRef,
-    upload: CheckpointId,
-    content: (Digest, u64),
-) -> Result<Option<Checkpoint>, v1::Error> {
-    let log = Log::find(shared, log).await?;
-    let committed = shared.node.checkpoints().commit_checkpoint(log.replica()?, upload, content).await;
-    committed.map_err(|error| refused(Some(&log), upload, error))
+pub(super) async fn commit_checkpoint(
+    permit: &Permit,
+    request: v1::CommitCheckpointRequest,
+) -> Result<v1::CommitCheckpointResponse, v1::Error> {
+    let content = (digest("root", &request.root)?, request.bytes);
+    let upload = CheckpointId::new(request.upload);
+    let log = Log::open(permit, request.log_id).await?;
+    let answer = permit.node().checkpoints().commit_checkpoint(log.replica()?, upload, content).await;
+    let checkpoint = answer.map_err(|error| refused(Some(&log), upload, error))?;
+    Ok(v1::CommitCheckpointResponse { checkpoint: checkpoint.map(Into::into) })
 }
 
-/// Ends `upload`. Returns true if it was running.
-pub(crate) async fn abort(shared: &SharedNode, log: LogRef, upload: CheckpointId) -> Result<bool, v1::Error> {
-    let log = Log::find(shared, log).await?;
-    shared
-        .node
-        .checkpoints()
-        .abort_upload(log.replica()?, upload)
-        .await
-        .map_err(|error| refused(Some(&log), upload, error))
+pub(super) async fn abort_upload(
+    permit: &Permit,
+    request: v1::AbortUploadRequest,
+) -> Result<v1::AbortUploadResponse, v1::Error> {
+    let upload = CheckpointId::new(request.upload);
+    let log = Log::open(permit, request.log_id).await?;
+    let answer = permit.node().checkpoints().abort_upload(log.replica()?, upload).await;
+    Ok(v1::AbortUploadResponse { aborted: answer.map_err(|error| refused(Some(&log), upload, error))? })
 }
 
-/// Returns a log's checkpoints and its readable range.
-pub(crate) async fn list(shared: &SharedNode, log: LogRef) -> Result<(LogId, Vec<Checkpoint>, OffsetRange), v1::Error> {
-    let log = Log::find(shared, log).await?;
+pub(super) async fn list_checkpoints(
+    permit: &Permit,
+    request: v1::ListCheckpointsRequest,
+) -> Result<v1::ListCheckpointsResponse, v1::Error> {
+    let log = Log::open(permit, request.log_id).await?;
     let (checkpoints, range) = log.replica()?.checkpoints().await.map_err(|error| log.unanswered(error))?;
-    Ok((log.id(), checkpoints, range))
+    Ok(v1::ListCheckpointsResponse {
+        checkpoints: checkpoints.into_iter().map(Into::into).collect(),
+        start: range.start().get(),
+        end: range.end().get(),
+        log_id: log.id().get(),
+    })
 }
 
-/// Deletes a checkpoint. Returns true if it existed.
-pub(crate) async fn delete(shared: &SharedNode, log: LogRef, id: CheckpointId) -> Result<bool, v1::Error> {
-    let log = Log::find(shared, log).await?;
-    shared
-        .node
-        .checkpoints()
-        .delete_checkpoint(log.replica()?, id)
-        .await
-        .map_err(|error| refused(Some(&log), id, error))
+pub(super) async fn delete_checkpoint(
+    permit: &Permit,
+    request: v1::DeleteCheckpointRequest,
+) -> Result<v1::DeleteCheckpointResponse, v1::Error> {
+    let id = CheckpointId::new(request.id);
+    let log = Log::open(permit, request.log_id).await?;
+    let answer = permit.node().checkpoints().delete_checkpoint(log.replica()?, id).await;
+    Ok(v1::DeleteCheckpointResponse { deleted: answer.map_err(|error| refused(Some(&log), id, error))? })
 }
 
-/// Returns a chunk of `checkpoint`, as a background read.
-pub(crate) async fn read_chunk(
-    shared: &SharedNode,
-    caller: &Caller,
-    log: LogRef,
-    (checkpoint, hash): (CheckpointId, Digest),
-    session: Option<Report>,
-) -> Result<(Bytes, Buffer), v1::Error> {
-    let found = shared.node.local_log(&log.name, log.id).await;
-    let replica = found.map_err(|error| error_mapping::of_lookup_for_replica(shared, &log.name, error))?;
-    let session = session.and_then(|report| SessionRead::open(shared, caller, report, log.name, Phase::Checkpoint));
+/// Returns a chunk, as a background read.
+pub(super) async fn read_chunk(
+    permit: &Permit,
+    request: v1::ReadChunkRequest,
+) -> Result<Buffered<v1::ReadChunkResponse>, v1::Error> {
+    let shared = permit.shared();
+    let checkpoint = CheckpointId::new(request.checkpoint);
+    let hash = digest("hash", &request.hash)?;
+    let report = resync::check_report(request.session)?;
+    let replica = open_local(permit, request.log_id).await?;
+    let session = report.and_then(|report| SessionRead::open(permit, report, Phase::Checkpoint));
     let buffer = shared.read_buffers.reserve(MAX_CHUNK_BYTES as u64).await;
-    let data = shared.node.checkpoints().read_chunk(replica.view(), checkpoint, hash);
-    let data = super::unless_disk_hangs(shared, async { data.await.map_err(|error| refused(None, checkpoint, error)) })
-        .await?;
-    let buffer = shared.read_buffers.resize(buffer, data.len() as u64);
-    let buffer =
-        buffer.ok_or_else(|| v1::Error::too_large("max_chunk_bytes", MAX_CHUNK_BYTES as u64, data.len() as u64))?;
-    background::admit(shared, data.len() as u64).await;
+    let read = shared.node.checkpoints().read_chunk(replica.view(), checkpoint, hash);
+    let data =
+        unless_disk_hangs(shared, async { read.await.map_err(|error| refused(None, checkpoint, error)) }).await?;
+    let bytes = data.len() as u64;
+    let buffer = shared.read_buffers.resize(buffer, bytes);
+    let buffer = buffer.ok_or_else(|| v1::Error::too_large("max_chunk_bytes", MAX_CHUNK_BYTES as u64, bytes))?;
+    background::admit(shared, bytes).await;
     if let Some(session) = session {
-        session.on_answer(data.len() as u64, OffsetRange::default());
+        session.on_answer(bytes, OffsetRange::default());
     }
-    Ok((data, buffer))
+    Ok(Buffered { message: v1::ReadChunkResponse { data }, buffer })
+}
+
+fn digest(field: &str, hash: &[u8]) -> Result<Digest, v1::Error> {
+    hash.try_into().map_err(|error| v1::Error::invalid_argument(field, error))
 }
 
 /// Converts the error of a call to the upload or checkpoint `id`. `led` is set for calls to a leader.

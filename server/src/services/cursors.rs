@@ -1,120 +1,169 @@
 //! Named positions in a log.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
-use quipu_protocol::{CursorName, LogId, OffsetRange, stored, v1};
-use quipu_raft::{Cursor, CursorAction, CursorAnswer, CursorView, MAX_CURSOR_METADATA_BYTES};
+use prost::Message as _;
+use quipu_formats::stored;
+use quipu_protocol::{CursorName, LogId, Offset, Timestamp, v1};
+use quipu_raft::{
+    Cursor, CursorAction, CursorAnswer, CursorHold, HoldState, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS,
+    MAX_CURSOR_METADATA_BYTES, MAX_CURSORS,
+};
 
-use super::SharedNode;
-use super::log::{Log, LogRef};
+use super::log::Log;
+use super::parse;
+use super::permit::Permit;
 
-/// Cursors of a log, sorted by name.
-pub(crate) struct CursorPage {
-    pub(crate) log: LogId,
-    pub(crate) cursors: Vec<(String, Cursor)>,
-    /// True if more cursors follow.
-    pub(crate) more: bool,
-    /// The log's readable range.
-    pub(crate) range: OffsetRange,
+pub(super) async fn commit_cursor(
+    permit: &Permit,
+    request: v1::CommitCursorRequest,
+) -> Result<v1::CommitCursorResponse, v1::Error> {
+    let commit = request.commit.ok_or_else(|| v1::Error::invalid_argument("commit", "it is missing"))?;
+    let name = parse("cursor", &commit.cursor)?;
+    let commit = stored::CommitCursor { request_id: request.request_id, ..command(commit)? };
+    let log = Log::open(permit, request.log_id).await?;
+    log.run_cursor(&name, CursorAction::Commit(log.check_commit(commit)?)).await?;
+    Ok(v1::CommitCursorResponse { log_id: log.id().get() })
 }
 
-/// Moves a cursor. Creates it if it does not exist.
-pub(crate) async fn commit(
-    shared: &SharedNode,
-    log: LogRef,
-    cursor: &CursorName,
-    commit: stored::CommitCursor,
-) -> Result<LogId, v1::Error> {
-    check_metadata(&commit.metadata)?;
-    let log = Log::find(shared, log).await?;
-    log.run_cursor(cursor, CursorAction::Commit(for_log(commit, &log)?)).await?;
-    Ok(log.id())
-}
-
-/// Raises a cursor's generation, and returns the cursor.
-pub(crate) async fn claim(
-    shared: &SharedNode,
-    log: LogRef,
-    cursor: &CursorName,
-    generation: u64,
-) -> Result<(LogId, Option<Cursor>), v1::Error> {
-    let log = Log::find(shared, log).await?;
-    let claimed = match log.run_cursor(cursor, CursorAction::Claim(stored::ClaimCursor { generation })).await? {
-        CursorAnswer::Claimed(claimed) => Some(claimed),
+pub(super) async fn claim_cursor(
+    permit: &Permit,
+    request: v1::ClaimCursorRequest,
+) -> Result<v1::ClaimCursorResponse, v1::Error> {
+    let name = parse("cursor", &request.cursor)?;
+    let log = Log::open(permit, request.log_id).await?;
+    let claim = CursorAction::Claim(stored::ClaimCursor { generation: request.generation });
+    let cursor = match log.run_cursor(&name, claim).await? {
+        CursorAnswer::Claimed(cursor) => Some(message(name.as_str(), &cursor, cursor.committed_at)),
         CursorAnswer::Committed | CursorAnswer::Deleted { .. } => None,
     };
-    Ok((log.id(), claimed))
+    Ok(v1::ClaimCursorResponse { cursor, log_id: log.id().get() })
 }
 
-/// Returns a cursor, if it exists, and the log's readable range.
-pub(crate) async fn get(
-    shared: &SharedNode,
-    log: LogRef,
-    cursor: &CursorName,
-) -> Result<(LogId, Option<Cursor>, OffsetRange), v1::Error> {
-    let log = Log::find(shared, log).await?;
-    let looked = log.replica()?.cursors(|cursors| cursors.get(cursor.as_str()).map(|found| by_clock(&cursors, found)));
-    let (found, range) = looked.await.map_err(|error| log.unanswered(error))?;
-    Ok((log.id(), found, range))
+pub(super) async fn get_cursor(
+    permit: &Permit,
+    request: v1::GetCursorRequest,
+) -> Result<v1::GetCursorResponse, v1::Error> {
+    let name: CursorName = parse("cursor", &request.cursor)?;
+    let log = Log::open(permit, request.log_id).await?;
+    let name = name.as_str();
+    let read =
+        log.replica()?.cursors(|cursors| cursors.get(name).map(|it| message(name, it, cursors.committed_at(it))));
+    let (cursor, range) = read.await.map_err(|error| log.unanswered(error))?;
+    Ok(v1::GetCursorResponse { cursor, start: range.start().get(), end: range.end().get(), log_id: log.id().get() })
 }
 
-/// Lists at most `limit` cursors whose names begin with `prefix`, from the first name
-/// after `after` on.
-pub(crate) async fn list(
-    shared: &SharedNode,
-    log: LogRef,
-    prefix: &str,
-    after: &str,
-    limit: usize,
-) -> Result<CursorPage, v1::Error> {
-    let log = Log::find(shared, log).await?;
-    let looked = log.replica()?.cursors(|cursors| {
-        let mut found = cursors.named(prefix, after);
-        let page = found.by_ref().take(limit);
-        let page: Vec<_> = page.map(|(name, cursor)| (name.to_owned(), by_clock(&cursors, cursor))).collect();
-        (page, found.next().is_some())
+pub(super) async fn list_cursors(
+    permit: &Permit,
+    request: v1::ListCursorsRequest,
+) -> Result<v1::ListCursorsResponse, v1::Error> {
+    let limit = if request.limit == 0 { MAX_CURSORS } else { MAX_CURSORS.min(request.limit as usize) };
+    let log = Log::open(permit, request.log_id).await?;
+    let read = log.replica()?.cursors(|cursors| {
+        let mut later = cursors.named(&request.prefix, &request.after);
+        let page = later.by_ref().take(limit).map(|(name, it)| message(name, it, cursors.committed_at(it))).collect();
+        (page, later.next().is_some())
     });
-    let ((cursors, more), range) = looked.await.map_err(|error| log.unanswered(error))?;
-    Ok(CursorPage { log: log.id(), cursors, more, range })
+    let ((cursors, more), range) = read.await.map_err(|error| log.unanswered(error))?;
+    Ok(v1::ListCursorsResponse {
+        cursors,
+        more,
+        start: range.start().get(),
+        end: range.end().get(),
+        log_id: log.id().get(),
+    })
 }
 
-/// Deletes a cursor. Returns false if it did not exist.
-pub(crate) async fn delete(shared: &SharedNode, log: LogRef, cursor: &CursorName) -> Result<(LogId, bool), v1::Error> {
-    let log = Log::find(shared, log).await?;
-    let answer = log.run_cursor(cursor, CursorAction::Delete(stored::DeleteCursor {})).await?;
-    Ok((log.id(), answer == CursorAnswer::Deleted { existed: true }))
+pub(super) async fn delete_cursor(
+    permit: &Permit,
+    request: v1::DeleteCursorRequest,
+) -> Result<v1::DeleteCursorResponse, v1::Error> {
+    let name = parse("cursor", &request.cursor)?;
+    let log = Log::open(permit, request.log_id).await?;
+    let answer = log.run_cursor(&name, CursorAction::Delete(stored::DeleteCursor {})).await?;
+    Ok(v1::DeleteCursorResponse { deleted: answer == CursorAnswer::Deleted { existed: true }, log_id: log.id().get() })
 }
 
-/// Ends the hold with this number, or any if that is 0. Returns false if it was not active.
-pub(crate) async fn release(
-    shared: &SharedNode,
-    log: LogRef,
-    cursor: &CursorName,
-    number: u64,
-) -> Result<(LogId, bool), v1::Error> {
-    let log = Log::find(shared, log).await?;
-    let released = log.replica()?.release_hold(cursor.to_string(), number).await;
-    Ok((log.id(), released.map_err(|error| log.refused(error))?))
+pub(super) async fn release_hold(
+    permit: &Permit,
+    request: v1::ReleaseHoldRequest,
+) -> Result<v1::ReleaseHoldResponse, v1::Error> {
+    parse::<CursorName>("cursor", &request.cursor)?;
+    let log = Log::open(permit, request.log_id).await?;
+    let released = log.replica()?.release_hold(request.cursor, request.number).await;
+    Ok(v1::ReleaseHoldResponse { released: released.map_err(|error| log.refused(error))?, log_id: log.id().get() })
 }
 
-/// Checks the size of a cursor's metadata.
-pub(crate) fn check_metadata(metadata: &Bytes) -> Result<(), v1::Error> {
-    let (limit, actual) = (MAX_CURSOR_METADATA_BYTES as u64, metadata.len() as u64);
+/// Decodes the commits that an append carries, and checks them.
+pub(super) fn carried(encoded: &Bytes) -> Result<Vec<stored::CarriedCommit>, v1::Error> {
+    if encoded.is_empty() {
+        return Ok(Vec::new());
+    }
+    // Decoded, they may take many times as much memory.
+    let actual = encoded.len() as u64;
+    if actual > MAX_CARRIED_BYTES {
+        return Err(v1::Error::too_large("max_carried_bytes", MAX_CARRIED_BYTES, actual));
+    }
+    let v1::CarriedCommits { commits } =
+        v1::CarriedCommits::decode(encoded.clone()).map_err(|error| v1::Error::invalid_argument("cursors", error))?;
+    if commits.len() > MAX_CARRIED_COMMITS {
+        return Err(v1::Error::too_large("max_carried_commits", MAX_CARRIED_COMMITS as u64, commits.len() as u64));
+    }
+    let mut names = BTreeSet::new();
+    let one = |commit: &v1::CursorCommit| {
+        if !names.insert(parse::<CursorName>("cursor", &commit.cursor)?) {
+            return Err(v1::Error::invalid_argument("cursors", format!("{:?} occurs twice", commit.cursor)));
+        }
+        Ok(stored::CarriedCommit { cursor: commit.cursor.clone(), commit: Some(command(commit.clone())?) })
+    };
+    commits.iter().map(one).collect()
+}
+
+/// Checks the size of a commit, and converts it to a command of the log.
+fn command(commit: v1::CursorCommit) -> Result<stored::CommitCursor, v1::Error> {
+    use stored::commit_cursor::Expected;
+    use v1::cursor_commit::Expected as Asked;
+    let limit = MAX_CURSOR_METADATA_BYTES as u64;
+    let actual = commit.metadata.len() as u64;
     if actual > limit {
         return Err(v1::Error::too_large("max_cursor_metadata_bytes", limit, actual));
     }
-    Ok(())
+    Ok(stored::CommitCursor {
+        position: commit.position,
+        of: commit.of,
+        generation: commit.generation,
+        metadata: commit.metadata,
+        expected: commit.expected.map(|expected| match expected {
+            Asked::PositionIs(position) => Expected::PositionIs(position),
+            Asked::NoPosition(_) => Expected::NoPosition(stored::Blank {}),
+        }),
+        request_id: 0,
+        hold_ms: commit.hold_ms,
+    })
 }
 
-/// Checks a commit against the settings of `log`. Replaces the id of that log by 0: only such
-/// positions are compared with its range.
-pub(super) fn for_log(commit: stored::CommitCursor, log: &Log) -> Result<stored::CommitCursor, v1::Error> {
-    if let Some(limit) = log.replica()?.settings().max_hold_ms.filter(|limit| commit.hold_ms > *limit) {
-        return Err(v1::Error::too_large("max_hold_ms", limit, commit.hold_ms));
+fn hold_message(hold: CursorHold) -> v1::CursorHold {
+    use v1::cursor_hold::State;
+    let state = match hold.state {
+        HoldState::Active => State::Active,
+        HoldState::Released => State::Released,
+        HoldState::Expired => State::Expired,
+        HoldState::TooManyBytes => State::TooManyBytes,
+        HoldState::Trimmed => State::Trimmed,
+    };
+    v1::CursorHold { number: hold.number, ms: hold.ms, state: state.into() }
+}
+
+/// `committed_at` is by the clock of the log's leader.
+fn message(name: &str, cursor: &Cursor, committed_at: Timestamp) -> v1::Cursor {
+    v1::Cursor {
+        name: name.to_owned(),
+        position: cursor.position.map(Offset::get),
+        of: cursor.of.map_or(0, LogId::get),
+        generation: cursor.generation,
+        metadata: cursor.metadata.clone(),
+        committed_at: committed_at.get(),
+        hold: cursor.hold.map(hold_message),
     }
-    Ok(if commit.of == log.id().get() { stored::CommitCursor { of: 0, ..commit } } else { commit })
-}
-
-/// Returns the cursor with its time by the clock of the log's leader.
-fn by_clock(cursors: &CursorView<'_>, cursor: &Cursor) -> Cursor {
-    Cursor { committed_at: cursors.committed_at(cursor), ..cursor.clone() }
 }

@@ -4,10 +4,11 @@
 //! a later retry, or another request.
 
 use quipu_protocol::batch::Producer;
-use quipu_protocol::{CursorName, LogId, LogName, NodeAddress, NodeId, Offset, ReplicaId, v1};
-use quipu_raft::group::BarrierError;
-use quipu_raft::node::{AllocateProducerError, CatalogError, ChangeLogError, CreateLogError, LogLookupError};
-use quipu_raft::{AppendError, CommandError, CursorError, CursorRefusal, RaftNode, ReadError, StopReason};
+use quipu_protocol::{CursorName, LogName, NodeAddress, NodeId, Offset, ReplicaId, v1};
+use quipu_raft::{
+    AllocateProducerError, AppendError, BarrierError, CatalogError, ChangeLogError, CommandError, CreateLogError,
+    CursorError, LogLookupError, RaftNode, ReadError, StopReason,
+};
 
 use super::Shared;
 
@@ -53,7 +54,7 @@ pub(super) fn of_append(node: &RaftNode, log: &LogName, producer: Option<Produce
         (AppendError::EpochAhead { current }, _) => v1::Error::epoch_ahead(current),
         (AppendError::WriterRequired, _) => v1::Error::writer_required(),
         (AppendError::OffsetMismatch { end }, _) => v1::Error::offset_mismatch(end),
-        (AppendError::CursorRefused { cursor, refusal }, _) => of_cursor_refusal(&cursor, refusal),
+        (AppendError::CursorRefused { cursor, refusal }, _) => refusal.to_error(&cursor),
         (AppendError::ProducerFenced { current }, Some(producer)) => v1::Error::producer_fenced(producer.id, current),
         (AppendError::OutOfSequence { expected }, Some(producer)) => {
             v1::Error::out_of_sequence(producer.id, expected, producer.sequence)
@@ -71,28 +72,9 @@ pub(super) fn of_append(node: &RaftNode, log: &LogName, producer: Option<Produce
 /// Converts the error of a command to a cursor, whose outcome may be unknown.
 pub(super) fn of_cursor(node: &RaftNode, log: &LogName, cursor: &CursorName, error: CursorError) -> v1::Error {
     match error {
-        CursorError::Refused(refusal) => of_cursor_refusal(cursor.as_str(), refusal),
+        CursorError::Refused(refusal) => refusal.to_error(cursor.as_str()),
         CursorError::Command(error) => of_command(node, log, error),
     }
-}
-
-/// Converts the refusal of a cursor.
-fn of_cursor_refusal(cursor: &str, refusal: CursorRefusal) -> v1::Error {
-    use v1::cursor_refused::Reason;
-    let reason = match refusal {
-        CursorRefusal::Fenced { generation } => Reason::Fenced(v1::CursorFenced { generation }),
-        CursorRefusal::Mismatch { position, of } => {
-            let (position, of) = (position.map(Offset::get), of.map_or(0, LogId::get));
-            Reason::Mismatch(v1::CursorMismatch { position, of })
-        }
-        CursorRefusal::BeyondEnd { end } => Reason::BeyondEnd(v1::CursorBeyondEnd { end: end.get() }),
-        CursorRefusal::TooMany { limit } => Reason::TooMany(v1::TooManyCursors { limit }),
-        CursorRefusal::HoldBeforeStart { start } => Reason::HoldBeforeStart(v1::HoldBeforeStart { start: start.get() }),
-        CursorRefusal::HoldOfOtherLog => Reason::HoldOfOtherLog(v1::HoldOfOtherLog {}),
-        CursorRefusal::TooManyHolds { limit } => Reason::TooManyHolds(v1::TooManyHolds { limit }),
-        CursorRefusal::Holds => Reason::Holds(v1::CursorHolds {}),
-    };
-    v1::Error::cursor_refused(cursor, reason)
 }
 
 /// Converts the error of a command to a log, whose outcome may be unknown.

@@ -4,54 +4,34 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use quipu_formats::stored;
 use quipu_protocol::batch::{self, BatchHeader, BatchLimits};
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::trace::TraceContext;
-use quipu_protocol::{CursorName, LogId, LogName, v1};
-use quipu_raft::group::BarrierError;
+use quipu_protocol::{CursorName, LogId, LogName, OffsetRange, v1};
 use quipu_raft::{
-    AppendConditions, Appended, CommandError, CursorAction, CursorAnswer, LogReplica, WakeLane, WeakReplica,
-    check_batch, limits_timestamps,
+    AppendConditions, Appended, BarrierError, CommandError, CursorAction, CursorAnswer, LogHandle, LogReplica,
+    WeakReplica, check_batch, limits_timestamps,
 };
 
+use super::permit::{LogRef, Permit};
 use super::traced_append::TracedAppend;
-use super::{SharedNode, cursors, error_mapping, shutting_down};
-
-/// Log in a request.
-#[derive(Clone, Debug)]
-pub(crate) struct LogRef {
-    pub(crate) name: LogName,
-    /// Id, if no other log of that name is meant.
-    pub(crate) id: Option<LogId>,
-    /// Queue in which the request waits if the log sleeps; `None` for that of all other requests.
-    pub(crate) lane: Option<WakeLane>,
-}
-
-impl LogRef {
-    pub(crate) const fn new(name: LogName, id: Option<LogId>) -> Self {
-        Self { name, id, lane: None }
-    }
-
-    /// For requests that a client may send to thousands of logs at once.
-    pub(crate) fn in_lane(self, lane: Option<WakeLane>) -> Self {
-        Self { lane, ..self }
-    }
-}
+use super::{SharedNode, error_mapping, shutting_down};
 
 /// Outcome of a proposed append.
-pub(crate) type PendingAppend = BoxFuture<'static, Result<Appended, v1::Error>>;
+pub(super) type PendingAppend = BoxFuture<'static, Result<Appended, v1::Error>>;
 
 /// A log with a replica on this node, which probably leads it.
 #[derive(Clone)]
-pub(crate) struct Log {
+pub(super) struct Log {
     name: LogName,
     replica: LogReplica,
     shared: SharedNode,
 }
 
 /// A log that a connection has used before. It may fall asleep meanwhile.
-pub(crate) struct CachedLog {
-    pub(crate) id: LogId,
+pub(super) struct CachedLog {
+    pub(super) id: LogId,
     name: LogName,
     replica: WeakReplica,
 }
@@ -59,35 +39,36 @@ pub(crate) struct CachedLog {
 impl CachedLog {
     /// Returns the log for a request that means the log `id`, or any of that name. `None` if it has
     /// to be found again.
-    pub(crate) fn reuse(&self, shared: &SharedNode, id: Option<LogId>) -> Option<Log> {
+    pub(super) fn reuse(&self, shared: &SharedNode, id: Option<LogId>) -> Option<Log> {
         let replica = self.replica.reuse().filter(|_| id.is_none_or(|id| id == self.id))?;
         Some(Log { name: self.name.clone(), replica, shared: Arc::clone(shared) })
     }
 }
 
 impl Log {
-    /// Finds a log for an operation of its leader. Waits a short time during an election.
-    pub(crate) async fn find(shared: &SharedNode, log: LogRef) -> Result<Self, v1::Error> {
-        let LogRef { name, id, lane } = log;
-        let found = shared.node.log_in_lane(&name, id, lane.as_ref()).await;
-        let replica = found.map_err(|error| error_mapping::of_lookup_for_leader(&name, error))?;
+    /// Opens the log of `permit` for an operation of its leader. `id` is the request's field `log_id`.
+    /// Waits a short time during an election.
+    pub(super) async fn open(permit: &Permit, id: u64) -> Result<Self, v1::Error> {
+        let LogRef { name, id, lane } = permit.log(id);
+        let replica = permit.node().log_in_lane(name, id, lane).await;
+        let replica = replica.map_err(|error| error_mapping::of_lookup_for_leader(name, error))?;
         replica.wait_for_leader().await;
-        Ok(Self { name, replica, shared: Arc::clone(shared) })
+        Ok(Self { name: name.clone(), replica, shared: Arc::clone(permit.shared()) })
     }
 
     /// Id of the log.
-    pub(crate) fn id(&self) -> LogId {
+    pub(super) fn id(&self) -> LogId {
         self.replica.group().key().group
     }
 
     /// Keeps the log for later requests.
-    pub(crate) fn into_cached(self) -> CachedLog {
+    pub(super) fn into_cached(self) -> CachedLog {
         CachedLog { id: self.id(), replica: self.replica.downgrade(), name: self.name }
     }
 
     /// Proposes `batch` after all batches that were proposed before, or rejects it. `client_span` is
     /// the client's span.
-    pub(crate) fn append(
+    pub(super) fn append(
         self,
         batch: Bytes,
         mut conditions: AppendConditions,
@@ -98,9 +79,10 @@ impl Log {
         }
         let producer = self.check(&batch)?.producer;
         for carried in &mut conditions.cursors {
-            carried.commit = carried.commit.take().map(|commit| cursors::for_log(commit, &self)).transpose()?;
+            carried.commit = carried.commit.take().map(|commit| self.check_commit(commit)).transpose()?;
         }
-        let (traced, bytes) = (TracedAppend::start(&self.shared, client_span), batch.len());
+        let traced = TracedAppend::start(&self.shared, client_span);
+        let bytes = batch.len();
         let outcome = self.replica.append_for(batch, conditions, traced.as_ref().map(TracedAppend::context));
         let Self { name, shared, .. } = self;
         Ok(async move {
@@ -116,16 +98,17 @@ impl Log {
 
     /// Checks `batch`, also against the present configuration of the log.
     fn check(&self, batch: &[u8]) -> Result<BatchHeader, v1::Error> {
-        let (settings, log) = (&self.shared.settings, self.replica.settings());
+        let settings = &self.shared.settings;
+        let log = self.replica.settings();
         let limits = BatchLimits {
             max_batch_bytes: in_memory(self.replica.max_batch_bytes()),
             max_decompressed_bytes: in_memory(settings.max_decompressed_bytes),
             check_records: settings.check_records == 1 || limits_timestamps(&log),
         };
-        let found = batch::inspect(batch, &limits)?;
-        let taken = check_batch(&log, &found.header, found.oldest, self.shared.environment.clock.wall());
-        taken.map_err(|refused| v1::Error::not_accepted(refused.setting(), refused))?;
-        Ok(found.header)
+        let inspected = batch::inspect(batch, &limits)?;
+        let accepted = check_batch(&log, &inspected.header, inspected.oldest, self.shared.environment.clock.wall());
+        accepted.map_err(|refused| v1::Error::not_accepted(refused.setting(), refused))?;
+        Ok(inspected.header)
     }
 
     /// Replica of the log on this node. Fails during a shutdown.
@@ -152,9 +135,31 @@ impl Log {
         let ran = self.replica()?.run_cursor(cursor.to_string(), action).await;
         ran.map_err(|error| error_mapping::of_cursor(&self.shared.node, &self.name, cursor, error))
     }
+
+    /// Checks a commit against the settings of the log. Replaces its own id by 0: only such
+    /// positions are compared with its range.
+    pub(super) fn check_commit(&self, commit: stored::CommitCursor) -> Result<stored::CommitCursor, v1::Error> {
+        if let Some(limit) = self.replica()?.settings().max_hold_ms.filter(|limit| commit.hold_ms > *limit) {
+            return Err(v1::Error::too_large("max_hold_ms", limit, commit.hold_ms));
+        }
+        Ok(if commit.of == self.id().get() { stored::CommitCursor { of: 0, ..commit } } else { commit })
+    }
+
+    /// Returns a handle for reads, and the range that includes everything that was acknowledged before.
+    pub(super) async fn into_reader(self) -> Result<(LogHandle, OffsetRange), v1::Error> {
+        let range = self.replica.linearizable_range().await.map_err(|error| self.unanswered(error))?;
+        Ok((self.shared.node.handle_of(self.replica), range))
+    }
 }
 
 /// Converts a limit in bytes, for machines that cannot address as many.
 fn in_memory(bytes: u64) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
+}
+
+/// Opens this node's replica of the log of `permit`, for reads that do not wake it.
+pub(super) async fn open_local(permit: &Permit, id: u64) -> Result<LogHandle, v1::Error> {
+    let LogRef { name, id, .. } = permit.log(id);
+    let replica = permit.node().local_log(name, id).await;
+    replica.map_err(|error| error_mapping::of_lookup_for_replica(permit.shared(), name, error))
 }

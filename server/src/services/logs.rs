@@ -1,87 +1,130 @@
-//! Logs of the cluster, from its catalog, and ids for their producers.
+//! Logs of the cluster, their trims, ids for their producers, and the status of the cluster.
 
-use quipu_protocol::{LogId, LogName, LogPattern, v1};
-use quipu_raft::node::{AllocatedProducer, AlteredLog, CreatedLog, LogDescription, LogPage};
+use quipu_protocol::{ClusterId, LogId, LogName, LogPattern, NodeAddress, Offset, v1};
+use quipu_raft::{HoldPolicy, TrimError, Trimmed};
 
-use super::log::LogRef;
-use super::{SharedNode, error_mapping};
-use crate::security::{Caller, check_audit_alteration};
+use super::log::Log;
+use super::permit::{LogRef, Permit};
+use super::{error_mapping, page_size, parse_optional, unless_disk_hangs};
+use crate::security::check_audit_alteration;
 
 /// Least number of logs that are taken from the catalog at a time, if some may be hidden.
 const FILTERED_PAGE: usize = 2_000;
 
-/// Creates a log. Succeeds if it exists with an equal configuration.
-pub(crate) async fn create(
-    shared: &SharedNode,
-    caller: &Caller,
-    name: &LogName,
-    config: v1::LogConfig,
-) -> Result<CreatedLog, v1::Error> {
+pub(super) async fn create_log(
+    permit: &Permit,
+    request: v1::CreateLogRequest,
+) -> Result<v1::CreateLogResponse, v1::Error> {
+    let name = permit.log(0).name;
     if name.is_audit() {
         return Err(v1::Error::invalid_argument(
             "log",
             format!("{name} is the name of the audit log: choose another one"),
         ));
     }
-    shared.node.create_log_of(caller.user(), name, config).await.map_err(error_mapping::of_create_log)
+    let created = permit.node().create_log_of(permit.caller().user(), name, request.config.unwrap_or_default());
+    created.await.map_err(error_mapping::of_create_log)
 }
 
-/// Changes the configuration of a log.
-pub(crate) async fn alter(
-    shared: &SharedNode,
-    log: LogRef,
-    change: v1::LogAlteration,
-) -> Result<AlteredLog, v1::Error> {
-    if log.name.is_audit() {
+pub(super) async fn alter_log(
+    permit: &Permit,
+    request: v1::AlterLogRequest,
+) -> Result<v1::AlterLogResponse, v1::Error> {
+    let LogRef { name, id, .. } = permit.log(request.id);
+    let change = request.change.unwrap_or_default();
+    if name.is_audit() {
         check_audit_alteration(change)?;
     }
-    let altered = shared.node.alter_log(&log.name, log.id, change).await;
-    altered.map_err(|error| error_mapping::of_change_log(&log.name, error))
+    permit.node().alter_log(name, id, change).await.map_err(|error| error_mapping::of_change_log(name, error))
 }
 
-/// Deletes a log with its records. Returns its id, and false if it was deleted before.
-pub(crate) async fn delete(shared: &SharedNode, log: LogRef) -> Result<(LogId, bool), v1::Error> {
-    let deleted = shared.node.delete_log(&log.name, log.id).await;
-    deleted.map_err(|error| error_mapping::of_change_log(&log.name, error))
+pub(super) async fn delete_log(
+    permit: &Permit,
+    request: v1::DeleteLogRequest,
+) -> Result<v1::DeleteLogResponse, v1::Error> {
+    let LogRef { name, id, .. } = permit.log(request.id);
+    let deletion = permit.node().delete_log(name, id).await;
+    let (id, deleted) = deletion.map_err(|error| error_mapping::of_change_log(name, error))?;
+    Ok(v1::DeleteLogResponse { id: id.get(), deleted })
 }
 
-/// Lists at most `limit` logs that the caller may see, by name, from the first name after `after` on.
-pub(crate) async fn list(
-    shared: &SharedNode,
-    caller: &Caller,
-    after: &str,
-    pattern: Option<&LogPattern>,
-    limit: usize,
-) -> Result<LogPage, v1::Error> {
-    if caller.is_unchecked() {
-        return shared.node.list_logs(after, pattern, limit).await.map_err(error_mapping::of_catalog);
-    }
-    let (mut after, mut logs) = (after.to_owned(), Vec::new());
+/// Lists the logs that the caller may see, by name.
+pub(super) async fn list_logs(
+    permit: &Permit,
+    request: v1::ListLogsRequest,
+) -> Result<v1::ListLogsResponse, v1::Error> {
+    let limit = page_size(request.limit)?;
+    parse_optional::<LogName>("after", &request.after)
+        .map_err(|_| v1::Error::invalid_argument("after", "it is not a log name"))?;
+    let pattern = parse_optional::<LogPattern>("pattern", &request.pattern)?;
+    let size = if permit.caller().is_unchecked() { limit + 1 } else { FILTERED_PAGE.max(limit + 1) };
+    let mut after = request.after;
+    let mut logs = Vec::new();
     loop {
-        let page = shared
-            .node
-            .list_logs(&after, pattern, FILTERED_PAGE.max(limit + 1))
-            .await
-            .map_err(error_mapping::of_catalog)?;
-        after = page.logs.last().map_or(after, |last| last.name.to_string());
-        logs.extend(page.logs.into_iter().filter(|log| caller.sees(log.name.as_str())));
+        let page = permit.node().list_logs(&after, pattern.as_ref(), size).await.map_err(error_mapping::of_catalog)?;
+        after = page.logs.last().map_or(after, |last| last.name.clone());
+        logs.extend(page.logs.into_iter().filter(|log| permit.caller().sees(&log.name)));
         if logs.len() > limit || !page.more {
             let more = logs.len() > limit;
             logs.truncate(limit);
-            return Ok(LogPage { logs, more });
+            return Ok(v1::ListLogsResponse { logs, more });
         }
     }
 }
 
-/// Describes a log and its replicas.
-pub(crate) async fn describe(shared: &SharedNode, log: LogRef) -> Result<LogDescription, v1::Error> {
-    let described = shared.node.describe_log(&log.name, log.id).await;
-    described.map_err(|error| error_mapping::of_lookup_for_leader(&log.name, error))
+pub(super) async fn describe_log(
+    permit: &Permit,
+    request: v1::DescribeLogRequest,
+) -> Result<v1::DescribeLogResponse, v1::Error> {
+    let LogRef { name, id, .. } = permit.log(request.id);
+    permit.node().describe_log(name, id).await.map_err(|error| error_mapping::of_lookup_for_leader(name, error))
 }
 
-/// Returns a producer id that was never used before.
-pub(crate) async fn allocate_producer(shared: &SharedNode) -> Result<AllocatedProducer, v1::Error> {
+/// Moves a log's start forward, as far as the holds of its cursors allow.
+pub(super) async fn trim(permit: &Permit, request: v1::TrimRequest) -> Result<v1::TrimResponse, v1::Error> {
+    let log = Log::open(permit, request.log_id).await?;
+    let holds = if request.force { HoldPolicy::End } else { HoldPolicy::Refuse };
+    let Trimmed { range, ended } =
+        log.replica()?.trim(Offset::new(request.to), holds).await.map_err(|error| match error {
+            TrimError::Held(holds) => v1::Error::records_held(holds.into_iter().map(Into::into).collect()),
+            TrimError::Propose(error) => log.refused(error),
+        })?;
+    Ok(v1::TrimResponse {
+        ended_holds: ended.into_iter().map(Into::into).collect(),
+        start: range.start().get(),
+        end: range.end().get(),
+        log_id: log.id().get(),
+    })
+}
+
+pub(super) async fn status(permit: &Permit, request: v1::StatusRequest) -> Result<v1::StatusResponse, v1::Error> {
+    if request.addresses_only {
+        let node = |NodeAddress { node, address }| v1::NodeStatus { id: node.get(), address, ..Default::default() };
+        let nodes = permit.node().addresses().into_iter().map(node).collect();
+        return Ok(v1::StatusResponse {
+            cluster_id: permit.node().cluster().map_or(0, ClusterId::get),
+            nodes,
+            ..Default::default()
+        });
+    }
+    let mut answer = permit.node().reports().cluster_status().await;
+    answer.nodes.iter_mut().for_each(|node| node.largest_logs.retain(|usage| permit.caller().sees(&usage.log)));
+    let absent = answer.nodes.iter_mut().flat_map(|node| &mut node.absent_replicas);
+    for problems in absent.chain(&mut answer.without_majority).chain(&mut answer.lost) {
+        // The names of internal groups are in parentheses.
+        problems.first.retain(|problem| problem.name.starts_with('(') || permit.caller().sees(&problem.name));
+    }
+    Ok(answer)
+}
+
+pub(super) async fn allocate_producer(
+    permit: &Permit,
+    request: v1::AllocateProducerRequest,
+) -> Result<v1::AllocateProducerResponse, v1::Error> {
     // An id that nobody gets is harmless.
-    let allocated = async { shared.node.allocate_producer().await.map_err(error_mapping::of_allocate_producer) };
-    super::unless_disk_hangs(shared, allocated).await
+    let allocated = async { permit.node().allocate_producer().await.map_err(error_mapping::of_allocate_producer) };
+    let (id, allocated_at) = unless_disk_hangs(permit.shared(), allocated).await?;
+    // The local copy of the catalog is at least as new as the allocation.
+    let log_id = parse_optional("log", &request.log)?.and_then(|log| permit.node().log_id(&log)).map_or(0, LogId::get);
+    Ok(v1::AllocateProducerResponse { producer_id: id.get(), allocated_at: allocated_at.get(), log_id })
 }

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quipu_protocol::refusals::NAMES;
+use quipu_protocol::v1;
 use quipu_protocol::v1::error::Kind;
-use quipu_protocol::{peer, v1};
 use quipu_raft::Appended;
 
 use super::read::Records;
@@ -58,8 +58,8 @@ impl Metrics {
     }
 
     /// Returns the sums that a node reports to its cluster.
-    pub(crate) fn counters(&self) -> peer::ServiceCounters {
-        peer::ServiceCounters {
+    pub(crate) fn counters(&self) -> v1::ServiceCounters {
+        v1::ServiceCounters {
             appends: self.appends.get(),
             appended_records: self.appended_records.get(),
             appended_bytes: self.appended_bytes.get(),
@@ -81,9 +81,9 @@ impl Metrics {
     /// Counts an answer of a read stream, or its error.
     pub(super) fn read_answer(&self, answer: &Result<Records, v1::Error>) {
         match answer {
-            Ok(Records { chunk, .. }) => {
-                self.read_batches.add(chunk.batches.len() as u64);
-                self.read_bytes.add(chunk.batches.iter().map(|batch| batch.len() as u64).sum());
+            Ok(Records { message, .. }) => {
+                self.read_batches.add(message.batches.len() as u64);
+                self.read_bytes.add(message.batches.iter().map(|batch| batch.len() as u64).sum());
             }
             Err(error) => self.read_errors.add(error),
         }
@@ -104,7 +104,7 @@ impl Count {
 impl Errors {
     pub(super) fn add(&self, error: &v1::Error) {
         let name = error.kind.as_ref().map(Kind::refusal).map(|refusal| refusal.name);
-        let place = NAMES.iter().position(|known| Some(*known) == name).unwrap_or(NAMES.len());
+        let place = NAMES.iter().position(|candidate| Some(*candidate) == name).unwrap_or(NAMES.len());
         self.0[place].add(1);
     }
 

@@ -2,54 +2,103 @@
 //!
 //! ```text
 //!   crate::grpc ────────────┐
-//!   another wire protocol ──┴─▶ services ─▶ RaftNode
-//!    converts messages           domain types
+//!   another wire protocol ──┴─▶ Services ─▶ permissions ─▶ Permit ─▶ a function ─▶ RaftNode
+//!    converts messages
 //! ```
 //!
-//! A protocol finds a [`Log`](log::Log) and appends to it, opens a
-//! [`Reader`](read::Reader), and calls the functions of the other modules. They check
-//! arguments against their bounds, and convert errors of the node.
+//! A protocol identifies a [`Sender`], and calls a method of [`Services`] with a request of `quipu.v1`. The
+//! method checks the permission, charges the quotas and writes the audit record. All other functions are
+//! private, and take a [`Permit`](permit::Permit).
 //!
-//! This module knows neither consensus nor storage nor gRPC. All errors are a typed
-//! [`v1::Error`](quipu_protocol::v1::Error) that names the limit or the reason. A refused request
-//! has changed nothing.
+//! This module knows neither consensus nor storage nor gRPC. All errors are a typed [`v1::Error`] that names
+//! the limit or the reason. A refused request has changed nothing.
 
-pub(crate) mod access;
+mod access;
+mod admission;
+mod append;
 pub(crate) mod background;
-pub(crate) mod checkpoints;
-pub(crate) mod cursors;
+mod checkpoints;
+mod cursors;
 mod error_mapping;
-pub(crate) mod log;
-pub(crate) mod logs;
+pub(crate) mod footprint;
+mod log;
+mod logs;
 mod metrics;
-pub(crate) mod read;
+mod operator;
+mod permissions;
+mod permit;
+mod read;
 pub(crate) mod read_ahead;
 pub(crate) mod read_buffers;
-pub(crate) mod reader_groups;
-pub(crate) mod sessions;
-pub(crate) mod staleness;
+mod reader_groups;
+pub(crate) mod resync;
+mod staleness;
 mod traced_append;
-pub(crate) mod trims;
 pub(crate) mod windows;
-pub(crate) mod writer_sessions;
-pub(crate) mod writers;
+mod writer_sessions;
+mod writers;
 
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::ops::RangeInclusive;
+use std::str::FromStr;
 use std::sync::Arc;
 
-use quipu_protocol::environment::Environment;
-use quipu_protocol::{NodeId, v1};
-use quipu_raft::RaftNode;
+use quipu_protocol::environment::{Environment, PeerIdentity};
+use quipu_protocol::{LogId, MAX_SESSION_MS, MIN_SESSION_MS, NodeId, v1};
+use quipu_raft::{RaftNode, WakeLane};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::Settings;
 use crate::listener::ConnectionLimit;
-use crate::security::Security;
+use crate::security::{Caller, Registration, Security};
+use crate::telemetry::LogFilter;
 
+pub use admission::Requests;
+pub use append::Pipeline;
 pub(crate) use metrics::Metrics;
+pub use permit::Sender;
+pub use read::Reader;
+pub use read_buffers::Buffered;
 
 /// Maximum of `max_batch_bytes` for every log.
 pub(crate) const MAX_BATCH_BYTES: usize = 64 << 20;
+
+/// All calls of a node's clients. Clones are the same.
+#[derive(Clone)]
+pub struct Services(pub(crate) SharedNode);
+
+/// A client on a connection that another protocol than gRPC has accepted. It counts as connected until this
+/// is dropped.
+pub struct Login {
+    /// `None` on a node without TLS.
+    secured: Option<(Arc<Security>, Registration)>,
+    lane: WakeLane,
+}
+
+impl Services {
+    /// Adds a connection whose handshake has shown `peer`.
+    pub fn connect(&self, from: SocketAddr, peer: PeerIdentity) -> Login {
+        let secured = self.0.security.clone().map(|security| {
+            let registration = security.connect(from, peer);
+            (security, registration)
+        });
+        Login { secured, lane: WakeLane::default() }
+    }
+}
+
+impl Login {
+    /// Identifies the sender of a call, which the audit log names `call`. `authorization` has the name and
+    /// the secret of a user without a certificate, as in HTTP.
+    pub async fn sender(&self, call: &str, authorization: Option<&[u8]>) -> Result<Sender, v1::Error> {
+        let caller = match &self.secured {
+            Some((security, it)) => Caller::log_in(Arc::clone(security), it.connection(), authorization, call).await?,
+            None => Caller::UNCHECKED,
+        };
+        Ok(Sender { caller, lane: Some(self.lane.clone()), span: None })
+    }
+}
 
 /// State that all services share.
 pub(crate) struct Shared {
@@ -68,7 +117,9 @@ pub(crate) struct Shared {
     pub(crate) background: background::BackgroundReads,
     pub(crate) read_ahead: read_ahead::ReadAheadSlots,
     pub(crate) read_buffers: Arc<read_buffers::ReadBuffers>,
-    pub(crate) sessions: sessions::Sessions,
+    pub(crate) resync_sessions: resync::ResyncSessions,
+    /// `None` if another part of the program decides what is logged.
+    pub(crate) log_filter: Option<LogFilter>,
     /// Counters of the services.
     pub(crate) metrics: Arc<Metrics>,
     /// Open connections of clients and peers, and those for HTTP.
@@ -77,12 +128,12 @@ pub(crate) struct Shared {
 }
 
 /// Answer during a shutdown.
-pub(crate) fn shutting_down() -> v1::Error {
+fn shutting_down() -> v1::Error {
     v1::Error::unavailable("the node is shutting down")
 }
 
 /// Runs `work`, which changes nothing, unless it waits while the node's disk hangs.
-pub(crate) async fn unless_disk_hangs<T>(
+async fn unless_disk_hangs<T>(
     shared: &Shared,
     work: impl Future<Output = Result<T, v1::Error>>,
 ) -> Result<T, v1::Error> {
@@ -96,10 +147,53 @@ pub(crate) async fn unless_disk_hangs<T>(
 pub(crate) type SharedNode = Arc<Shared>;
 
 /// Checks and converts a request's field `wait_ms`.
-pub(crate) fn wait(wait_ms: u32) -> Result<std::time::Duration, v1::Error> {
+fn wait(wait_ms: u32) -> Result<std::time::Duration, v1::Error> {
     const MAX_WAIT_MS: u32 = 60_000;
     if wait_ms > MAX_WAIT_MS {
         return Err(v1::Error::too_large("wait_ms", MAX_WAIT_MS.into(), wait_ms.into()));
     }
     Ok(std::time::Duration::from_millis(wait_ms.into()))
+}
+
+/// Parses the `text` in a request's `field`.
+fn parse<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, v1::Error> {
+    text.parse().map_err(|error| v1::Error::invalid_argument(field, error))
+}
+
+/// Like [`parse`]; `None` if the field is empty.
+fn parse_optional<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<Option<T>, v1::Error> {
+    (!text.is_empty()).then(|| parse(field, text)).transpose()
+}
+
+/// Id in a request's field `log_id`; 0 means any log.
+fn log_id(id: u64) -> Option<LogId> {
+    (id != 0).then(|| LogId::new(id))
+}
+
+/// Checks the field `limit` of a listing, and returns the size of its page.
+fn page_size(limit: u32) -> Result<usize, v1::Error> {
+    const MAX_PAGE: u32 = 10_000;
+    match limit {
+        0 => Ok(1_000),
+        1..=MAX_PAGE => Ok(limit as usize),
+        _ => Err(v1::Error::too_large("limit", MAX_PAGE.into(), limit.into())),
+    }
+}
+
+/// Checks that the number of bytes of a `field` is within `bounds`.
+fn check_length(field: &str, bytes: usize, bounds: RangeInclusive<usize>) -> Result<(), v1::Error> {
+    let expected = match bounds.into_inner() {
+        (least, most) if (least..=most).contains(&bytes) => return Ok(()),
+        (least, most) if least == most => most.to_string(),
+        (least, most) => format!("{least} to {most}"),
+    };
+    Err(v1::Error::invalid_argument(field, format!("it has {bytes} bytes: expected {expected}")))
+}
+
+/// Checks the timeout of a session, in `field`.
+fn check_session_timeout(field: &str, ms: u64) -> Result<(), v1::Error> {
+    match ms {
+        MIN_SESSION_MS..=MAX_SESSION_MS => Ok(()),
+        _ => Err(v1::Error::invalid_argument(field, format!("{ms} is not from {MIN_SESSION_MS} to {MAX_SESSION_MS}"))),
+    }
 }

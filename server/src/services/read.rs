@@ -17,16 +17,18 @@ use std::time::Duration;
 
 use quipu_protocol::access::Action;
 use quipu_protocol::batch::PlacedBatch;
+use quipu_protocol::v1::read_request::From as Start;
 use quipu_protocol::v1::session::Phase;
-use quipu_protocol::{LogId, LogName, Offset, OffsetRange, Timestamp, v1};
-use quipu_raft::{LogHandle, ReadChunk, ReadError, SeekResult, StopReason};
+use quipu_protocol::{LogName, Offset, OffsetRange, Timestamp, v1};
+use quipu_raft::{LogHandle, ReadError, ReadResult, SeekResult, StopReason};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::log::LogRef;
+use super::log::{Log, open_local};
+use super::permit::Permit;
 use super::read_ahead::ReadAhead;
-use super::read_buffers::{Buffer, SMALL_ANSWER_BYTES};
-use super::sessions::{Report, SessionRead};
-use super::staleness::{Consistency, ReadConditions, Staleness};
+use super::read_buffers::{Buffered, SMALL_ANSWER_BYTES};
+use super::resync::{self, SessionRead};
+use super::staleness::{self, Consistency, ReadConditions};
 use super::{SharedNode, background, error_mapping, shutting_down, unless_disk_hangs};
 use crate::security::{Caller, Need, Traffic};
 
@@ -37,99 +39,52 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// An answer has at most the bytes of a read quota per second divided by this, or one batch.
 const ANSWERS_PER_SECOND: u64 = 8;
 
-/// The readable range of a log.
-pub(crate) struct Offsets {
-    pub(crate) log: LogId,
-    pub(crate) range: OffsetRange,
-    /// Set for local answers.
-    pub(crate) staleness: Option<Staleness>,
-}
-
-/// A request to read a log.
-pub(crate) struct ReadRequest {
-    pub(crate) log: LogRef,
-    pub(crate) start: Start,
-    /// Maximum number of records. `None`: unlimited.
-    pub(crate) max_records: Option<u64>,
-    /// Size limit of the batches in one answer, bytes, but at least one batch is
-    /// returned. `None`: the node's limit.
-    pub(crate) max_bytes: Option<u64>,
-    /// True to wait for more records at the log's end, instead of ending there.
-    pub(crate) follow: bool,
-    pub(crate) consistency: Consistency,
-    pub(crate) conditions: ReadConditions,
-    /// True for a [background](super::background) read.
-    pub(crate) is_background: bool,
-    pub(crate) session: Option<Report>,
-}
-
-/// The first offset of a read.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Start {
-    /// This offset.
-    Offset(Offset),
-    /// The log's first readable offset.
-    First,
-    /// The log's end.
-    End,
-}
-
-/// One answer of a read.
-pub(crate) struct Records {
-    pub(crate) log: LogId,
-    pub(crate) chunk: ReadChunk,
-    /// Memory for the batches, until they are sent.
-    pub(crate) buffer: Buffer,
-    /// Set for local reads.
-    pub(crate) staleness: Option<Staleness>,
-}
-
 /// Returns where a log starts and ends.
-pub(crate) async fn offsets(shared: &SharedNode, log: &LogRef, consistency: Consistency) -> Result<Offsets, v1::Error> {
-    let (replica, settled) = settled_range(shared, log, consistency).await?;
-    let log = replica.view().key().group;
-    if consistency == Consistency::Linearizable {
-        return Ok(Offsets { log, range: settled, staleness: None });
+pub(super) async fn offsets(permit: &Permit, request: v1::OffsetsRequest) -> Result<v1::OffsetsResponse, v1::Error> {
+    let consistency = Consistency::of(request.consistency)?;
+    let (replica, mut range) = settled_range(permit, request.log_id, consistency).await?;
+    let mut staleness = None;
+    if consistency == Consistency::Local {
+        // Determined before the range, which can only be newer then.
+        staleness = Some(staleness::of(permit.shared(), replica.staleness()));
+        range = replica.view().range();
     }
-    // Determined before the range, which can only be newer then.
-    let before = replica.staleness();
-    let range = replica.view().range();
-    Ok(Offsets { log, range, staleness: Some(Staleness::of(shared, before)) })
+    let log_id = replica.view().key().group.get();
+    Ok(v1::OffsetsResponse { start: range.start().get(), end: range.end().get(), log_id, staleness })
+}
+
+/// Finds the first record at or after a time.
+pub(super) async fn offset_at(
+    permit: &Permit,
+    request: v1::OffsetAtRequest,
+) -> Result<v1::OffsetAtResponse, v1::Error> {
+    let (mut replica, _) = settled_range(permit, request.log_id, Consistency::of(request.consistency)?).await?;
+    let most = usize::try_from(permit.shared().settings.max_decompressed_bytes).unwrap_or(usize::MAX);
+    let sought = replica.seek(Timestamp::new(request.timestamp), most).await;
+    let name = permit.log(request.log_id).name;
+    let SeekResult { record, range } =
+        sought.map_err(|error| refusal(permit.shared(), name, &replica, Offset::ZERO, error))?;
+    Ok(v1::OffsetAtResponse {
+        offset: record.map_or(range.end(), |(offset, _)| offset).get(),
+        timestamp: record.map(|(_, timestamp)| timestamp.get()),
+        start: range.start().get(),
+        end: range.end().get(),
+        log_id: replica.view().key().group.get(),
+    })
 }
 
 /// Returns the replica here of a log, and the log's readable range, with the given consistency.
 async fn settled_range(
-    shared: &SharedNode,
-    log: &LogRef,
+    permit: &Permit,
+    id: u64,
     consistency: Consistency,
 ) -> Result<(LogHandle, OffsetRange), v1::Error> {
-    let name = &log.name;
     if consistency == Consistency::Local {
-        let found = shared.node.local_log(name, log.id).await;
-        let replica = found.map_err(|error| error_mapping::of_lookup_for_replica(shared, name, error))?;
+        let replica = open_local(permit, id).await?;
         let range = replica.view().range();
         return Ok((replica, range));
     }
-    let found = shared.node.log_in_lane(name, log.id, log.lane.as_ref()).await;
-    let replica = found.map_err(|error| error_mapping::of_lookup_for_leader(name, error))?;
-    replica.wait_for_leader().await;
-    let range =
-        replica.linearizable_range().await.map_err(|error| error_mapping::of_range(&shared.node, name, error))?;
-    Ok((shared.node.handle_of(replica), range))
-}
-
-/// Finds the first record at or after `at`, with the given consistency.
-pub(crate) async fn offset_at(
-    shared: &SharedNode,
-    log: &LogRef,
-    at: Timestamp,
-    consistency: Consistency,
-) -> Result<(LogId, SeekResult), v1::Error> {
-    let (mut replica, _) = settled_range(shared, log, consistency).await?;
-    let most = usize::try_from(shared.settings.max_decompressed_bytes).unwrap_or(usize::MAX);
-    let found = replica.seek(at, most).await;
-    let found = found.map_err(|error| refusal(shared, &log.name, &replica, Offset::ZERO, error))?;
-    Ok((replica.view().key().group, found))
+    Log::open(permit, id).await?.into_reader().await
 }
 
 /// Converts the error of a read. If the replica has stopped, its data may have been deleted.
@@ -143,8 +98,11 @@ fn refusal(shared: &SharedNode, name: &LogName, replica: &LogHandle, at: Offset,
     }
 }
 
+/// One answer of a read.
+pub(super) type Records = Buffered<v1::ReadResponse>;
+
 /// A read that was accepted.
-pub(crate) struct Reader {
+pub struct Reader {
     shared: SharedNode,
     caller: Caller,
     name: LogName,
@@ -198,18 +156,25 @@ enum Progress {
 
 impl Reader {
     /// Checks a request, and determines its first offset.
-    pub(crate) async fn open(shared: &SharedNode, caller: Caller, request: ReadRequest) -> Result<Self, v1::Error> {
-        let ReadRequest { log, start, max_records, max_bytes, follow, consistency, conditions, is_background, session } =
-            request;
-        caller.pace(Traffic::Read, 0).await?;
-        let (mut replica, _) = settled_range(shared, &log, consistency).await?;
-        conditions.wait_until_applied(shared, &log.name, &mut replica).await?;
+    pub(super) async fn open(permit: &Permit, request: v1::ReadRequest) -> Result<Self, v1::Error> {
+        let v1::ReadRequest { log_id, max_records, max_bytes, follow, background, .. } = request;
+        let shared = permit.shared();
+        let name = permit.log(log_id).name;
+        let consistency = Consistency::of(request.consistency)?;
+        let missing = || v1::Error::invalid_argument("from", "expected an offset, the start or the end");
+        let start = request.from.ok_or_else(missing)?;
+        let conditions =
+            ReadConditions::new(consistency, Offset::new(request.at_least), request.wait_ms, request.max_age_ms)?;
+        let session = resync::check_report(request.session)?;
+        permit.caller().pace(Traffic::Read, 0).await?;
+        let (mut replica, _) = settled_range(permit, log_id, consistency).await?;
+        conditions.wait_until_applied(shared, name, &mut replica).await?;
         conditions.check_age(shared, &mut replica).await?;
         let range = replica.view().range();
         let next = match start {
-            Start::Offset(offset) => offset,
-            Start::First => range.start(),
-            Start::End => range.end(),
+            Start::Offset(offset) => Offset::new(offset),
+            Start::Start(_) => range.start(),
+            Start::End(_) => range.end(),
         };
         if next < range.start() || next > range.end() {
             return Err(v1::Error::out_of_range(next, range));
@@ -217,16 +182,16 @@ impl Reader {
         let bound = shared.settings.read_response_bytes;
         let phase = if follow { Phase::Live } else { Phase::Records };
         Ok(Self {
-            background_bytes: is_background.then_some(background::BUSY_ANSWER_BYTES),
+            background_bytes: background.then_some(background::BUSY_ANSWER_BYTES),
             ahead: ReadAhead::new(shared.read_ahead.clone()),
-            session: session.and_then(|report| SessionRead::open(shared, &caller, report, log.name.clone(), phase)),
+            session: session.and_then(|report| SessionRead::open(permit, report, phase)),
             shared: Arc::clone(shared),
-            caller,
-            name: log.name,
+            caller: permit.caller().clone(),
+            name: name.clone(),
             replica,
             next,
-            stop: Stop::of(max_records, next, follow, range.end()),
-            max_bytes: max_bytes.map_or(bound, |asked| asked.min(bound)),
+            stop: Stop::of((max_records != 0).then_some(max_records), next, follow, range.end()),
+            max_bytes: if max_bytes == 0 { bound } else { bound.min(max_bytes.into()) },
             last_bytes: 0,
             consistency,
             conditions,
@@ -237,20 +202,20 @@ impl Reader {
 
     /// Returns the next answer; `None` if the read is complete or has failed. The first answer
     /// always contains the reader's position.
-    pub(crate) async fn answer(&mut self) -> Option<Result<Records, v1::Error>> {
+    pub async fn answer(&mut self) -> Option<Result<Records, v1::Error>> {
         if self.progress == Progress::Failed || (self.progress == Progress::Running && self.stop.reached(self.next)) {
             return None;
         }
         let answer = if self.caller.is_unchecked() { self.read().await } else { Box::pin(self.read_checked()).await };
-        if let Ok(Records { chunk, .. }) = &answer
+        if let Ok(records) = &answer
             && (self.background_bytes.is_some() || self.session.is_some())
         {
-            let bytes = chunk.batches.iter().map(|batch| batch.len() as u64).sum();
+            let bytes = records.batches.iter().map(|batch| batch.len() as u64).sum();
             if let Some(limit) = &mut self.background_bytes {
                 *limit = background::admit(&self.shared, bytes).await;
             }
             if let Some(session) = &self.session {
-                session.on_answer(bytes, OffsetRange::new(chunk.next, chunk.range.end().max(chunk.next)));
+                session.on_answer(bytes, OffsetRange::new(self.next, self.next.max(Offset::new(records.end))));
             }
         }
         self.shared.metrics.read_answer(&answer);
@@ -260,7 +225,8 @@ impl Reader {
 
     /// Reads within the caller's quota, and only as long as it has the permission.
     async fn read_checked(&mut self) -> Result<Records, v1::Error> {
-        let (caller, need) = (self.caller.clone(), Need::Log(&[Action::Read], self.name.clone()));
+        let caller = self.caller.clone();
+        let need = Need::Log(&[Action::Read], self.name.clone());
         caller.pace(Traffic::Read, 0).await?;
         let records = tokio::select! {
             biased;
@@ -270,7 +236,7 @@ impl Reader {
         caller.authorize(&need).await?;
         let records =
             records.ok_or_else(|| v1::Error::unavailable("the user's permissions have changed: read again"))??;
-        caller.charge(Traffic::Read, records.chunk.batches.iter().map(|batch| batch.len() as u64).sum());
+        caller.charge(Traffic::Read, records.batches.iter().map(|batch| batch.len() as u64).sum());
         Ok(records)
     }
 
@@ -295,31 +261,31 @@ impl Reader {
                 Some(limit) => self.ahead.read(&mut self.replica, self.next, limit.min(max_bytes)).await,
                 None => self.replica.read(self.next, max_bytes).await,
             };
-            let chunk = read.map_err(|error| refusal(&self.shared, &self.name, &self.replica, self.next, error))?;
-            self.last_bytes = chunk.batches.iter().map(|batch| batch.len() as u64).sum();
+            let read = read.map_err(|error| refusal(&self.shared, &self.name, &self.replica, self.next, error))?;
+            self.last_bytes = read.batches.iter().map(|batch| batch.len() as u64).sum();
             let Some(buffer) = self.shared.read_buffers.resize(buffer, self.last_bytes) else {
                 // A reader that waits for memory must have none. It reads these batches again.
                 self.ahead = ReadAhead::new(self.shared.read_ahead.clone());
                 continue;
             };
             // The first answer contains the reader's position, even at the end.
-            if !chunk.batches.is_empty() || self.progress == Progress::NotStarted || self.stop.reached(self.next) {
+            if !read.batches.is_empty() || self.progress == Progress::NotStarted || self.stop.reached(self.next) {
                 let local = self.consistency == Consistency::Local;
-                let staleness = local.then(|| Staleness::of(&self.shared, before));
-                return Ok(Records {
-                    log: self.replica.view().key().group,
-                    chunk: self.take(chunk),
-                    buffer,
-                    staleness,
-                });
+                let staleness = local.then(|| staleness::of(&self.shared, before));
+                let ReadResult { batches, next, range } = self.take(read);
+                let start = range.start().get();
+                let end = range.end().get();
+                let log_id = self.replica.view().key().group.get();
+                let message = v1::ReadResponse { batches, start, end, next: next.get(), log_id, staleness };
+                return Ok(Buffered { message, buffer });
             }
             self.wait_for_more().await?;
         }
     }
 
-    /// Cuts `chunk` at the end of the read, and advances behind it.
-    fn take(&mut self, chunk: ReadChunk) -> ReadChunk {
-        let ReadChunk { mut batches, mut next, range } = chunk;
+    /// Cuts `read` at the end of the read, and advances behind it.
+    fn take(&mut self, read: ReadResult) -> ReadResult {
+        let ReadResult { mut batches, mut next, range } = read;
         assert!(next >= self.next, "a read went back: from {} to {next}", self.next);
         if let Some(before) = self.stop.before
             && next > before
@@ -328,14 +294,15 @@ impl Reader {
             next = before;
         }
         self.next = next;
-        ReadChunk { batches, next, range }
+        ReadResult { batches, next, range }
     }
 
     /// Waits until the log has grown beyond the reader's position. A linearizable read leaves a replica
     /// that has lost its leadership.
     async fn wait_for_more(&mut self) -> Result<(), v1::Error> {
         let Self { shared, name, replica, .. } = self;
-        let (is_local, is_succeeded) = (self.consistency == Consistency::Local, replica.is_succeeded());
+        let is_local = self.consistency == Consistency::Local;
+        let is_succeeded = replica.is_succeeded();
         tokio::select! {
             biased;
             grown = shared.shutdown.run_until_cancelled(replica.wait_past(self.next)) => {

@@ -11,8 +11,7 @@ use futures_util::future::{MaybeDone, maybe_done};
 use quipu_protocol::Offset;
 use quipu_protocol::batch::PlacedBatch;
 use quipu_protocol::environment::BoxFuture;
-use quipu_raft::node::Gauge;
-use quipu_raft::{LogHandle, ReadChunk, ReadError};
+use quipu_raft::{Gauge, LogHandle, ReadError, ReadResult};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Size of a portion in bytes, unless one entry is larger.
@@ -44,9 +43,9 @@ pub(super) struct ReadAhead {
     /// Held while `rest` or `next` is set.
     slot: Option<OwnedSemaphorePermit>,
     /// The rest of the present portion.
-    rest: Option<ReadChunk>,
+    rest: Option<ReadResult>,
     /// The read of the next one, which yields `None` if it fails.
-    next: Option<MaybeDone<BoxFuture<'static, Option<ReadChunk>>>>,
+    next: Option<MaybeDone<BoxFuture<'static, Option<ReadResult>>>>,
 }
 
 impl ReadAhead {
@@ -60,7 +59,7 @@ impl ReadAhead {
         log: &mut LogHandle,
         from: Offset,
         max_bytes: u64,
-    ) -> Result<ReadChunk, ReadError> {
+    ) -> Result<ReadResult, ReadError> {
         let Some(slot) = self.slot.take().or_else(|| Arc::clone(&self.slots.0).try_acquire_owned().ok()) else {
             return log.read(from, max_bytes).await;
         };
@@ -75,14 +74,14 @@ impl ReadAhead {
         };
         let count = chunk.batches.iter().position(is_beyond).map_or(chunk.batches.len(), |count| count.max(1));
         if let Some(Ok(next)) = chunk.batches.get(count).map(PlacedBatch::base_offset) {
-            self.rest = Some(ReadChunk { batches: chunk.batches.split_off(count), ..chunk });
+            self.rest = Some(ReadResult { batches: chunk.batches.split_off(count), ..chunk });
             chunk.next = next;
         }
         self.slot = (self.rest.is_some() || self.next.is_some()).then_some(slot);
         Ok(chunk)
     }
 
-    async fn next_portion(&mut self, log: &mut LogHandle, from: Offset) -> Result<ReadChunk, ReadError> {
+    async fn next_portion(&mut self, log: &mut LogHandle, from: Offset) -> Result<ReadResult, ReadError> {
         let early = match self.next.take() {
             Some(MaybeDone::Future(read)) => read.await,
             Some(MaybeDone::Done(portion)) => portion,
@@ -94,7 +93,8 @@ impl ReadAhead {
             None => log.read(from, PORTION_BYTES).await?,
         };
         if portion.next < portion.range.end() {
-            let (view, next) = (log.view().clone(), portion.next);
+            let view = log.view().clone();
+            let next = portion.next;
             let mut read = maybe_done(async move { view.read(next, PORTION_BYTES).await.ok() }.boxed());
             // The first poll submits it to the disk.
             (&mut read).now_or_never();

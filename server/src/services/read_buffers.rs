@@ -10,16 +10,19 @@
 //! While more than half of the memory is used, answers are small, and stalled readers may keep a quarter.
 //! Beyond that, the connections of those that have stalled longest are closed: HTTP/2 frees an answer in no
 //! other way. The SDK continues on a new connection.
+//!
+//! Invariant: An answer to a reader has its memory from before its read until the connection has sent it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::AbortHandle;
+use parking_lot::Mutex;
 use quipu_protocol::environment::Clock;
-use quipu_raft::node::Gauge;
+use quipu_raft::Gauge;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 /// Size of an answer while memory is short, unless one batch is larger. Progress is measured in such steps.
@@ -63,7 +66,8 @@ struct Unsent {
 impl ReadBuffers {
     pub(crate) fn new(clock: Arc<dyn Clock>, limit_bytes: u64) -> Arc<Self> {
         let limit = usize::try_from(limit_bytes).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
-        let (free, last_reader) = (Arc::new(Semaphore::new(limit)), AtomicU64::new(0));
+        let free = Arc::new(Semaphore::new(limit));
+        let last_reader = AtomicU64::new(0);
         Arc::new(Self { clock, limit, free, last_reader, readers: Mutex::default(), on_shortage: Notify::new() })
     }
 
@@ -100,9 +104,10 @@ impl ReadBuffers {
 
     /// Adds a reader on `connection`.
     pub(crate) fn send_queue(self: &Arc<Self>, connection: AbortHandle) -> Arc<SendQueue> {
-        let (number, buffers) = (self.last_reader.fetch_add(1, Ordering::Relaxed), Arc::clone(self));
+        let number = self.last_reader.fetch_add(1, Ordering::Relaxed);
+        let buffers = Arc::clone(self);
         let queue = Arc::new(SendQueue { buffers, number, connection, bytes: 0.into(), progress_ms: 0.into() });
-        self.readers().insert(number, Arc::downgrade(&queue));
+        self.readers.lock().insert(number, Arc::downgrade(&queue));
         queue
     }
 
@@ -125,14 +130,15 @@ impl ReadBuffers {
 
     fn close_stalled(&self) {
         let Some(stalled_since) = self.clock.monotonic().checked_sub(STALLED_AFTER) else { return };
-        let readers: Vec<Arc<SendQueue>> = self.readers().values().filter_map(Weak::upgrade).collect();
+        let readers: Vec<Arc<SendQueue>> = self.readers.lock().values().filter_map(Weak::upgrade).collect();
         let state = |it: &SendQueue| (it.progress_ms.load(Ordering::Relaxed), it.bytes.load(Ordering::Relaxed));
         let mut stalled: Vec<_> = readers.iter().map(|it| (state(it), &it.connection)).collect();
         stalled.retain(|((at, bytes), connection)| {
             *bytes > 0 && Duration::from_millis(*at) <= stalled_since && !connection.is_aborted()
         });
         stalled.sort_by_key(|(state, _)| *state);
-        let (mut bytes, mut closed) = (stalled.iter().map(|((_, bytes), _)| bytes).sum::<u64>(), 0);
+        let mut bytes = stalled.iter().map(|((_, bytes), _)| bytes).sum::<u64>();
+        let mut closed = 0;
         for ((_, of_reader), connection) in stalled {
             if bytes > self.limit as u64 / 4 {
                 (bytes, closed) = (bytes - of_reader, closed + 1);
@@ -140,13 +146,10 @@ impl ReadBuffers {
             }
         }
         if closed > 0 {
-            let (bound, limit) = ("server.read_buffer_bytes", self.limit);
+            let bound = "server.read_buffer_bytes";
+            let limit = self.limit;
             tracing::warn!(readers = closed, bound, limit, "closing the connections of readers that receive nothing");
         }
-    }
-
-    fn readers(&self) -> MutexGuard<'_, BTreeMap<u64, Weak<SendQueue>>> {
-        self.readers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -177,7 +180,7 @@ impl SendQueue {
 
 impl Drop for SendQueue {
     fn drop(&mut self) {
-        self.buffers.readers().remove(&self.number);
+        self.buffers.readers.lock().remove(&self.number);
     }
 }
 
@@ -190,5 +193,19 @@ impl AsRef<[u8]> for Unsent {
 impl Drop for Unsent {
     fn drop(&mut self) {
         self.queue.bytes.fetch_sub(self.data.len() as u64, Ordering::Relaxed);
+    }
+}
+
+/// An answer, and the memory that it occupies until it is sent.
+pub struct Buffered<M> {
+    pub(crate) message: M,
+    pub(crate) buffer: Buffer,
+}
+
+impl<M> std::ops::Deref for Buffered<M> {
+    type Target = M;
+
+    fn deref(&self) -> &M {
+        &self.message
     }
 }

@@ -1,90 +1,192 @@
 //! Reader groups, at the coordinators that store them.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_protocol::access::Action;
+use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{Generation, LogId, LogPattern, MemberId, NodeId, ReaderGroupName, ReplicaId, v1};
-use quipu_raft::RaftNode;
-use quipu_raft::coordinator::{
-    CoordinatorError, CoordinatorReplica, GroupDescription, GroupSummary, MemberAssignment, NewMember, Refused,
+use quipu_raft::{
+    CoordinatorError, CoordinatorLookupError, CoordinatorReplica, DEFAULT_SESSION_MS, MAX_CLIENT_BYTES, MAX_GROUP_LOGS,
+    NewMember, REQUEST_ID_BYTES, RaftNode, Refused,
 };
-use quipu_raft::node::CoordinatorLookupError;
 
-use super::{SharedNode, error_mapping, shutting_down};
-use crate::security::{Caller, Need};
+use super::permit::Permit;
+use super::{check_length, check_session_timeout, error_mapping, page_size, parse, parse_optional, shutting_down};
+use crate::security::Need;
 
 /// Least number of groups that are taken from a coordinator at a time, if some may be hidden.
 const FILTERED_PAGE: usize = 2_000;
 
+/// Makes a client a member of a group. Creates the group if it does not exist.
+pub(super) async fn join_group(
+    permit: &Permit,
+    request: v1::JoinReaderGroupRequest,
+) -> Result<v1::JoinReaderGroupResponse, v1::Error> {
+    check_length("client", request.client.len(), 1..=MAX_CLIENT_BYTES)?;
+    check_length("request_id", request.request_id.len(), REQUEST_ID_BYTES..=REQUEST_ID_BYTES)?;
+    let session_ms = if request.session_ms == 0 { DEFAULT_SESSION_MS } else { request.session_ms };
+    check_session_timeout("session_ms", session_ms)?;
+    let joining = NewMember {
+        group: parse("group", &request.group)?,
+        pattern: parse("pattern", &request.pattern)?,
+        client: request.client,
+        session_ms,
+        request_id: request.request_id,
+        may_wait: request.wait_for_logs,
+        owner: permit.caller().owner(),
+    };
+    let group = ReaderGroup::at(permit, joining.group.clone(), permit.node().coordinator_for(&joining.group).await)?;
+    if !permit.caller().is_unchecked() {
+        // Joining an empty group replaces its pattern, which would lock its former readers out.
+        match group.replica.pattern(&group.name).await {
+            Ok(present) => permit.caller().authorize(&Need::Group(Action::Read, present, group.name.clone())).await?,
+            Err(CoordinatorError::Refused(Refused::UnknownGroup)) => {}
+            Err(error) => return Err(group.refused(0, error)),
+        }
+    }
+    let joined = group.replica.join(joining).await;
+    if let Err(CoordinatorError::Refused(Refused::OtherPattern { pattern })) = &joined {
+        permit.caller().authorize(&monitoring(&group.name, pattern)).await?;
+    }
+    let (member, generation, session_ms) = joined.map_err(|error| match error {
+        CoordinatorError::Refused(Refused::NoLogs) => v1::Error::no_matching_logs(&request.pattern),
+        error => group.refused(0, error),
+    })?;
+    Ok(v1::JoinReaderGroupResponse { member: member.get(), generation: generation.get(), session_ms })
+}
+
+/// Records a member's heartbeat. Returns its logs: at once if they have changed, otherwise after a wait.
+pub(super) async fn renew_member(
+    permit: &Permit,
+    request: v1::ReaderHeartbeatRequest,
+) -> Result<v1::ReaderHeartbeatResponse, v1::Error> {
+    if request.returned.len() > MAX_GROUP_LOGS {
+        return Err(v1::Error::too_large("reader_group_logs", MAX_GROUP_LOGS as u64, request.returned.len() as u64));
+    }
+    let group = ReaderGroup::find(permit, &request.group).await?;
+    let member = MemberId::new(request.member);
+    let need = group.authorize_member(member).await?;
+    let returned: Vec<_> =
+        request.returned.iter().map(|it| (LogId::new(it.log_id), Generation::new(it.generation))).collect();
+    let wait = Duration::from_millis(request.wait_ms);
+    let beat = group.replica.heartbeat(&group.name, member, Generation::new(request.generation), &returned, wait);
+    let answer = tokio::select! {
+        biased;
+        answer = beat => answer.map_err(|error| group.refused(request.member, error)),
+        // Another node leads soon, and gets the next heartbeat.
+        () = permit.shared().shutdown.cancelled() => Err(shutting_down()),
+    };
+    // The permission may have ended during the wait.
+    let answer = permit.caller().authorize(&need).await.and(answer)?;
+    Ok(v1::ReaderHeartbeatResponse { generation: answer.generation.get(), assignments: answer.logs })
+}
+
+pub(super) async fn leave_group(
+    permit: &Permit,
+    request: v1::LeaveReaderGroupRequest,
+) -> Result<v1::LeaveReaderGroupResponse, v1::Error> {
+    let group = ReaderGroup::find(permit, &request.group).await?;
+    let member = MemberId::new(request.member);
+    match group.authorize_member(member).await {
+        Err(v1::Error { kind: Some(Kind::UnknownReaderMember(_)), .. }) => {
+            return Ok(v1::LeaveReaderGroupResponse { left: false });
+        }
+        authorized => authorized?,
+    };
+    let left = group.replica.leave(&group.name, member).await.map_err(|error| group.refused(request.member, error))?;
+    Ok(v1::LeaveReaderGroupResponse { left })
+}
+
+pub(super) async fn describe_group(
+    permit: &Permit,
+    request: v1::DescribeReaderGroupRequest,
+) -> Result<v1::DescribeReaderGroupResponse, v1::Error> {
+    let group = ReaderGroup::find(permit, &request.group).await?;
+    let described = group.replica.describe(&group.name).await.map_err(|error| group.refused(0, error))?;
+    permit.caller().authorize(&monitoring(&group.name, &described.pattern)).await?;
+    Ok(described)
+}
+
+pub(super) async fn delete_group(
+    permit: &Permit,
+    request: v1::DeleteReaderGroupRequest,
+) -> Result<v1::DeleteReaderGroupResponse, v1::Error> {
+    let deleted = async {
+        let group = ReaderGroup::find(permit, &request.group).await?;
+        let pattern = group.replica.pattern(&group.name).await.map_err(|error| group.refused(0, error))?;
+        permit.caller().authorize(&Need::Group(Action::Read, pattern.clone(), group.name.clone())).await?;
+        group.replica.delete(&group.name, &pattern).await.map_err(|error| group.refused(0, error))
+    };
+    let deleted = match deleted.await {
+        Err(v1::Error { kind: Some(Kind::UnknownReaderGroup(_)), .. }) => false,
+        deleted => deleted?,
+    };
+    Ok(v1::DeleteReaderGroupResponse { deleted })
+}
+
+/// Lists the groups of one coordinator that the caller may see, by name.
+pub(super) async fn list_groups(
+    permit: &Permit,
+    request: v1::ListReaderGroupsRequest,
+) -> Result<v1::ListReaderGroupsResponse, v1::Error> {
+    let limit = page_size(request.limit)?;
+    let mut after = parse_optional::<ReaderGroupName>("after", &request.after)?;
+    let (replica, coordinators) = match permit.node().coordinator_numbered(request.coordinator as usize).await {
+        Ok(numbered) => numbered,
+        Err(error) => return of_lookup(error).map_or_else(|| Ok(v1::ListReaderGroupsResponse::default()), Err),
+    };
+    let size = if permit.caller().is_unchecked() { limit + 1 } else { FILTERED_PAGE.max(limit + 1) };
+    let mut groups = Vec::new();
+    loop {
+        let listed = replica.list(after.as_ref(), size).await;
+        let (page, more) = listed.map_err(|error| of_coordinator(permit.node(), &replica, error))?;
+        after = page.last().and_then(|group| group.group.parse().ok());
+        let is_visible = |group: &v1::ReaderGroupSummary| {
+            group.group.parse().is_ok_and(|name| permit.caller().may(&monitoring(&name, &group.pattern)))
+        };
+        groups.extend(page.into_iter().filter(is_visible));
+        if groups.len() > limit || !more {
+            let more = groups.len() > limit;
+            groups.truncate(limit);
+            return Ok(v1::ListReaderGroupsResponse {
+                groups,
+                more,
+                coordinators: coordinators.try_into().unwrap_or(u32::MAX),
+            });
+        }
+    }
+}
+
 /// A reader group, and this node's replica of the coordinator that stores it.
-pub(crate) struct ReaderGroup {
-    shared: SharedNode,
-    caller: Caller,
+struct ReaderGroup<'a> {
+    permit: &'a Permit,
     name: ReaderGroupName,
     replica: CoordinatorReplica,
 }
 
-/// Reader groups of one coordinator, by name.
-#[derive(Default)]
-pub(crate) struct GroupPage {
-    pub(crate) groups: Vec<(ReaderGroupName, GroupSummary)>,
-    /// True if more groups follow.
-    pub(crate) more: bool,
-    /// Number of coordinators; 0 until the first group is created.
-    pub(crate) coordinators: usize,
-}
-
-impl ReaderGroup {
-    /// Finds the coordinator that stores a group.
-    pub(crate) async fn find(shared: &SharedNode, caller: Caller, name: ReaderGroupName) -> Result<Self, v1::Error> {
-        let found = shared.node.coordinator_of(&name).await;
-        Self::found(shared, caller, name, found)
+impl<'a> ReaderGroup<'a> {
+    async fn find(permit: &'a Permit, name: &str) -> Result<Self, v1::Error> {
+        let name = parse("group", name)?;
+        let coordinator = permit.node().coordinator_of(&name).await;
+        Self::at(permit, name, coordinator)
     }
 
-    fn found(
-        shared: &SharedNode,
-        caller: Caller,
+    fn at(
+        permit: &'a Permit,
         name: ReaderGroupName,
-        found: Result<CoordinatorReplica, CoordinatorLookupError>,
+        coordinator: Result<CoordinatorReplica, CoordinatorLookupError>,
     ) -> Result<Self, v1::Error> {
         let unknown = || v1::Error::unknown_reader_group(name.as_str());
-        let replica = found.map_err(|error| of_lookup(error).unwrap_or_else(unknown))?;
-        if shared.shutdown.is_cancelled() {
+        let replica = coordinator.map_err(|error| of_lookup(error).unwrap_or_else(unknown))?;
+        if permit.shared().shutdown.is_cancelled() {
             return Err(shutting_down());
         }
-        Ok(Self { shared: Arc::clone(shared), caller, name, replica })
-    }
-
-    /// Name of the group.
-    pub(crate) fn name(&self) -> &ReaderGroupName {
-        &self.name
-    }
-
-    /// Reports that a member is alive and which logs it has returned. Returns its logs:
-    /// at once if they changed since the generation `known`, otherwise after `wait`.
-    pub(crate) async fn heartbeat(
-        &self,
-        member: MemberId,
-        known: Generation,
-        returned: &[(LogId, Generation)],
-        wait: Duration,
-    ) -> Result<MemberAssignment, v1::Error> {
-        let need = self.authorize_member(member).await?;
-        let beat = self.replica.heartbeat(&self.name, member, known, returned, wait);
-        let answer = tokio::select! {
-            biased;
-            answer = beat => answer.map_err(|error| self.refused(member.get(), error)),
-            // Another node leads soon, and gets the next heartbeat.
-            () = self.shared.shutdown.cancelled() => Err(shutting_down()),
-        };
-        // The permission may have ended during the wait.
-        self.caller.authorize(&need).await.and(answer)
+        Ok(Self { permit, name, replica })
     }
 
     /// Checks that the caller may read the group's logs, and returns that need.
     async fn authorize_member(&self, member: MemberId) -> Result<Need, v1::Error> {
-        if self.caller.is_unchecked() {
+        if self.permit.caller().is_unchecked() {
             return Ok(Need::Login);
         }
         let pattern = self.replica.pattern(&self.name).await.map_err(|error| match error {
@@ -94,22 +196,7 @@ impl ReaderGroup {
             error => self.refused(member.get(), error),
         })?;
         let need = Need::Group(Action::Read, pattern, self.name.clone());
-        self.caller.authorize(&need).await.map(|()| need)
-    }
-
-    /// Ends a membership. Returns false if it had ended before.
-    pub(crate) async fn leave(&self, member: MemberId) -> Result<bool, v1::Error> {
-        match self.authorize_member(member).await {
-            Err(v1::Error { kind: Some(v1::error::Kind::UnknownReaderMember(_)), .. }) => return Ok(false),
-            authorized => authorized?,
-        };
-        self.replica.leave(&self.name, member).await.map_err(|error| self.refused(member.get(), error))
-    }
-
-    /// Describes the group and its members.
-    pub(crate) async fn describe(&self) -> Result<GroupDescription, v1::Error> {
-        let group = self.replica.describe(&self.name).await.map_err(|error| self.refused(0, error))?;
-        self.caller.authorize(&monitoring(&self.name, &group.pattern)).await.map(|()| group)
+        self.permit.caller().authorize(&need).await.map(|()| need)
     }
 
     /// Converts the error of a request by `member`, or by a client that is no member.
@@ -122,84 +209,14 @@ impl ReaderGroup {
             CoordinatorError::Refused(Refused::TooMany { bound, limit, actual }) => {
                 v1::Error::too_large(bound, limit, actual)
             }
-            other => of_coordinator(&self.shared.node, &self.replica, other),
+            other => of_coordinator(self.permit.node(), &self.replica, other),
         }
-    }
-}
-
-/// Makes a client a member of a group. Creates the group if it does not exist. Returns
-/// the member's number, its generation and its session, ms.
-pub(crate) async fn join(
-    shared: &SharedNode,
-    caller: Caller,
-    joining: NewMember,
-) -> Result<(MemberId, Generation, u64), v1::Error> {
-    let (name, pattern) = (joining.group.clone(), joining.pattern.clone());
-    let found = shared.node.coordinator_for(&name).await;
-    let group = ReaderGroup::found(shared, caller, name, found)?;
-    if !group.caller.is_unchecked() {
-        // Joining an empty group replaces its pattern, which would lock its former readers out.
-        match group.replica.pattern(&group.name).await {
-            Ok(present) => group.caller.authorize(&Need::Group(Action::Read, present, group.name.clone())).await?,
-            Err(CoordinatorError::Refused(Refused::UnknownGroup)) => {}
-            Err(error) => return Err(group.refused(0, error)),
-        }
-    }
-    let joined = group.replica.join(joining).await;
-    if let Err(CoordinatorError::Refused(Refused::OtherPattern { pattern })) = &joined {
-        group.caller.authorize(&monitoring(&group.name, pattern)).await?;
-    }
-    joined.map_err(|error| match error {
-        CoordinatorError::Refused(Refused::NoLogs) => v1::Error::no_matching_logs(pattern.as_str()),
-        error => group.refused(0, error),
-    })
-}
-
-/// Deletes a group with its members. Returns false if there is none.
-pub(crate) async fn delete(shared: &SharedNode, caller: Caller, name: ReaderGroupName) -> Result<bool, v1::Error> {
-    let deleted = async {
-        let group = ReaderGroup::find(shared, caller, name).await?;
-        let pattern = group.replica.pattern(&group.name).await.map_err(|error| group.refused(0, error))?;
-        group.caller.authorize(&Need::Group(Action::Read, pattern.clone(), group.name.clone())).await?;
-        group.replica.delete(&group.name, &pattern).await.map_err(|error| group.refused(0, error))
-    };
-    match deleted.await {
-        Err(v1::Error { kind: Some(v1::error::Kind::UnknownReaderGroup(_)), .. }) => Ok(false),
-        deleted => deleted,
     }
 }
 
 /// The permission to see a group with this pattern.
 fn monitoring(group: &ReaderGroupName, pattern: &str) -> Need {
     Need::Group(Action::Monitor, pattern.parse().unwrap_or_else(|_| LogPattern::all()), group.clone())
-}
-
-/// Lists at most `limit` visible groups of the coordinator with this number, from the first name
-/// after `after` on.
-pub(crate) async fn list(
-    shared: &SharedNode,
-    caller: &Caller,
-    coordinator: usize,
-    after: Option<&ReaderGroupName>,
-    limit: usize,
-) -> Result<GroupPage, v1::Error> {
-    let (replica, coordinators) = match shared.node.coordinator_numbered(coordinator).await {
-        Ok(found) => found,
-        Err(error) => return of_lookup(error).map_or_else(|| Ok(GroupPage::default()), Err),
-    };
-    let size = if caller.is_unchecked() { limit } else { FILTERED_PAGE.max(limit + 1) };
-    let (mut after, mut groups) = (after.cloned(), Vec::new());
-    loop {
-        let listed = replica.list(after.as_ref(), size).await;
-        let (page, more) = listed.map_err(|error| of_coordinator(&shared.node, &replica, error))?;
-        after = page.last().map(|(name, _)| name.clone());
-        groups.extend(page.into_iter().filter(|(name, group)| caller.may(&monitoring(name, &group.pattern))));
-        if caller.is_unchecked() || groups.len() > limit || !more {
-            let more = more || groups.len() > limit;
-            groups.truncate(limit);
-            return Ok(GroupPage { groups, more, coordinators });
-        }
-    }
 }
 
 /// Converts the error of a lookup. `None` if there is no reader group at all.

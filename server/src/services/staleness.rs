@@ -19,14 +19,15 @@ pub(crate) enum Consistency {
     Linearizable,
 }
 
-/// Maximum age of an answer of this node's replica.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Staleness {
-    /// Largest end of the log that the leader has reported.
-    pub(crate) leader_end: u64,
-    /// Everything that was acknowledged longer ago than this, ms, is part of the answer. `None` if
-    /// unknown.
-    pub(crate) age_ms: Option<u64>,
+impl Consistency {
+    /// Consistency in a request. Default: linearizable.
+    pub(super) fn of(number: i32) -> Result<Self, v1::Error> {
+        match v1::Consistency::try_from(number) {
+            Ok(v1::Consistency::Unspecified | v1::Consistency::Linearizable) => Ok(Self::Linearizable),
+            Ok(v1::Consistency::Local) => Ok(Self::Local),
+            Err(_) => Err(v1::Error::invalid_argument("consistency", format!("unknown value {number}"))),
+        }
+    }
 }
 
 /// Conditions that a reader sets.
@@ -89,22 +90,21 @@ impl ReadConditions {
         let Some(max_age_ms) = self.max_age_ms else { return Ok(replica.staleness()) };
         replica.keep_awake().await;
         let before = replica.staleness();
-        let Staleness { leader_end, age_ms } = Staleness::of(shared, before);
+        let v1::Staleness { leader_end, age_ms } = of(shared, before);
         if age_ms.is_some_and(|age| age <= max_age_ms) {
             return Ok(before);
         }
-        let (node, end) = (shared.node_id.get(), replica.view().range().end().get());
+        let node = shared.node_id.get();
+        let end = replica.view().range().end().get();
         Err(v1::Error::too_stale(v1::TooStale { node, max_age_ms, age_ms, end, leader_end: leader_end.max(end) }))
     }
 }
 
-impl Staleness {
-    /// Staleness of an answer that is sent now. `before` is that of the replica before the read.
-    pub(super) fn of(shared: &Shared, before: quipu_raft::Staleness) -> Self {
-        let now = shared.environment.clock.monotonic();
-        let age = before.as_of.map(|as_of| now.saturating_sub(as_of));
-        // Rounded up, so that no answer seems younger than it is.
-        let age_ms = age.map(|age| u64::try_from(age.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX));
-        Self { leader_end: before.reach, age_ms }
-    }
+/// Staleness of an answer that is sent now. `before` is that of the replica before the read.
+pub(super) fn of(shared: &Shared, before: quipu_raft::Staleness) -> v1::Staleness {
+    let now = shared.environment.clock.monotonic();
+    let age = before.as_of.map(|as_of| now.saturating_sub(as_of));
+    // Rounded up, so that no answer seems younger than it is.
+    let age_ms = age.map(|age| u64::try_from(age.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX));
+    v1::Staleness { leader_end: before.reach, age_ms }
 }

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quipu_raft::node::Gauge;
+use quipu_raft::Gauge;
 
 use super::MAX_BATCH_BYTES;
 use crate::config::Settings;
@@ -81,7 +81,8 @@ mod tests {
 
     #[test]
     fn closed_stream_no_longer_counts_its_appends_in_flight() {
-        let (all, settings) = (Arc::<Windows>::default(), Settings::default());
+        let all = Arc::<Windows>::default();
+        let settings = Settings::default();
         let mut gone = Window::open(&all);
         let mut stays = Window::open(&all);
         gone.add(7);

@@ -1,89 +1,88 @@
 //! Writer sessions, at the coordinators that store them.
 
-use std::time::Duration;
+use quipu_protocol::v1;
+use quipu_raft::{CoordinatorError, CoordinatorReplica, Refused, WriterSession};
 
-use quipu_protocol::{MAX_SESSION_MS, MIN_SESSION_MS, WriterSessionId, v1};
-use quipu_raft::coordinator::{CoordinatorError, CoordinatorReplica, Refused, WriterSession};
-
+use super::permit::Permit;
 use super::reader_groups::{of_coordinator, of_lookup};
-use super::{SharedNode, shutting_down};
-use crate::security::{Caller, Need};
+use super::{SharedNode, check_session_timeout, shutting_down, unless_disk_hangs, wait};
+use crate::security::Need;
 
-/// Opens a session at the coordinator that `shard` selects. Creates the coordinators if there are none.
-pub(crate) async fn open(
-    shared: &SharedNode,
-    caller: &Caller,
-    shard: u32,
-    timeout_ms: u64,
-) -> Result<WriterSessionId, v1::Error> {
-    if !(MIN_SESSION_MS..=MAX_SESSION_MS).contains(&timeout_ms) {
-        let reason = format!("{timeout_ms} is not from {MIN_SESSION_MS} to {MAX_SESSION_MS}");
-        return Err(v1::Error::invalid_argument("timeout_ms", reason));
-    }
-    let found = shared.node.coordinator_for_shard(shard.into()).await;
+/// Opens a session at the coordinator that its shard selects. Creates the coordinators if there are none.
+pub(super) async fn open_session(
+    permit: &Permit,
+    request: v1::OpenWriterSessionRequest,
+) -> Result<v1::OpenWriterSessionResponse, v1::Error> {
+    let v1::OpenWriterSessionRequest { shard, timeout_ms } = request;
+    check_session_timeout("timeout_ms", timeout_ms)?;
+    let replica = permit.node().coordinator_for_shard(shard.into()).await;
     let missing = || v1::Error::unavailable("the coordinators do not exist yet");
-    let replica = found.map_err(|error| of_lookup(error).unwrap_or_else(missing))?;
-    let (number, fence_key) = at_leader(shared, &replica, replica.open_session(timeout_ms, &caller.owner())).await?;
-    Ok(WriterSessionId { shard, number, fence_key })
+    let replica = replica.map_err(|error| of_lookup(error).unwrap_or_else(missing))?;
+    let owner = permit.caller().owner();
+    let (number, fence_key) = at_leader(permit.shared(), &replica, replica.open_session(timeout_ms, &owner)).await?;
+    Ok(v1::OpenWriterSessionResponse { session: Some(v1::WriterSessionId { shard, number, fence_key }) })
 }
 
-/// Renews a session, and returns it; `None` if it has ended.
-pub(crate) async fn renew(
-    shared: &SharedNode,
-    caller: &Caller,
-    id: WriterSessionId,
-) -> Result<Option<WriterSession>, v1::Error> {
-    let Some(replica) = find(shared, id).await? else { return Ok(None) };
-    if !is_own(shared, caller, &replica, id).await? {
-        return Ok(None);
-    }
-    at_leader(shared, &replica, replica.renew_session(id.number)).await
+pub(super) async fn renew_session(
+    permit: &Permit,
+    request: v1::WriterHeartbeatRequest,
+) -> Result<v1::WriterSessionState, v1::Error> {
+    let Some((replica, id)) = find_own(permit, request.session).await? else { return Ok(state(None)) };
+    at_leader(permit.shared(), &replica, replica.renew_session(id.number)).await.map(state)
 }
 
-/// Returns a session after `wait`, or `None` as soon as it has ended.
-pub(crate) async fn watch(
-    shared: &SharedNode,
-    id: WriterSessionId,
-    wait: Duration,
-) -> Result<Option<WriterSession>, v1::Error> {
-    let Some(replica) = find(shared, id).await? else { return Ok(None) };
-    super::unless_disk_hangs(shared, at_leader(shared, &replica, replica.watch_session(id.number, wait))).await
+/// Returns a session after a wait, or as soon as it has ended.
+pub(super) async fn watch_session(
+    permit: &Permit,
+    request: v1::WatchWriterSessionRequest,
+) -> Result<v1::WriterSessionState, v1::Error> {
+    let wait = wait(request.wait_ms)?;
+    let Some((replica, id)) = find(permit, request.session).await? else { return Ok(state(None)) };
+    let watched = at_leader(permit.shared(), &replica, replica.watch_session(id.number, wait));
+    unless_disk_hangs(permit.shared(), watched).await.map(state)
 }
 
 /// Records that a writer epoch of a session was fenced.
-pub(crate) async fn report_fence(shared: &SharedNode, id: WriterSessionId) -> Result<(), v1::Error> {
-    let Some(replica) = find(shared, id).await? else { return Ok(()) };
-    at_leader(shared, &replica, replica.report_fence(id.number, id.fence_key)).await
-}
-
-/// Ends a session.
-pub(crate) async fn close(shared: &SharedNode, caller: &Caller, id: WriterSessionId) -> Result<(), v1::Error> {
-    let Some(replica) = find(shared, id).await? else { return Ok(()) };
-    if !is_own(shared, caller, &replica, id).await? {
-        return Ok(());
+pub(super) async fn report_fence(
+    permit: &Permit,
+    request: v1::ReportFenceRequest,
+) -> Result<v1::ReportFenceResponse, v1::Error> {
+    if let Some((replica, id)) = find(permit, request.session).await? {
+        at_leader(permit.shared(), &replica, replica.report_fence(id.number, id.fence_key)).await?;
     }
-    at_leader(shared, &replica, replica.close_session(id.number)).await
+    Ok(v1::ReportFenceResponse {})
 }
 
-/// Checks that a session belongs to the caller; false if it has ended. Another user could otherwise end
-/// a lease whose holder may still answer.
-async fn is_own(
-    shared: &SharedNode,
-    caller: &Caller,
-    replica: &CoordinatorReplica,
-    id: WriterSessionId,
-) -> Result<bool, v1::Error> {
-    if caller.is_unchecked() {
-        return Ok(true);
+pub(super) async fn close_session(
+    permit: &Permit,
+    request: v1::CloseWriterSessionRequest,
+) -> Result<v1::CloseWriterSessionResponse, v1::Error> {
+    if let Some((replica, id)) = find_own(permit, request.session).await? {
+        at_leader(permit.shared(), &replica, replica.close_session(id.number)).await?;
     }
-    let Some(owner) = at_leader(shared, replica, replica.session_owner(id.number)).await? else { return Ok(false) };
-    caller.authorize(&Need::Owner(owner)).await.map(|()| true)
+    Ok(v1::CloseWriterSessionResponse {})
 }
 
-/// Finds the coordinator of a session; `None` if the cluster has no coordinators.
-async fn find(shared: &SharedNode, id: WriterSessionId) -> Result<Option<CoordinatorReplica>, v1::Error> {
-    match shared.node.coordinator_of_shard(id.shard.into()).await {
-        Ok(replica) => Ok(Some(replica)),
+/// A session's coordinator, and its id; `None` if it does not exist.
+type Located = Option<(CoordinatorReplica, v1::WriterSessionId)>;
+
+/// Like [`find`], and checks that the session belongs to the caller. Another user could otherwise end a
+/// lease whose holder may still answer.
+async fn find_own(permit: &Permit, id: Option<v1::WriterSessionId>) -> Result<Located, v1::Error> {
+    let located = find(permit, id).await?;
+    if let Some((replica, id)) = located.as_ref().filter(|_| !permit.caller().is_unchecked()) {
+        let Some(owner) = at_leader(permit.shared(), replica, replica.session_owner(id.number)).await? else {
+            return Ok(None);
+        };
+        permit.caller().authorize(&Need::Owner(owner)).await?;
+    }
+    Ok(located)
+}
+
+async fn find(permit: &Permit, id: Option<v1::WriterSessionId>) -> Result<Located, v1::Error> {
+    let id = id.ok_or_else(|| v1::Error::invalid_argument("session", "it is missing"))?;
+    match permit.node().coordinator_of_shard(id.shard.into()).await {
+        Ok(replica) => Ok(Some((replica, id))),
         Err(error) => of_lookup(error).map_or(Ok(None), Err),
     }
 }
@@ -101,4 +100,13 @@ async fn at_leader<T>(
         CoordinatorError::Refused(refused @ Refused::WrongFenceKey) => v1::Error::invalid_argument("session", refused),
         error => of_coordinator(&shared.node, replica, error),
     })
+}
+
+fn state(session: Option<WriterSession>) -> v1::WriterSessionState {
+    let alive = |it: WriterSession| v1::WriterSessionState {
+        alive: true,
+        fences: it.fences,
+        timeout_ms: u64::try_from(it.timeout().as_millis()).unwrap_or(u64::MAX),
+    };
+    session.map(alive).unwrap_or_default()
 }

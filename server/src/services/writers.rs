@@ -1,97 +1,113 @@
 //! Writer epochs, and appends whose outcome is unknown.
 
-use std::time::Duration;
-
-use bytes::Bytes;
+use quipu_formats::stored;
 use quipu_protocol::access::Action;
 use quipu_protocol::batch::Producer;
-use quipu_protocol::{LogId, LogName, OffsetRange, stored, v1};
-use quipu_raft::{Acquired, EpochMismatch, MAX_HOLDER_BYTES, REQUEST_ID_BYTES, Resolution, WriterLease, WriterStatus};
+use quipu_protocol::{ProducerEpoch, ProducerId, Resolution, Sequence, WriterSessionId, v1};
+use quipu_raft::{Acquired, EpochMismatch, MAX_HOLDER_BYTES, REQUEST_ID_BYTES, WriterStatus};
+use v1::resolve_response::{Appended, Forgotten, NotAppended, Outcome};
 
-use super::log::{Log, LogRef};
-use super::{SharedNode, shutting_down};
-use crate::security::{Caller, Need};
+use super::log::Log;
+use super::permit::Permit;
+use super::{check_length, parse, shutting_down, unless_disk_hangs, wait};
 
 /// Raises a log's writer epoch.
-pub(crate) async fn acquire(
-    shared: &SharedNode,
-    log: LogRef,
-    request: stored::AcquireWriter,
-) -> Result<(LogId, Acquired), v1::Error> {
-    if request.holder.is_empty() || request.holder.len() > MAX_HOLDER_BYTES {
-        let reason = format!("it has {} bytes: expected 1 to {MAX_HOLDER_BYTES}", request.holder.len());
-        return Err(v1::Error::invalid_argument("holder", reason));
-    }
-    check_request_id(&request.request_id)?;
-    if request.session.is_some() && request.if_epoch.is_none() {
+pub(super) async fn acquire_writer(
+    permit: &Permit,
+    request: v1::AcquireWriterRequest,
+) -> Result<v1::AcquireWriterResponse, v1::Error> {
+    check_length("holder", request.holder.len(), 1..=MAX_HOLDER_BYTES)?;
+    check_length("request_id", request.request_id.len(), REQUEST_ID_BYTES..=REQUEST_ID_BYTES)?;
+    let v1::AcquireWriterRequest { holder, request_id, if_epoch, session, .. } = request;
+    if session.is_some() && if_epoch.is_none() {
         return Err(v1::Error::invalid_argument("if_epoch", "it is required with a session"));
     }
-    let log = Log::find(shared, log).await?;
-    match log.replica()?.acquire_writer(request).await.map_err(|error| log.refused(error))? {
-        Ok(acquired) => Ok((log.id(), acquired)),
+    let user = permit.caller().user().map(ToString::to_string).unwrap_or_default();
+    let log = Log::open(permit, request.log_id).await?;
+    let acquired =
+        log.replica()?.acquire_writer(stored::AcquireWriter { holder, request_id, if_epoch, session, user }).await;
+    match acquired.map_err(|error| log.refused(error))? {
+        Ok(Acquired { epoch, end, fenced_session }) => Ok(v1::AcquireWriterResponse {
+            epoch: epoch.get(),
+            end: end.get(),
+            log_id: log.id().get(),
+            fenced_session: fenced_session.map(Into::into),
+        }),
         Err(EpochMismatch { current, holder }) => Err(v1::Error::epoch_mismatch(current, &holder)),
     }
 }
 
-/// Ends a log's lease, if the request with this id has acquired it. Its holder needs no permission.
-pub(crate) async fn release(
-    shared: &SharedNode,
-    caller: &Caller,
-    log: LogRef,
-    request_id: Bytes,
-) -> Result<(), v1::Error> {
-    let need = Need::Log(&[Action::Append], log.name.clone());
-    if !caller.is_authorized(&need) && !holds_lease(shared, caller, &log).await {
-        caller.authorize(&need).await?;
-    }
-    check_request_id(&request_id)?;
-    let log = Log::find(shared, log).await?;
-    log.replica()?.release_writer(request_id).await.map_err(|error| log.refused(error))
+/// Ends a log's lease, if the request with this id has acquired it.
+pub(super) async fn release_writer(
+    permit: &Permit,
+    request: v1::ReleaseWriterRequest,
+) -> Result<v1::ReleaseWriterResponse, v1::Error> {
+    let permit = &permit.for_lease(parse("log", &request.log)?, request.log_id).await?;
+    check_length("request_id", request.request_id.len(), REQUEST_ID_BYTES..=REQUEST_ID_BYTES)?;
+    let log = Log::open(permit, request.log_id).await?;
+    log.replica()?.release_writer(request.request_id).await.map_err(|error| log.refused(error))?;
+    Ok(v1::ReleaseWriterResponse {})
 }
 
-/// Returns true if this node's replica of `log` shows a lease of the caller.
-async fn holds_lease(shared: &SharedNode, caller: &Caller, log: &LogRef) -> bool {
-    let Ok(replica) = shared.node.local_log(&log.name, log.id).await else { return false };
-    replica.view().local_writer().lease.and_then(|lease| lease.user).is_some_and(|user| caller.user() == Some(&user))
-}
-
-/// Returns true if the user that has acquired `lease` may no longer append to `log`.
-pub(crate) async fn is_revoked(shared: &SharedNode, log: &LogName, lease: Option<&WriterLease>) -> bool {
-    let (Some(security), Some(user)) = (&shared.security, lease.and_then(|lease| lease.user.as_ref())) else {
-        return false;
-    };
-    security.denies(user, Action::Append, log).await
-}
-
-fn check_request_id(request_id: &[u8]) -> Result<(), v1::Error> {
-    if request_id.len() != REQUEST_ID_BYTES {
-        let reason = format!("it has {} bytes: expected {REQUEST_ID_BYTES}", request_id.len());
-        return Err(v1::Error::invalid_argument("request_id", reason));
-    }
-    Ok(())
-}
-
-/// Returns a log's writer and its readable range. Waits up to `wait` while the writer `is_known`.
-pub(crate) async fn describe(
-    shared: &SharedNode,
-    log: LogRef,
-    is_known: impl Fn(&WriterStatus) -> bool,
-    wait: Duration,
-) -> Result<(LogId, WriterStatus, OffsetRange), v1::Error> {
-    let log = Log::find(shared, log).await?;
-    let described = shared.shutdown.run_until_cancelled(log.replica()?.writer_unless(is_known, wait));
-    let described = super::unless_disk_hangs(shared, async { Ok(described.await) }).await?;
+/// Returns a log's writer. Waits while that is the one that the client knows.
+pub(super) async fn describe_writer(
+    permit: &Permit,
+    request: v1::DescribeWriterRequest,
+) -> Result<v1::DescribeWriterResponse, v1::Error> {
+    let shared = permit.shared();
+    let wait = wait(request.wait_ms)?;
+    let is_unchanged =
+        |it: &WriterStatus| it.epoch.get() == request.known_epoch && it.lease.is_some() == request.known_has_lease;
+    let log = Log::open(permit, request.log_id).await?;
+    let described = shared.shutdown.run_until_cancelled(log.replica()?.writer_unless(is_unchanged, wait));
+    let described = unless_disk_hangs(shared, async { Ok(described.await) }).await?;
     let (writer, range) = described.ok_or_else(shutting_down)?.map_err(|error| log.unanswered(error))?;
-    Ok((log.id(), writer, range))
+    let is_revoked = match (&shared.security, writer.lease.as_ref().and_then(|lease| lease.user.as_ref())) {
+        (Some(security), Some(user)) => security.denies(user, Action::Append, permit.log(0).name).await,
+        _ => false,
+    };
+    Ok(v1::DescribeWriterResponse {
+        epoch: writer.epoch.get(),
+        holder: writer.holder,
+        acquired_at: writer.acquired_at.get(),
+        start: range.start().get(),
+        end: range.end().get(),
+        log_id: log.id().get(),
+        lease: writer.lease.map(|lease| v1::WriterLease {
+            epoch: lease.epoch.get(),
+            session: Some(WriterSessionId { fence_key: 0, ..lease.session }.into()),
+            is_revoked,
+        }),
+    })
 }
 
-/// Settles the outcome of the append that begins with the sequence in `append`.
-pub(crate) async fn resolve(
-    shared: &SharedNode,
-    log: LogRef,
-    append: Producer,
-) -> Result<(LogId, Resolution), v1::Error> {
-    let log = Log::find(shared, log).await?;
-    let resolved = log.replica()?.resolve(append).await.map_err(|error| log.refused(error))?;
-    Ok((log.id(), resolved))
+/// Settles the outcome of an append.
+pub(super) async fn resolve(permit: &Permit, request: v1::ResolveRequest) -> Result<v1::ResolveResponse, v1::Error> {
+    let append = producer(&request)?;
+    let log = Log::open(permit, request.log_id).await?;
+    let outcome = match log.replica()?.resolve(append).await.map_err(|error| log.refused(error))? {
+        Resolution::Appended(range) => {
+            Outcome::Appended(Appended { start: range.start().get(), end: range.end().get() })
+        }
+        Resolution::NotAppended => Outcome::NotAppended(NotAppended {}),
+        Resolution::Forgotten => Outcome::Forgotten(Forgotten {}),
+    };
+    Ok(v1::ResolveResponse { outcome: Some(outcome), log_id: log.id().get() })
+}
+
+/// Identity of the append to resolve. Fails if no batch can have it.
+fn producer(request: &v1::ResolveRequest) -> Result<Producer, v1::Error> {
+    let &v1::ResolveRequest { producer_id, producer_epoch, sequence, .. } = request;
+    let invalid = |field, value: i64, bounds| v1::Error::invalid_argument(field, format!("{value} is not {bounds}"));
+    if producer_id <= 0 {
+        return Err(invalid("producer_id", producer_id, "positive"));
+    }
+    let epoch = i16::try_from(producer_epoch).ok().filter(|epoch| *epoch >= 0);
+    let epoch = epoch.ok_or_else(|| invalid("producer_epoch", producer_epoch.into(), "from 0 to 32767"))?;
+    if sequence < 0 {
+        return Err(invalid("sequence", sequence.into(), "from 0 to 2147483647"));
+    }
+    let id = ProducerId::new(producer_id);
+    let sequence = Sequence::new(sequence);
+    Ok(Producer { id, epoch: ProducerEpoch::new(epoch), sequence })
 }

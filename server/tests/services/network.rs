@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quipu_protocol::environment::{BoxFuture, Connection, Listener, Network};
 use tokio::io::{DuplexStream, duplex};
 use tokio::sync::mpsc;
@@ -23,7 +24,7 @@ impl Network for MemoryNetwork {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Connection>>> {
         Box::pin(async move {
             let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
-            let listener = self.listening.lock().expect("not poisoned").get(address).cloned().ok_or_else(refused)?;
+            let listener = self.listening.lock().get(address).cloned().ok_or_else(refused)?;
             let (ours, theirs) = duplex(PIPE_BYTES);
             listener.send(theirs).await.map_err(|_| refused())?;
             Ok(Box::new(ours) as Box<dyn Connection>)
@@ -33,7 +34,7 @@ impl Network for MemoryNetwork {
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
             let (sender, accepted) = mpsc::channel(BACKLOG);
-            let mut listening = self.listening.lock().expect("not poisoned");
+            let mut listening = self.listening.lock();
             if listening.get(address).is_some_and(|other| !other.is_closed()) {
                 return Err(io::ErrorKind::AddrInUse.into());
             }

@@ -1,9 +1,10 @@
 //! Reader groups: answers of a node to members, and members of the SDK that share logs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::v1;
 use quipu_protocol::v1::error::Kind;
@@ -236,7 +237,7 @@ impl Positions for Kept {
         id: LogId,
         generation: Generation,
     ) -> BoxFuture<'static, Result<Option<Position>, PositionError>> {
-        let mut kept = self.0.lock().expect("nobody panicked");
+        let mut kept = self.0.lock();
         let (highest, position) = kept.entry(id).or_default();
         let claimed = if generation < *highest { Err(PositionError::Fenced) } else { Ok(*position) };
         *highest = generation.max(*highest);
@@ -249,7 +250,7 @@ impl Positions for Kept {
         generation: Generation,
         position: Position,
     ) -> BoxFuture<'static, Result<(), PositionError>> {
-        let mut kept = self.0.lock().expect("nobody panicked");
+        let mut kept = self.0.lock();
         let (highest, committed) = kept.entry(position.log).or_default();
         let answer = if generation < *highest { Err(PositionError::Fenced) } else { Ok(()) };
         if answer.is_ok() {
@@ -345,8 +346,7 @@ async fn two_members_share_logs_and_the_remaining_one_continues_at_the_last_comm
     within(second.leave()).await.expect("left");
     let groups = within(client.reader_groups()).await.expect("listed");
     assert_eq!(groups.iter().map(|group| (group.name.as_str(), group.members)).collect::<Vec<_>>(), [(GROUP, 0)]);
-    let ends =
-        positions.0.lock().expect("nobody panicked").values().map(|(_, end)| end.map(|it| it.next)).collect::<Vec<_>>();
+    let ends = positions.0.lock().values().map(|(_, end)| end.map(|it| it.next)).collect::<Vec<_>>();
     assert_eq!(ends, vec![Some(Offset::new(3)); 4], "nothing was skipped");
 }
 
@@ -363,7 +363,7 @@ async fn trimmed_past(client: &Client, positions: &Kept, start: u64) -> [Produce
     let id = within(client.describe_log(&logs[0])).await.expect("described").log.id;
     let cluster = within(client.status()).await.expect("a status").cluster;
     let position = Position { cluster, log: id, next: Offset::new(1) };
-    positions.0.lock().expect("nobody panicked").insert(id, (Generation::default(), Some(position)));
+    positions.0.lock().insert(id, (Generation::default(), Some(position)));
     within(client.trim(&logs[0], Offset::new(start))).await.expect("trimmed");
     producers
 }
@@ -411,7 +411,7 @@ async fn trimmed_records_are_skipped_and_counted_even_if_none_remains() {
         };
         assert_eq!(next(&mut reader).await, (0, 2, 3), "{on_trimmed:?}");
         assert_eq!(within(reader.commit()).await.expect("committed").lost, []);
-        let position = positions.0.lock().expect("nobody panicked").values().next().and_then(|(_, position)| *position);
+        let position = positions.0.lock().values().next().and_then(|(_, position)| *position);
         assert_eq!(position.map(|it| it.next), Some(Offset::new(3)), "nothing is skipped twice");
         within(trimmed.append(vec![trimmed.record("d")])).await.expect("appended");
         assert_eq!(next(&mut reader).await, (1, 0, 4), "{on_trimmed:?}");
@@ -428,10 +428,10 @@ async fn late_commit_does_not_move_back_the_position_of_another_member() {
     let id = within(client.describe_log(&log)).await.expect("described").log.id;
     let cluster = within(client.status()).await.expect("a status").cluster;
     let position = Position { cluster, log: id, next: Offset::new(2) };
-    positions.0.lock().expect("nobody panicked").insert(id, (Generation::default(), Some(position)));
+    positions.0.lock().insert(id, (Generation::default(), Some(position)));
     let mut reader = within(member_with(&client, &positions, GroupConfig::default())).await.expect("joined");
     assert_eq!(within(reader.next()).await.expect("it reads").next, Offset::new(3));
-    let position = || positions.0.lock().expect("nobody panicked")[&id].1.map(|it| it.next);
+    let position = || positions.0.lock()[&id].1.map(|it| it.next);
 
     // Commit of a record that this member received before the other one had the log.
     assert_eq!(reader.commit_in_background(id, Offset::new(1)).lost, []);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use quipu_simulation::faults::Kind;
+use quipu_simulation::fault_kind::Kind;
 use quipu_simulation::recorder::FaultCounts;
 use quipu_simulation::violation::Violation;
 use serde::{Deserialize, Serialize};

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 
 use anyhow::Context as _;
 use owo_colors::OwoColorize as _;
-use quipu_simulation::faults::Kind;
+use quipu_simulation::fault_kind::Kind;
 use quipu_simulation::marks;
 use quipu_simulation::recorder::FaultCounts;
 use serde::{Deserialize, Serialize};

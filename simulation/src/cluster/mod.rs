@@ -14,9 +14,10 @@ mod recovered_copy;
 mod second_process;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use quipu_protocol::access::Subject;
 use quipu_protocol::environment::Random;
 use quipu_protocol::{NodeId, UserName, v1};
@@ -25,8 +26,6 @@ use quipu_server::{NodeEnvironment, Server};
 use quipu_storage::{Disk, Kv, MemoryDisk, MemoryKv};
 use tokio::sync::Notify;
 
-pub(crate) use self::recovered_copy::{RecoveredCopy, Restoration};
-pub(crate) use self::second_process::Listed;
 use self::second_process::SecondProcess;
 use crate::checkers::always::Tasks;
 use crate::environment::Host;
@@ -36,13 +35,17 @@ use crate::environment::kv::KvBehaviour;
 use crate::environment::network::{ClosedPorts, PassedAddresses};
 use crate::environment::pause::Pausable;
 use crate::environment::random::SeededRandom;
+use crate::environment::relay::MessageFaults;
 use crate::environment::tls::{Certificates, Identity};
 use crate::event::{EventKind, Stop};
+use crate::hosts::{OTHER_ADDRESS, client_host_name, host_name};
 use crate::links::Links;
 use crate::recorder::Recorder;
-use crate::relay::MessageFaults;
 use crate::scenario::Scenario;
 use crate::segments::{self, Segment};
+
+pub(crate) use self::recovered_copy::{RecoveredCopy, Restoration};
+pub(crate) use self::second_process::Listed;
 
 /// Every node listens on this port of its own host.
 const PORT: u16 = 7001;
@@ -50,12 +53,8 @@ const PORT: u16 = 7001;
 const TCP_CAPACITY: usize = 65_536;
 /// First random stream of clients; those of the nodes are lower.
 const FIRST_CLIENT: u64 = 1 << 32;
-/// Prefix of the names of clients' hosts, followed by a number.
-const CLIENT: &str = "client-";
 /// Host of the other cluster's only node, in scenarios that have one.
 const OTHER_HOST: &str = "other-cluster";
-/// Its address.
-pub(crate) const OTHER_ADDRESS: &str = "other-cluster:7001";
 /// Its random stream.
 const OTHER: u64 = 1 << 34;
 /// Random stream of the run itself: for choices of targets, and for data after a power loss.
@@ -105,48 +104,48 @@ pub(crate) enum Process {
 impl Node {
     /// State of its process.
     pub(crate) fn process(&self) -> Process {
-        self.state().process.clone()
+        self.state.lock().process.clone()
     }
 
     /// Returns true if a process runs.
     pub(crate) fn is_up(&self) -> bool {
-        matches!(self.state().process, Process::Up { .. })
+        matches!(self.state.lock().process, Process::Up { .. })
     }
 
     /// Returns true if it takes part in its cluster.
     pub(crate) fn serves(&self) -> bool {
-        self.state().process == Process::Up { serves: true }
+        self.state.lock().process == Process::Up { serves: true }
     }
 
     /// Number of processes that were started.
     pub(crate) fn boots(&self) -> u64 {
-        self.state().boots
+        self.state.lock().boots
     }
 
     /// The node, while its process runs.
     pub(crate) fn server(&self) -> Option<Arc<Server>> {
-        self.state().server.upgrade()
+        self.state.lock().server.upgrade()
     }
 
     /// Its disk.
     pub(crate) fn disk(&self) -> Arc<MemoryDisk> {
-        Arc::clone(&self.state().disk)
+        Arc::clone(&self.state.lock().disk)
     }
 
     /// Highest number of tasks that a process of it had at a time.
     pub(crate) fn most_tasks(&self) -> usize {
-        self.state().most_tasks
+        self.state.lock().most_tasks
     }
 
     /// The journal's newest segment as it was when a process last opened it.
     pub(crate) fn known_segment(&self) -> Option<Segment> {
-        self.state().known_segment.clone()
+        self.state.lock().known_segment.clone()
     }
 
     /// Tasks of its process, for a node with this number of peers and of logs with retention.
     pub(crate) fn tasks(&self, peers: u64, retention_logs: u64) -> Tasks {
         let changing = self.server().map_or(0, |server| server.node().changing_count() as u64);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let alive = state.tasks.as_ref().map_or(0, tokio::runtime::RuntimeMetrics::num_alive_tasks);
         state.most_tasks = state.most_tasks.max(alive);
         // With a relay, its tasks cannot be told apart from the node's own.
@@ -163,7 +162,7 @@ impl Node {
 
     /// Replaces its disk. No process may be running.
     pub(crate) fn set_disk(&self, disk: MemoryDisk) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         assert_eq!(state.process, Process::Down, "a disk is changed while nothing runs");
         state.disk = Arc::new(disk);
         state.known_segment = None;
@@ -171,7 +170,7 @@ impl Node {
 
     /// Removes its key-value store. No process may be running.
     pub(crate) fn lose_metadata(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         assert_eq!(state.process, Process::Down, "metadata is lost while nothing runs");
         state.kv = Arc::new(MemoryKv::new());
     }
@@ -189,7 +188,7 @@ impl Node {
     /// Fences its process: no operation reaches the disk any more. The disk is left in the state
     /// that `how` implies, with random parts from `draw`.
     pub(crate) fn fence(&self, at: Duration, how: Stop, draw: u64) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let disk = match how {
             // A machine is started again if its process gave up because of the disk.
             Stop::PowerLost | Stop::Failed => state.disk.restore(draw),
@@ -217,7 +216,7 @@ impl Node {
     /// Runs one process from its start to its end.
     async fn run(self: Arc<Self>) {
         let (disk, kv) = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.boots += 1;
             state.process = Process::Up { serves: false };
             state.tasks = Some(tokio::runtime::Handle::current().metrics());
@@ -241,7 +240,7 @@ impl Node {
             Err(error) => return self.ended(Stop::Failed, error.to_string()),
         };
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.server = Arc::downgrade(&server);
             state.known_segment = known_segment;
         }
@@ -267,7 +266,7 @@ impl Node {
 
     /// Records that the node serves. Returns false if the process was fenced meanwhile.
     fn becomes_ready(&self) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let up = matches!(state.process, Process::Up { .. });
         if up {
             state.process = Process::Up { serves: true };
@@ -276,15 +275,11 @@ impl Node {
     }
 
     fn ended(&self, how: Stop, why: String) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         // A fenced process was killed, whatever its last instructions report.
         if matches!(state.process, Process::Up { .. }) {
             state.process = Process::Ended { how, why };
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, NodeState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -560,31 +555,6 @@ fn add_other_cluster(
         }
     });
     Ok(())
-}
-
-/// Returns true if this host is a client's.
-pub(crate) fn is_client(host: &str) -> bool {
-    host.starts_with(CLIENT)
-}
-
-/// Number of the client on this host, as in a history.
-pub(crate) fn client_number(host: &str) -> Option<u64> {
-    Some(host.strip_prefix(CLIENT)?.parse::<u64>().ok()? + 1)
-}
-
-/// Name of the host of the client with this number, from 1.
-pub(crate) fn client_host_name(client: u64) -> String {
-    format!("{CLIENT}{}", client - 1)
-}
-
-/// The name of a node's host.
-pub(crate) fn host_name(node: u64) -> String {
-    format!("node-{node}")
-}
-
-/// Number of the node on this host, if there is one.
-pub(crate) fn node_of(host: &str) -> Option<u64> {
-    host.strip_prefix("node-")?.parse().ok()
 }
 
 fn address(node: u64) -> String {

@@ -9,8 +9,9 @@
 //! fail. Its own logs have to end where the recovery left them, whatever the nodes do meanwhile.
 
 use std::error::Error;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quipu_protocol::{ClusterId, NodeId};
 use quipu_sdk::{
     Client, ClientConfig, Divergence, LogConfig, LogName, Offset, OnTrimmed, Position, ProducerConfig, ReadError,
@@ -24,7 +25,7 @@ use super::{Cluster, PORT, with_settings};
 use crate::environment::Host;
 use crate::environment::clock::now;
 use crate::environment::tls::Identity;
-use crate::faults::Kind;
+use crate::fault_kind::Kind;
 use crate::recorder::Recorder;
 use crate::scenario::Scenario;
 use crate::violation::Violation;
@@ -101,9 +102,11 @@ pub(super) fn add(
 impl Cluster<'_> {
     /// Copies the node's disk, and restores it. Returns false if that has happened before.
     pub(crate) fn start_recovered_copy(&mut self, draw: u64) -> bool {
-        let Some(copy) = self.recovered_copy.as_ref().filter(|copy| !copy.state().is_started) else { return false };
+        let Some(copy) = self.recovered_copy.as_ref().filter(|copy| !copy.state.lock().is_started) else {
+            return false;
+        };
         let backup = Some(self.nodes[&copy.node].disk().copy(draw));
-        *copy.state() = Progress { backup, is_started: true, is_running: true, restorations: Vec::new() };
+        *copy.state.lock() = Progress { backup, is_started: true, is_running: true, restorations: Vec::new() };
         self.sim.bounce(HOST);
         true
     }
@@ -112,26 +115,26 @@ impl Cluster<'_> {
 impl RecoveredCopy {
     /// Returns true while a backup is being restored or used.
     pub(crate) fn is_running(&self) -> bool {
-        self.state().is_running
+        self.state.lock().is_running
     }
 
     /// The restorations that have ended, in their order.
     pub(crate) fn restorations(&self) -> Vec<Restoration> {
-        self.state().restorations.clone()
+        self.state.lock().restorations.clone()
     }
 
     async fn run(&self) {
-        let Some(backup) = self.state().backup.take() else { return };
+        let Some(backup) = self.state.lock().backup.take() else { return };
         for (round, (address, config)) in (0..).zip(&self.configs) {
             match self.restore(Arc::new(backup.copy(round)), address, config).await {
-                Ok(restoration) => self.state().restorations.push(restoration),
+                Ok(restoration) => self.state.lock().restorations.push(restoration),
                 Err(error) => {
                     let violation = Violation::new("a-recovered-copy-stands-alone", format!("{error}: {error:?}"));
                     self.recorder.violated(now(), violation, None);
                 }
             }
         }
-        self.state().is_running = false;
+        self.state.lock().is_running = false;
     }
 
     async fn restore(
@@ -171,10 +174,6 @@ impl RecoveredCopy {
         self.recorder.mark(now(), "recovered-copy-used");
         server.shutdown().await;
         Ok(restoration)
-    }
-
-    fn state(&self) -> MutexGuard<'_, Progress> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -7,8 +7,9 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quipu_protocol::NodeId;
 use quipu_server::config::{Draft, ServerConfig};
 use quipu_server::{NodeEnvironment, Server};
@@ -66,7 +67,7 @@ pub(super) fn add(
 impl SecondProcess {
     /// Runs one process from its start to its end.
     async fn run(&self) {
-        let start = self.next.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let start = self.next.lock().take();
         let Some(Start { config, disk }) = start else { return };
         let kv: Arc<dyn Kv> = Arc::new(MemoryKv::new());
         let outside = NodeEnvironment {
@@ -110,7 +111,7 @@ impl Cluster<'_> {
             let config = with_settings(Draft::new().node(*node).peers(peers.clone()), scenario);
             let config = config.expect("the settings are those of the nodes");
             let start = Start { config, disk: self.draw() };
-            *self.second_processes[node].next.lock().unwrap_or_else(PoisonError::into_inner) = Some(start);
+            *self.second_processes[node].next.lock() = Some(start);
             self.sim.bounce(host_name(*node).as_str());
         }
     }

@@ -11,10 +11,11 @@
 //! A suspension therefore ends with a moment in which all machines are suspended, which
 //! takes no time to simulate, however long it lasts (see `faults::processes`).
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_protocol::Timestamp;
 use quipu_protocol::environment::{BoxFuture, Clock};
 
@@ -49,18 +50,18 @@ struct Suspension {
 impl Suspensions {
     /// Records a suspension of all machines at `at` for `length`.
     pub(crate) fn add(&self, at: Duration, length: Duration) {
-        self.all().push(Suspension { at, length });
+        self.0.lock().push(Suspension { at, length });
     }
 
     /// Time `now`, with all suspensions so far.
     pub(crate) fn counted(&self, now: Duration) -> Duration {
-        now + self.all().iter().map(|suspension| suspension.length).sum::<Duration>()
+        now + self.0.lock().iter().map(|suspension| suspension.length).sum::<Duration>()
     }
 
     /// Time without suspensions when [`counted`](Self::counted) was `counted`.
     pub(crate) fn uncounted(&self, counted: Duration) -> Duration {
         let mut before = Duration::ZERO;
-        for Suspension { at, length } in self.all().iter() {
+        for Suspension { at, length } in self.0.lock().iter() {
             if counted <= *at + before {
                 break;
             }
@@ -70,10 +71,6 @@ impl Suspensions {
             before += *length;
         }
         counted - before
-    }
-
-    fn all(&self) -> MutexGuard<'_, Vec<Suspension>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,10 +5,11 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep};
 
 /// Resolution of timers. A shorter wait for the processor is left out.
@@ -28,18 +29,18 @@ struct Schedule {
 impl Cpu {
     /// Sets the time that each poll takes from now on.
     pub(crate) fn set_cost(&self, cost: Duration) {
-        *self.schedule() = Schedule { cost, busy_until: None };
+        *self.0.lock() = Schedule { cost, busy_until: None };
     }
 
     /// Forgets the reserved polls. A new process has a runtime of its own, whose time starts anew.
     pub(crate) fn begin_process(&self) {
-        self.schedule().busy_until = None;
+        self.0.lock().busy_until = None;
     }
 
     /// Reserves the time of a poll. Returns its start, unless that is now.
     #[expect(clippy::disallowed_methods, reason = "this is the simulated time of the host")]
     fn reserve(&self) -> Option<Instant> {
-        let mut schedule = self.schedule();
+        let mut schedule = self.0.lock();
         if schedule.cost.is_zero() {
             return None;
         }
@@ -47,10 +48,6 @@ impl Cpu {
         let start = schedule.busy_until.map_or(now, |until| until.max(now));
         schedule.busy_until = Some(start + schedule.cost);
         (start >= now + RESOLUTION).then_some(start)
-    }
-
-    fn schedule(&self) -> MutexGuard<'_, Schedule> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -16,10 +16,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_storage::disk::{ALIGNMENT, AlignedBuffer, FileId};
 use quipu_storage::{Access, Completion, Disk, Lane, MemoryDisk, Operation, Outcome};
 use tokio::sync::watch;
@@ -165,7 +166,7 @@ impl SimulatedDisk {
         if lane == Lane::Read {
             return now + delay;
         }
-        let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut free_at = self.free_at.lock();
         let free = free_at.entry(lane).or_default();
         *free = (*free).max(now) + delay;
         *free

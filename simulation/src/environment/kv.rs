@@ -1,7 +1,8 @@
 //! Failures of a node's key-value store.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quipu_protocol::environment::Random;
 use quipu_storage::MemoryKv;
 use quipu_storage::kv::KvOperation;
@@ -41,7 +42,7 @@ impl KvBehaviour {
 
     /// Sets the operations that fail from now on.
     pub(crate) fn fail(&self, failing: Option<Failing>) {
-        *self.failing.lock().unwrap_or_else(PoisonError::into_inner) = failing;
+        *self.failing.lock() = failing;
     }
 
     /// Lets this object decide which operations of `kv` fail.
@@ -51,7 +52,7 @@ impl KvBehaviour {
     }
 
     fn fails(&self, operation: KvOperation) -> bool {
-        let failing = *self.failing.lock().unwrap_or_else(PoisonError::into_inner);
+        let failing = *self.failing.lock();
         let Some(Failing { only, one_in }) = failing else { return false };
         let access = if operation == KvOperation::Read { Access::Read } else { Access::Write };
         let random: &dyn Random = &self.random;

@@ -20,6 +20,7 @@ pub(crate) mod kv;
 pub(crate) mod network;
 pub(crate) mod pause;
 pub(crate) mod random;
+pub(crate) mod relay;
 mod tasks;
 pub(crate) mod tls;
 
@@ -27,6 +28,7 @@ use std::sync::Arc;
 
 use quipu_protocol::environment::{Clock, Environment, Tls};
 
+use crate::environment::relay::{MessageFaults, Relays};
 use clock::{SimulatedClock, Suspensions, WallClock};
 use cpu::Cpu;
 use network::{ClosedPorts, PassedAddresses, Resets, SimulatedNetwork};
@@ -34,8 +36,6 @@ use pause::Pause;
 use random::SeededRandom;
 use tasks::{HostTasks, RunningTasks};
 use tls::{Identity, SimulatedTls};
-
-use crate::relay::{MessageFaults, Relays};
 
 /// State of a host that outlives its processes.
 #[derive(Clone)]

@@ -6,16 +6,17 @@ use std::future::Future;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_protocol::environment::{BoxFuture, Connection, Listener, Network};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use turmoil::net::{TcpListener, TcpStream};
 
-use crate::cluster::{OTHER_ADDRESS, node_of};
-use crate::relay::Relays;
+use crate::environment::relay::Relays;
+use crate::hosts::{OTHER_ADDRESS, node_of};
 
 /// Resets all open connections of a host.
 #[derive(Debug, Default)]
@@ -26,12 +27,12 @@ pub(crate) struct Resets {
 impl Resets {
     /// Lets every connection that is open now fail with its next operation.
     pub(crate) fn reset_all(&self) {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         std::mem::take(&mut *current).cancel();
     }
 
     fn wrap(&self, stream: TcpStream) -> Box<dyn Connection> {
-        let token = self.current.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let token = self.current.lock().clone();
         Box::new(Resettable { stream, reset: Box::pin(token.cancelled_owned()) })
     }
 }
@@ -45,7 +46,7 @@ pub(crate) struct PassedAddresses {
 impl PassedAddresses {
     /// Directs `address` to the other cluster, or to its own node again.
     pub(crate) fn set(&self, address: String, passed: bool) {
-        let mut addresses = self.addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut addresses = self.addresses.lock();
         if passed {
             addresses.insert(address);
         } else {
@@ -55,7 +56,7 @@ impl PassedAddresses {
 
     /// Target of `address`.
     pub(super) fn resolve<'a>(&self, address: &'a str) -> &'a str {
-        let addresses = self.addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        let addresses = self.addresses.lock();
         if addresses.contains(address) { OTHER_ADDRESS } else { address }
     }
 }
@@ -67,7 +68,7 @@ pub(crate) struct ClosedPorts(Mutex<BTreeSet<String>>);
 
 impl ClosedPorts {
     pub(crate) fn addresses(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -10,9 +10,11 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
+
+use parking_lot::Mutex;
 
 /// Pause of a host's process, and the tasks that wait for its end.
 #[derive(Debug, Default)]
@@ -31,13 +33,13 @@ struct PauseState {
 impl Pause {
     /// Lets no task run from now on.
     pub(crate) fn begin(&self) {
-        self.state().is_on = true;
+        self.state.lock().is_on = true;
     }
 
     /// Lets tasks run again.
     pub(crate) fn end(&self) {
         let woken = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.is_on = false;
             std::mem::take(&mut state.woken)
         };
@@ -49,7 +51,7 @@ impl Pause {
     /// Ends the pause when the process ends: the next one is not paused.
     pub(crate) fn process_ended(&self) {
         let woken = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.is_on = false;
             std::mem::take(&mut state.woken)
         };
@@ -59,12 +61,12 @@ impl Pause {
 
     /// Returns true if the process is paused.
     pub(crate) fn is_on(&self) -> bool {
-        self.state().is_on
+        self.state.lock().is_on
     }
 
     /// Returns true if the task of this number has to wait. It is woken at the end of the pause.
     fn holds(&self, task: u64, waker: &Waker) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !state.is_on {
             return false;
         }
@@ -73,10 +75,6 @@ impl Pause {
             None => state.woken.push((task, waker.clone())),
         }
         true
-    }
-
-    fn state(&self) -> MutexGuard<'_, PauseState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -121,7 +119,7 @@ mod tests {
             Arc::clone(pause),
             Box::pin(async move {
                 sleep(Duration::from_millis(after_ms)).await;
-                notes.lock().unwrap().push(after_ms);
+                notes.lock().push(after_ms);
             }),
         ))
     }
@@ -133,15 +131,15 @@ mod tests {
             note(&pause, &notes, after_ms);
         }
         sleep(Duration::from_millis(25)).await;
-        assert_eq!(*notes.lock().unwrap(), [20]);
+        assert_eq!(*notes.lock(), [20]);
         pause.begin();
         sleep(Duration::from_millis(100)).await;
-        assert_eq!(*notes.lock().unwrap(), [20], "nothing happens in a pause");
+        assert_eq!(*notes.lock(), [20], "nothing happens in a pause");
         pause.end();
         sleep(Duration::from_millis(1)).await;
-        assert_eq!(*notes.lock().unwrap(), [20, 30, 70], "and all that was due when it has ended");
+        assert_eq!(*notes.lock(), [20, 30, 70], "and all that was due when it has ended");
         sleep(Duration::from_millis(400)).await;
-        assert_eq!(*notes.lock().unwrap(), [20, 30, 70, 500], "the rest in its time");
+        assert_eq!(*notes.lock(), [20, 30, 70, 500], "the rest in its time");
     }
 
     #[tokio::test(start_paused = true)]
@@ -150,10 +148,10 @@ mod tests {
         pause.begin();
         note(&pause, &notes, 0);
         sleep(Duration::from_millis(10)).await;
-        assert!(notes.lock().unwrap().is_empty());
+        assert!(notes.lock().is_empty());
         pause.end();
         sleep(Duration::from_millis(10)).await;
-        assert_eq!(*notes.lock().unwrap(), [0]);
+        assert_eq!(*notes.lock(), [0]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -166,6 +164,6 @@ mod tests {
         assert!(task.await.unwrap_err().is_cancelled());
         pause.end();
         sleep(Duration::from_millis(20)).await;
-        assert!(notes.lock().unwrap().is_empty());
+        assert!(notes.lock().is_empty());
     }
 }

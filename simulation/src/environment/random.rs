@@ -1,7 +1,6 @@
 //! Random numbers from a seed.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use quipu_protocol::environment::Random;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -23,6 +22,6 @@ impl SeededRandom {
 
 impl Random for SeededRandom {
     fn next(&self) -> u64 {
-        self.generator.lock().unwrap_or_else(PoisonError::into_inner).random()
+        self.generator.lock().random()
     }
 }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quipu_protocol::environment::{BoxFuture, Spawn, Task};
 
 use super::cpu::{Cpu, OnCpu};
@@ -23,7 +24,7 @@ pub(crate) struct RunningTasks(Mutex<BTreeMap<&'static str, u64>>);
 
 impl RunningTasks {
     fn change(&self, change: impl FnOnce(&mut BTreeMap<&'static str, u64>)) {
-        change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.0.lock());
     }
 }
 

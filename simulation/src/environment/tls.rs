@@ -12,10 +12,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_protocol::access::{Certificate, KeyId, Subject};
 use quipu_protocol::environment::{
     BoxFuture, Clock, Connection, Handshake, HttpVersion, OwnCertificate, PeerIdentity, Tls,
@@ -25,7 +26,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::clock::wall_at;
 use super::network::PassedAddresses;
-use crate::cluster::node_of;
+use crate::hosts::node_of;
 
 /// First byte of a preamble, as of a real handshake. The holder's number follows in 8 bytes.
 const PREAMBLE: u8 = 0x16;
@@ -76,7 +77,7 @@ impl Registry {
 impl Certificates {
     /// Adds a holder with a certificate. Without `expires_at`, that outlasts the run.
     pub(crate) fn issue(&self, subject: Subject, expires_at: Option<Timestamp>) -> Holder {
-        let mut registry = self.registry();
+        let mut registry = self.0.lock();
         let holder = Holder(registry.certificates.len() as u64 + 1);
         registry.issue(holder, subject, expires_at);
         holder
@@ -85,26 +86,26 @@ impl Certificates {
     /// Adds a holder with a certificate of another CA.
     pub(crate) fn forge(&self, subject: Subject) -> Holder {
         let holder = self.issue(subject, None);
-        self.registry().certificates.get_mut(&holder).expect("it was issued").chain = signed_by(FOREIGN);
+        self.0.lock().certificates.get_mut(&holder).expect("it was issued").chain = signed_by(FOREIGN);
         holder
     }
 
     /// Gives `host` a certificate of `node`, and returns its identity.
     pub(crate) fn for_host(self: &Arc<Self>, host: &str, node: u64) -> Identity {
         let holder = self.issue(Subject::Node(NodeId::new(node)), None);
-        self.registry().hosts.insert(host.to_owned(), holder);
+        self.0.lock().hosts.insert(host.to_owned(), holder);
         Identity { certificates: Arc::clone(self), holder }
     }
 
     /// Replaces a certificate by one with a new key. Returns the old key.
     pub(crate) fn renew(&self, holder: Holder, expires_at: Option<Timestamp>) -> Option<KeyId> {
         let subject = self.of(holder)?.subject;
-        Some(self.registry().issue(holder, subject, expires_at)?.key)
+        Some(self.0.lock().issue(holder, subject, expires_at)?.key)
     }
 
     /// Trusts a new CA besides the others, and lets it sign all certificates again. Returns its number.
     pub(crate) fn add_authority(&self) -> u64 {
-        let mut registry = self.registry();
+        let mut registry = self.0.lock();
         registry.added += 1;
         let authority = registry.added + 1;
         for certificate in registry.certificates.values_mut().filter(|it| authority_of(it) != FOREIGN) {
@@ -115,31 +116,31 @@ impl Certificates {
 
     /// Ends the trust in all CAs before `authority`.
     pub(crate) fn retire_before(&self, authority: u64) {
-        let mut registry = self.registry();
+        let mut registry = self.0.lock();
         registry.retired = registry.retired.max(authority - 1);
     }
 
     /// Requests the revocation of keys that are out of use.
     pub(crate) fn discard(&self, keys: Vec<KeyId>) {
-        self.registry().replaced_keys.extend(keys);
+        self.0.lock().replaced_keys.extend(keys);
     }
 
     /// Removes a key from those that wait for their revocation.
     pub(crate) fn take_discarded(&self) -> Option<KeyId> {
-        self.registry().replaced_keys.pop()
+        self.0.lock().replaced_keys.pop()
     }
 
     /// The present certificate of `holder`.
     pub(crate) fn of(&self, holder: Holder) -> Option<Certificate> {
-        self.registry().certificates.get(&holder).cloned()
+        self.0.lock().certificates.get(&holder).cloned()
     }
 
     fn holder_at(&self, host: &str) -> Option<Holder> {
-        self.registry().hosts.get(host).copied()
+        self.0.lock().hosts.get(host).copied()
     }
 
     fn check(&self, certificate: &Certificate, now: Timestamp) -> io::Result<()> {
-        let reason = if authority_of(certificate) <= self.registry().retired {
+        let reason = if authority_of(certificate) <= self.0.lock().retired {
             "no trusted CA has signed the certificate"
         } else if now > certificate.expires_at {
             "the certificate has expired"
@@ -147,10 +148,6 @@ impl Certificates {
             return Ok(());
         };
         Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
-    }
-
-    fn registry(&self) -> MutexGuard<'_, Registry> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -184,7 +181,7 @@ impl SimulatedTls {
     }
 
     fn sends_preamble(&self) -> bool {
-        let registry = self.identity.certificates.registry();
+        let registry = self.identity.certificates.0.lock();
         !registry.hosts.iter().any(|(host, holder)| *holder == self.identity.holder && node_of(host).is_some())
     }
 
@@ -241,7 +238,7 @@ impl Tls for SimulatedTls {
     }
 
     fn trust_version(&self) -> u64 {
-        let registry = self.identity.certificates.registry();
+        let registry = self.identity.certificates.0.lock();
         registry.added + registry.retired
     }
 

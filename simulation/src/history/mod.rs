@@ -13,9 +13,10 @@
 mod registers;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 pub use registers::{CursorAnswer, CursorCall, HoldAnswer, HoldCall};
@@ -216,7 +217,7 @@ pub struct History {
 impl History {
     /// Records a request that is made now. Returns its id.
     pub fn invoke(&self, now: Duration, client: u64, log: &str, call: Call) -> u64 {
-        let mut operations = self.operations();
+        let mut operations = self.operations.lock();
         let id = operations.len() as u64;
         operations.push(Operation {
             id,
@@ -235,7 +236,7 @@ impl History {
     /// # Panics
     /// Panics if there is no such call, or it was answered before.
     pub fn complete(&self, now: Duration, id: u64, outcome: Outcome) {
-        let mut operations = self.operations();
+        let mut operations = self.operations.lock();
         let operation = &mut operations[usize::try_from(id).expect("a history fits in memory")];
         assert_eq!(operation.outcome, Outcome::Pending, "operation {id} was answered before");
         operation.completed = Some(now);
@@ -244,17 +245,17 @@ impl History {
 
     /// All calls so far.
     pub fn snapshot(&self) -> Vec<Operation> {
-        self.operations().clone()
+        self.operations.lock().clone()
     }
 
     /// Number of calls without an answer.
     pub fn pending(&self) -> usize {
-        self.operations().iter().filter(|operation| operation.outcome == Outcome::Pending).count()
+        self.operations.lock().iter().filter(|operation| operation.outcome == Outcome::Pending).count()
     }
 
     /// Gives all calls in progress of a crashed client an unknown outcome, and returns them.
     pub fn abandon(&self, now: Duration, client: u64) -> Vec<u64> {
-        let mut operations = self.operations();
+        let mut operations = self.operations.lock();
         let waiting = operations.iter_mut().filter(|it| it.client == client && it.outcome == Outcome::Pending);
         let abandoned = waiting.map(|operation| {
             operation.completed = Some(now);
@@ -266,14 +267,10 @@ impl History {
 
     /// Logs that are known to have been created.
     pub fn created(&self) -> Vec<String> {
-        let operations = self.operations();
+        let operations = self.operations.lock();
         let created = operations.iter().filter(|operation| operation.outcome == Outcome::Created);
         let names: std::collections::BTreeSet<String> = created.map(|operation| operation.log.clone()).collect();
         names.into_iter().collect()
-    }
-
-    fn operations(&self) -> MutexGuard<'_, Vec<Operation>> {
-        self.operations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

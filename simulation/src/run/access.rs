@@ -1,7 +1,6 @@
 //! Judges the calls of users, and the audit log.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use super::judge::{JudgeResult, JudgeTask};
@@ -24,7 +23,7 @@ impl Run<'_> {
             }
         }
         let limit = self.scenario.revocation_limit();
-        let violations = self.access.lock().unwrap_or_else(PoisonError::into_inner).judge_uses(limit, &appended);
+        let violations = self.access.lock().judge_uses(limit, &appended);
         violations.into_iter().for_each(|violation| self.recorder.violated(self.now(), violation, None));
         self.check_audit();
     }
@@ -39,7 +38,7 @@ impl Run<'_> {
         };
         let events = self.recorder.record().events;
         let last_stop = events.iter().filter(|it| matches!(it.what, EventKind::Stopped { .. })).map(|it| it.at).max();
-        let violations = self.access.lock().unwrap_or_else(PoisonError::into_inner).judge_audit(&audit, last_stop);
+        let violations = self.access.lock().judge_audit(&audit, last_stop);
         violations.into_iter().for_each(|violation| self.recorder.violated(self.now(), violation, None));
     }
 

@@ -10,8 +10,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::Run;
-use crate::cluster::{Process, node_of};
+use crate::cluster::Process;
+use crate::environment::clock;
 use crate::event::Stop;
+use crate::hosts::node_of;
 use crate::points;
 
 /// Random part of the time until a node is restarted that ended by itself.
@@ -40,7 +42,7 @@ impl Run<'_> {
         let hosts = self.cluster.links.hosts();
         let (armed, crashed, recorder) = (Rc::clone(&self.armed), Rc::clone(&self.crashed), self.recorder.clone());
         points::listen(move |host, point| {
-            let now = crate::environment::clock::now();
+            let now = clock::now();
             recorder.mark(now, point);
             let Some(node) = node_of(host).and_then(|number| nodes.get(&number)) else { return };
             let mut armed = armed.borrow_mut();
@@ -55,7 +57,7 @@ impl Run<'_> {
                 return;
             }
             let strikes = armed.remove(position);
-            crate::faults::crash_here(node, &strikes, &hosts);
+            crash_here(node, &strikes, &hosts);
             crashed.borrow_mut().push((node.number, strikes.how));
         });
     }
@@ -112,4 +114,14 @@ impl Run<'_> {
             self.start_if_down(node);
         }
     }
+}
+
+/// Executes the crash that was prepared for a point: the process can do nothing more, and sends
+/// nothing more. Called in the middle of its work.
+fn crash_here(node: &crate::cluster::Node, armed: &ArmedCrash, others: &[String]) {
+    let name = crate::hosts::host_name(node.number);
+    for other in others.iter().filter(|other| **other != name) {
+        turmoil::partition(name.as_str(), other.as_str());
+    }
+    node.fence(clock::now(), armed.how, armed.draw);
 }

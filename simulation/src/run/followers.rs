@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quipu_sdk::{Consistency, LogName, NodeId, Offset, ReadFrom, Reader, ReaderConfig};
 
-use super::judge;
+use super::probe::append_until_acknowledged;
 use crate::environment::clock::now;
 use crate::violation::Violation;
 use crate::workloads::Context;
@@ -32,7 +32,7 @@ pub(super) async fn are_notified(context: &Context, log: &str) {
         if context.environment.clock.timeout(SETTLING_TIME, reader.next()).await.is_ok() {
             continue;
         }
-        judge::append_until_acknowledged(context, log).await;
+        append_until_acknowledged(context, log).await;
         match context.environment.clock.timeout(DELIVERY_TIMEOUT, reader.next()).await {
             Ok(Ok(_)) => return,
             Ok(Err(_)) => {}
@@ -57,9 +57,9 @@ pub(super) async fn leave_a_hung_disk(context: &Context, log: &str, leader: &Ato
     let Some(node) = client.describe_log(&name).await.ok().and_then(|it| it.leader) else { return };
     leader.store(node.get(), Ordering::Relaxed);
     environment.clock.sleep(SETTLING_TIME).await;
-    judge::append_until_acknowledged(context, log).await;
+    append_until_acknowledged(context, log).await;
     environment.clock.sleep(HAND_OVER_TIME).await;
-    judge::append_until_acknowledged(context, log).await;
+    append_until_acknowledged(context, log).await;
     let end = end_of(context, &name).await;
     while reader.next().await.is_ok_and(|record| record.is_some_and(|it| it.offset.next() < end)) {}
 }

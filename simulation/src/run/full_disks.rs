@@ -7,7 +7,6 @@
 //!
 //! No disk gets more space meanwhile. The history has been judged before, and does not get these calls.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use quipu_storage::journal::JournalConfig;
@@ -74,7 +73,7 @@ impl Run<'_> {
         plan.restarts.iter().filter(|node| **node <= nodes).for_each(|node| self.restart(*node));
         self.does(Task::Free(plan.remedy))?;
         if plan.remedy == Remedy::Delete {
-            self.recreated.lock().unwrap_or_else(PoisonError::into_inner).add_gone(id);
+            self.recreated.lock().add_gone(id);
         }
         self.becomes_whole()?;
         if !self.until(STEP_LIMIT, |run| !run.has_full_disk()) {

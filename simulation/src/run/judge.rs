@@ -2,37 +2,32 @@
 //! every replica.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use quipu_protocol::environment::BoxFuture;
-use quipu_sdk::{
-    Checkpoint, Consistency, LogConfig, LogName, LogSummary, NodeId, ProducerConfig, ReadError, ReaderConfig,
-    WriterEpoch, Writers,
-};
+use quipu_sdk::{Checkpoint, Consistency, LogConfig, LogName, LogSummary, NodeId, ReadError, ReaderConfig, Writers};
 use tokio::sync::mpsc;
 
 use super::followers;
+use super::probe::{RETRY_DELAY, append_until_acknowledged};
 use crate::checkers::access::AuditLog;
 use crate::checkers::wal::StoredWal;
 use crate::cluster::Cluster;
 use crate::environment::Host;
 use crate::environment::clock::now;
-use crate::history::{AppendConditions, Call, Copies, Outcome, UNSEEN};
-use crate::scenario::{BurstPlan, LogPlan};
+use crate::history::{Call, Copies, Outcome, UNSEEN};
+use crate::scenario::{BurstPlan, LogPlan, names};
 use crate::violation::Violation;
-use crate::workloads::{
-    Context, Shared, burst, checkpoints, create, fight, filling, groups, pipeline, read, record, replica, wal,
-};
+use crate::workloads::{Context, Shared, burst, checkpoints, create, filling, groups, pipeline, read, wal};
 
 /// Client number of the judge.
 const NUMBER: u64 = 0;
 /// Node number for the copy of a deleted log.
 const NOBODY: u64 = 0;
-/// Time after which a failed call is repeated.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum number of times that an incomplete copy is read again.
 const MAX_ATTEMPTS: u32 = 20;
 
@@ -90,17 +85,17 @@ pub(super) struct Judge {
 
 impl Judge {
     pub(super) fn ask(&self, question: JudgeTask) {
-        *self.verdict.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.verdict.lock() = None;
         // The judge's host lives as long as the run.
         let _ = self.questions.send(question);
     }
 
     pub(super) fn is_answered(&self) -> bool {
-        self.verdict.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.verdict.lock().is_some()
     }
 
     pub(super) fn take(&self) -> Option<JudgeResult> {
-        self.verdict.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.verdict.lock().take()
     }
 }
 
@@ -117,7 +112,7 @@ pub(super) fn new(cluster: &Cluster<'_>, shared: &Shared) -> (Judge, impl Fn(Hos
             let mut receiver = receiver.lock().await;
             while let Some(question) = receiver.recv().await {
                 let found = execute(&context, question).await;
-                *answer.lock().unwrap_or_else(PoisonError::into_inner) = Some(found);
+                *answer.lock() = Some(found);
             }
         })
     };
@@ -212,45 +207,10 @@ async fn read_audit(context: &Context) -> Option<AuditLog> {
     Some(AuditLog { records, is_trimmed: range.start().get() > 0 })
 }
 
-pub(super) async fn append_until_acknowledged(context: &Context, log: &str) {
-    let name: LogName = log.parse().expect("a good name");
-    let config = ProducerConfig { delivery_timeout: Duration::from_secs(5), ..ProducerConfig::default() };
-    let exclusive = context.shared.logs.iter().any(|plan| plan.name == log && plan.exclusive);
-    loop {
-        let epoch = if exclusive {
-            let Some((epoch, _)) = fight::acquire(context, &name).await else {
-                context.environment.clock.sleep(RETRY_DELAY).await;
-                continue;
-            };
-            Some(epoch)
-        } else {
-            None
-        };
-        let config = ProducerConfig { writer_epoch: epoch.map(WriterEpoch::new), ..config.clone() };
-        let producer = context.client.producer(&name, config).expect("a good configuration");
-        let values = context.shared.counters.values(1);
-        let records = values.iter().map(|value| record(*value, 0)).collect();
-        let call = Call::Append {
-            producer: context.shared.counters.producer(),
-            values,
-            conditions: AppendConditions { epoch, expected_end: None },
-        };
-        let operation = context.invoke(log, call);
-        let answer = fight::outcome(producer.append(records).await);
-        // A fenced append was answered by the log as well: clients still compete for it.
-        let taken = matches!(answer, Outcome::Appended { .. } | Outcome::Fenced { .. });
-        context.complete(operation, answer);
-        if taken {
-            return;
-        }
-        context.environment.clock.sleep(RETRY_DELAY).await;
-    }
-}
-
 /// Reads the contents of every replica of every log, including logs of which no client knows if
 /// they were created. Adds the former contents of deleted logs.
 async fn all_copies(context: &Context) -> Copies {
-    let recreated = || context.shared.recreated.lock().unwrap_or_else(PoisonError::into_inner);
+    let recreated = || context.shared.recreated.lock();
     let held = |records: &Vec<(u64, u64)>| BTreeMap::from([(NOBODY, records.clone())]);
     let mut copies: Copies = recreated().departed().iter().map(|(log, records)| (log.clone(), held(records))).collect();
     // No client appends to the audit log.
@@ -259,14 +219,14 @@ async fn all_copies(context: &Context) -> Copies {
             let details = format!("log {} is there again, as {}, after it was deleted", log.name, log.id);
             context.shared.recorder.violated(now(), Violation::new("deleted-log-stays-gone", details), None);
         }
-        if [replica::REPLICATED, wal::WAL].contains(&log.name.as_str()) {
+        if [names::REPLICATED, names::WAL].contains(&log.name.as_str()) {
             // The history has only its creation.
             copies.insert(log.name.to_string(), held(&Vec::new()));
             continue;
         }
         let known_as = recreated().known_as(log.name.as_str(), log.id);
         let held = read_copies(context, &log.name).await;
-        if log.name.as_str() == pipeline::OUTPUT {
+        if log.name.as_str() == names::OUTPUT {
             pipeline::judge(context, &held).await;
         }
         copies.insert(known_as, held);

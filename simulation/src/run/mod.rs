@@ -16,10 +16,12 @@ mod burst;
 mod checkpoints;
 mod ends;
 mod failover;
+mod faults;
 mod followers;
 mod full_disks;
 mod judge;
 mod observations;
+mod probe;
 mod readiness;
 mod recovered_copy;
 mod sleep;
@@ -28,9 +30,10 @@ mod wal;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::checkers::access::AccessHistory;
@@ -39,18 +42,19 @@ use crate::checkers::groups::Groups;
 use crate::checkers::replicas::Replicas;
 use crate::cluster::Cluster;
 use crate::event::{EventKind, Phase, Stop};
-use crate::faults::{ActiveFault, CopyStatus};
 use crate::history::{Copies, History, Operation};
 use crate::points;
 use crate::recorder::{Record, Recorder};
+use crate::run::faults::{ActiveFault, CopyStatus};
+use crate::scenario::names::{REPLICATED, WAL};
 use crate::scenario::{FaultPlan, Job, LogPlan, Scenario};
 use crate::violation::Violation;
 use crate::workloads::recreate::{self, RecreatedLogs};
-use crate::workloads::replica::REPLICATED;
-use crate::workloads::wal::{Database, WAL};
+use crate::workloads::wal::Database;
 use crate::workloads::{self, Shared, Stage};
-pub(crate) use ends::ArmedCrash;
 use judge::{Judge, JudgeResult, JudgeTask};
+
+pub(crate) use ends::ArmedCrash;
 
 /// Limit for the founding, without any fault.
 const FOUNDING_LIMIT: Duration = Duration::from_secs(30);
@@ -179,7 +183,7 @@ impl<'a> Run<'a> {
             revocation_limit: scenario.revocation_limit(),
             has_exact_clocks: scenario.has_exact_clocks(),
             loses_copies: scenario.loses_copies(),
-            fills_disks: scenario.faults.iter().any(|fault| fault.kind == crate::faults::Kind::DiskFull),
+            fills_disks: scenario.faults.iter().any(|fault| fault.kind == crate::fault_kind::Kind::DiskFull),
             contact_first: scenario.has_another_cluster(),
         };
         for (number, plan) in (1..).zip(&scenario.clients) {
@@ -243,7 +247,7 @@ impl<'a> Run<'a> {
         self.stage.send_replace(Stage::Finish);
         let clients = self.scenario.clients.len();
         let finished = self.until(FINISHING_LIMIT, |run| {
-            let finished = run.finished.lock().unwrap_or_else(PoisonError::into_inner).len();
+            let finished = run.finished.lock().len();
             finished == clients && run.history.pending() == 0
         });
         if !finished {
@@ -333,7 +337,7 @@ impl<'a> Run<'a> {
             return;
         }
         let replicas = Arc::clone(&self.replicas);
-        let lock = || replicas.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || replicas.lock();
         let command = lock().next_command();
         if !self.until(LEADING_LIMIT, |_| lock().has_led_since(command)) {
             let details =
@@ -398,7 +402,7 @@ impl<'a> Run<'a> {
 
     fn judge_copies(&mut self, copies: &Copies) {
         let operations = self.history.snapshot();
-        let delivered = self.groups.lock().unwrap_or_else(PoisonError::into_inner).judge(copies);
+        let delivered = self.groups.lock().judge(copies);
         for violation in crate::checkers::judge(&operations, copies).into_iter().chain(delivered) {
             self.recorder.violated(self.now(), violation, None);
         }
@@ -484,7 +488,7 @@ impl<'a> Run<'a> {
     }
 
     /// Returns true if a fault of this kind is active.
-    pub(crate) fn is_active(&self, kind: crate::faults::Kind) -> bool {
+    pub(crate) fn is_active(&self, kind: crate::fault_kind::Kind) -> bool {
         self.active.iter().any(|fault| fault.kind == kind)
     }
 

@@ -1,7 +1,6 @@
 //! Observations of the nodes of a run: invariants, leaders, and missing data.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 
 use quipu_raft::Role;
 
@@ -9,7 +8,7 @@ use super::{Run, readiness};
 use crate::checkers::always::{Dropped, Observation, Replica, Tasks, tasks_end};
 use crate::cluster::Node;
 use crate::event::{self, EventKind};
-use crate::faults::CopyStatus;
+use crate::run::faults::CopyStatus;
 use crate::violation::Violation;
 
 /// Number of calls of a candidate that are in no history, and that a node may not count as requests.
@@ -26,7 +25,7 @@ impl Run<'_> {
         let of_receivers = self.scenario.receivers() * CALLS_OF_A_RECEIVER;
         let unconfirmed = if self.scenario.secured { CALLS_BEFORE_PERMISSION } else { 0 };
         let (now, calls) = (self.now(), self.history.pending() as u64 + of_candidates + of_receivers + unconfirmed);
-        self.always.forget(self.recreated.lock().unwrap_or_else(PoisonError::into_inner).gone());
+        self.always.forget(self.recreated.lock().gone());
         for node in self.cluster.nodes.values() {
             let Some(server) = node.server() else { continue };
             let raft = server.node();

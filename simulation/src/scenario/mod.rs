@@ -7,6 +7,7 @@
 mod burst;
 mod clients;
 mod full_disks;
+pub(crate) mod names;
 mod security;
 mod specials;
 mod wal;
@@ -19,9 +20,10 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 
-use crate::faults::Kind;
-pub use burst::BurstPlan;
+use crate::fault_kind::Kind;
 use clients::client;
+
+pub use burst::BurstPlan;
 pub use clients::{ClientPlan, Job, ReplicaPlan, WalPlan};
 pub use full_disks::{FullDisksPlan, Remedy};
 pub(crate) use security::OVERLAP_MS;
@@ -289,7 +291,7 @@ fn settings(chance: &mut StdRng, timing: &Timing) -> BTreeMap<String, u64> {
         ("log.append_queue_bytes".to_owned(), MAX_BATCH_BYTES * chance.random_range(1..=8)),
         ("journal.segment_bytes".to_owned(), *[2 << 20, 2 << 20, 4 << 20].choose(chance).expect("not empty")),
         ("journal.tail_cache_bytes".to_owned(), 1 << 20),
-        ("raft.checkpoint_bytes".to_owned(), 1 << *[10, 12, 16, 20, 26].choose(chance).expect("not empty")),
+        ("raft.save_state_bytes".to_owned(), 1 << *[10, 12, 16, 20, 26].choose(chance).expect("not empty")),
         ("raft.replication_bytes".to_owned(), 1 << *[10, 14, 20, 20].choose(chance).expect("not empty")),
         ("server.shutdown_grace_ms".to_owned(), chance.random_range(100..=2_000)),
     ]);

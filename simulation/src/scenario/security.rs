@@ -7,7 +7,7 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::{ClientPlan, FaultPlan, Job, LogPlan, Scenario};
-use crate::faults::Kind;
+use crate::fault_kind::Kind;
 
 /// One run in this many uses TLS.
 const ONE_IN_SECURED: u32 = 3;

@@ -5,7 +5,7 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::{ClientPlan, Job, LogPlan, Scenario, WalPlan};
-use crate::workloads::wal::WAL;
+use crate::scenario::names::WAL;
 
 /// One run in this many has receivers.
 const ONE_IN_RECEIVING: u32 = 4;

@@ -4,7 +4,6 @@
 //! reuse chunks of kept checkpoints, of deleted ones, and of each other.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -40,11 +39,11 @@ pub(super) fn state_at(offset: Offset) -> Vec<u8> {
 impl Context {
     /// The newest checkpoint of `log` that was acknowledged or listed so far.
     pub(super) fn newest_checkpoint(&self, log: &LogName) -> Option<(Offset, CheckpointId)> {
-        self.shared.checkpoints.lock().unwrap_or_else(PoisonError::into_inner).get(log).copied()
+        self.shared.checkpoints.lock().get(log).copied()
     }
 
     fn on_checkpoint(&self, log: &LogName, checkpoint: &Checkpoint) {
-        let mut all = self.shared.checkpoints.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.shared.checkpoints.lock();
         let newest = all.entry(log.clone()).or_default();
         *newest = (checkpoint.offset, checkpoint.id).max(*newest);
     }

@@ -11,7 +11,7 @@
 //! promises of a group: no record is skipped, and a member that has lost a log commits nothing
 //! there any more.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_protocol::environment::BoxFuture;
@@ -23,12 +23,8 @@ use quipu_sdk::{
 use super::{Context, value_of};
 use crate::checkers::groups::{Claim, Commit, Groups};
 use crate::environment::clock::now;
+use crate::scenario::names::{GROUPS, SHARED};
 use crate::violation::Violation;
-
-/// Prefix of the names of logs that groups read.
-pub(crate) const SHARED: &str = "shared-";
-/// The groups.
-pub(crate) const GROUPS: [&str; 2] = ["billing", "audit"];
 
 /// Possible session timeouts, in milliseconds.
 const SESSIONS_MS: [u64; 3] = [1_000, 1_500, 3_000];
@@ -43,7 +39,7 @@ const MAX_TURNS: u64 = 30;
 
 impl Context {
     fn groups<T>(&self, look: impl FnOnce(&mut Groups) -> T) -> T {
-        look(&mut self.shared.groups.lock().unwrap_or_else(PoisonError::into_inner))
+        look(&mut self.shared.groups.lock())
     }
 
     fn broken(&self, violation: Violation) {

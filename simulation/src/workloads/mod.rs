@@ -27,10 +27,11 @@ pub(crate) mod trim;
 pub(crate) mod wal;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_protocol::batch::Record;
 use quipu_protocol::environment::{Environment, Random, Task};
 use quipu_protocol::{LogName, Timestamp};
@@ -244,7 +245,7 @@ impl Context {
 
     /// Reads or changes the record of the pipelines' appends.
     pub(crate) fn steps<T>(&self, look: impl FnOnce(&mut Steps) -> T) -> T {
-        look(&mut self.shared.steps.lock().unwrap_or_else(PoisonError::into_inner))
+        look(&mut self.shared.steps.lock())
     }
 
     /// Starts a task of this client.
@@ -284,7 +285,7 @@ pub(crate) async fn run(number: u64, host: Host, addresses: Vec<String>, plan: C
     for job in jobs {
         job.join().await;
     }
-    shared.finished.lock().unwrap_or_else(PoisonError::into_inner).insert(number);
+    shared.finished.lock().insert(number);
 }
 
 async fn do_job(context: Context, job: Job) {

@@ -13,10 +13,9 @@ use quipu_sdk::{AppendError, Cursor, LogId, LogName, Offset, OnTrimmed, Producer
 use super::{Context, append, record};
 use crate::environment::clock::now;
 use crate::history::{AppendConditions, Call, Outcome};
+use crate::scenario::names::OUTPUT;
 use crate::violation::Violation;
 
-/// The log that pipelines append to.
-pub(crate) const OUTPUT: &str = "carried-over";
 /// Cursor with their position.
 const CURSOR: &str = "pipeline";
 /// Time after which an append's outcome is unknown.

@@ -13,7 +13,6 @@
 //! be missing, or its writer epoch would be raised.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 
 use quipu_protocol::LogId;
 use quipu_protocol::batch::Record;
@@ -87,7 +86,7 @@ pub(crate) fn is_recreated(known_as: &str) -> bool {
 
 impl Context {
     fn recreated<T>(&self, look: impl FnOnce(&mut RecreatedLogs) -> T) -> T {
-        look(&mut self.shared.recreated.lock().unwrap_or_else(PoisonError::into_inner))
+        look(&mut self.shared.recreated.lock())
     }
 }
 

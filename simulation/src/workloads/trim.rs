@@ -8,7 +8,6 @@
 //! judged.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 
 use quipu_sdk::{Offset, OffsetRange, ReadError, TrimError};
 
@@ -34,7 +33,7 @@ pub(crate) struct Trimmed {
 impl Context {
     /// Reads or changes the knowledge about a log that is trimmed.
     pub(crate) fn trimmed<T>(&self, log: &str, look: impl FnOnce(&mut Trimmed) -> T) -> T {
-        let mut trimmed = self.shared.trimmed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut trimmed = self.shared.trimmed.lock();
         look(trimmed.entry(log.to_owned()).or_default())
     }
 

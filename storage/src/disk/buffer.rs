@@ -1,8 +1,5 @@
 //! Memory that `O_DIRECT` accepts: its address and length are multiples of [`ALIGNMENT`].
 
-use std::fmt;
-use std::ops::{Deref, DerefMut};
-
 use aligned_vec::{AVec, ConstAlign};
 
 /// Alignment of file offsets, lengths and buffer addresses, in bytes. A multiple of every
@@ -10,7 +7,10 @@ use aligned_vec::{AVec, ConstAlign};
 pub const ALIGNMENT: usize = 4096;
 
 /// A growable run of bytes that starts at a multiple of [`ALIGNMENT`].
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug, derive_more::Deref, derive_more::DerefMut)]
+#[deref(forward)]
+#[deref_mut(forward)]
+#[debug("AlignedBuffer({} bytes)", self.len())]
 pub struct AlignedBuffer {
     bytes: AVec<u8, ConstAlign<ALIGNMENT>>,
 }
@@ -73,11 +73,6 @@ impl AlignedBuffer {
     pub fn clear(&mut self) {
         self.bytes.clear();
     }
-
-    /// Returns whether the length is a multiple of [`ALIGNMENT`].
-    pub fn is_aligned(&self) -> bool {
-        self.len().is_multiple_of(ALIGNMENT)
-    }
 }
 
 impl Default for AlignedBuffer {
@@ -86,29 +81,9 @@ impl Default for AlignedBuffer {
     }
 }
 
-impl Deref for AlignedBuffer {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
-impl DerefMut for AlignedBuffer {
-    fn deref_mut(&mut self) -> &mut [u8] {
-        &mut self.bytes
-    }
-}
-
 impl AsRef<[u8]> for AlignedBuffer {
     fn as_ref(&self) -> &[u8] {
         self
-    }
-}
-
-impl fmt::Debug for AlignedBuffer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "AlignedBuffer({} bytes)", self.len())
     }
 }
 

@@ -7,7 +7,7 @@
 //!   done(result) ◄── any thread, exactly once ──┘
 //! ```
 //!
-//! Journal, recovery and identity run unchanged over [`SystemDisk`] and over
+//! Journal, replay and identity run unchanged over [`SystemDisk`] and over
 //! [`MemoryDisk`], whose faults are drawn from a seed. The interface promises no more
 //! than a real disk does: data is durable once a sync returned, a name once its directory
 //! was synced, and after a failed sync the durable state is unknown.
@@ -19,8 +19,7 @@ mod request;
 mod system;
 mod whole_file;
 
-use std::fmt;
-use std::io;
+use std::{fmt, io};
 
 pub use buffer::{ALIGNMENT, AlignedBuffer};
 pub use memory::MemoryDisk;
@@ -129,7 +128,8 @@ pub trait Disk: Send + Sync + 'static {
 }
 
 /// Queue for operations of one kind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum Lane {
     /// Writes and syncs that appends wait for: one at a time, in order.
     Commit,
@@ -152,17 +152,6 @@ impl Lane {
             Self::Read => 4096,
             Self::Background | Self::Chunks => 1024,
         }
-    }
-}
-
-impl fmt::Display for Lane {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Commit => "commit",
-            Self::Read => "read",
-            Self::Background => "background",
-            Self::Chunks => "chunks",
-        })
     }
 }
 

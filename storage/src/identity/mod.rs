@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Integers are little-endian. This head stays the same in every version, so
-//! that an older build can tell a newer directory from a damaged one.
+//! that a build can tell the directory of another one from a damaged one.
 //!
 //! The file is created first in a data directory, and replaced atomically. A directory
 //! with data but without an identity is therefore damaged, not new. A node that returns
@@ -20,15 +20,15 @@ use std::io::{self, ErrorKind};
 
 use bytes::Buf;
 use prost::Message;
+use quipu_formats::stored;
 use quipu_protocol::environment::Random;
-use quipu_protocol::{ClusterId, NodeId, stored};
+use quipu_protocol::{ClusterId, NodeId};
 use twox_hash::XxHash3_64;
 
 use crate::disk::{ALIGNMENT, Disk, read_whole_file, write_whole_file};
 
-/// The format of data directories that this build writes, and the newest that
-/// it reads.
-pub const FORMAT_VERSION: u32 = 1;
+/// The format of data directories that this build writes and reads.
+pub const FORMAT_VERSION: u32 = 2;
 
 /// The file's path in the data directory.
 pub const IDENTITY_FILE: &str = "IDENTITY";
@@ -45,12 +45,15 @@ const HEAD_BYTES: usize = 24;
 /// Error that makes a data directory unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// A newer build wrote it.
-    #[error("the data directory has format version {found}; this build reads up to {supported}")]
-    NewerVersion {
+    /// A build with other formats wrote it.
+    #[error(
+        "another build wrote the data directory: it has format version {found}, and this build reads only {supported}, \
+         because formats are not migrated before the first release; use that build, or an empty directory"
+    )]
+    OtherVersion {
         /// The version of the data directory.
         found: u32,
-        /// Newest version that this build reads.
+        /// Version that this build reads.
         supported: u32,
     },
     /// The file is damaged or missing.
@@ -173,7 +176,7 @@ pub fn encode(identity: &stored::Identity) -> Result<Vec<u8>, IdentityError> {
 /// Decodes the identity from a file's content.
 ///
 /// # Errors
-/// [`IdentityError::NewerVersion`] and [`IdentityError::Damaged`].
+/// [`IdentityError::OtherVersion`] and [`IdentityError::Damaged`].
 pub fn decode(content: &[u8]) -> Result<stored::Identity, IdentityError> {
     if content.len() < HEAD_BYTES {
         return Err(damaged("it is too short"));
@@ -191,14 +194,14 @@ pub fn decode(content: &[u8]) -> Result<stored::Identity, IdentityError> {
         return Err(damaged("its checksum does not match"));
     }
     // The version is reliable only now that the checksum was verified.
-    if version > FORMAT_VERSION {
-        return Err(IdentityError::NewerVersion { found: version, supported: FORMAT_VERSION });
+    if version != FORMAT_VERSION {
+        return Err(IdentityError::OtherVersion { found: version, supported: FORMAT_VERSION });
     }
     if !content.len().is_multiple_of(ALIGNMENT) || padding.len() >= ALIGNMENT || padding.iter().any(|byte| *byte != 0) {
         return Err(damaged("its padding is wrong"));
     }
     let identity = stored::Identity::decode(message).map_err(|_| damaged("it cannot be decoded"))?;
-    if version != FORMAT_VERSION || identity.version != version {
+    if identity.version != version {
         return Err(damaged("its format version is invalid"));
     }
     Ok(identity)

@@ -102,19 +102,21 @@ fn directory_of_another_node_or_cluster_is_refused_and_unchanged() {
 }
 
 #[test]
-fn newer_version_is_refused_by_name_and_unchanged() {
-    let disk = joined(CLUSTER);
-    let message = b"what a newer build writes";
-    let mut content = MAGIC.to_vec();
-    content.extend(9_u32.to_le_bytes());
-    let length = u32::try_from(message.len()).unwrap();
-    content.extend(length.to_le_bytes());
-    content.extend(checksum(9, length, message).to_le_bytes());
-    content.extend(message);
-    write_whole_file(&disk, IDENTITY_FILE, &content).unwrap();
-    let refused = start(&disk).unwrap_err();
-    assert!(matches!(refused, IdentityError::NewerVersion { found: 9, supported: FORMAT_VERSION }));
-    assert_eq!(disk.content(IDENTITY_FILE).unwrap(), AlignedBuffer::padded(&content)[..]);
+fn directory_of_an_earlier_or_a_later_build_is_refused_by_name_and_unchanged() {
+    for version in [FORMAT_VERSION - 1, FORMAT_VERSION + 1] {
+        let disk = joined(CLUSTER);
+        let message = b"what another build writes";
+        let mut content = MAGIC.to_vec();
+        content.extend(version.to_le_bytes());
+        let length = u32::try_from(message.len()).unwrap();
+        content.extend(length.to_le_bytes());
+        content.extend(checksum(version, length, message).to_le_bytes());
+        content.extend(message);
+        write_whole_file(&disk, IDENTITY_FILE, &content).unwrap();
+        let refused = start(&disk).unwrap_err();
+        assert!(matches!(refused, IdentityError::OtherVersion { found, .. } if found == version));
+        assert_eq!(disk.content(IDENTITY_FILE).unwrap(), AlignedBuffer::padded(&content)[..]);
+    }
 }
 
 #[test]
@@ -168,7 +170,7 @@ proptest! {
         content.resize(ALIGNMENT, 0);
         match decode(&content) {
             Ok(identity) => prop_assert_eq!(identity.version, FORMAT_VERSION),
-            Err(IdentityError::NewerVersion { found, .. }) => prop_assert_eq!(found, version),
+            Err(IdentityError::OtherVersion { found, .. }) => prop_assert_eq!(found, version),
             Err(error) => prop_assert!(matches!(error, IdentityError::Damaged { .. }), "{error}"),
         }
     }

@@ -1,7 +1,5 @@
 //! The journal's configuration, its bounds, and its owner.
 
-use std::fmt;
-
 use quipu_protocol::{ClusterId, Incarnation, NodeId};
 
 use crate::disk::ALIGNMENT;
@@ -192,7 +190,8 @@ impl JournalConfig {
 }
 
 /// Owner of a journal. Written into every segment, and checked at every start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("node {} of cluster {}, incarnation {:x}", self.node, self.cluster, self.incarnation.get())]
 pub struct Owner {
     /// 0 until the node has created or joined a cluster; 0 matches any.
     pub cluster: ClusterId,
@@ -213,11 +212,5 @@ impl Owner {
         let unset = ClusterId::new(0);
         let same_cluster = self.cluster == other.cluster || self.cluster == unset || other.cluster == unset;
         same_cluster && self.node == other.node && self.incarnation == other.incarnation
-    }
-}
-
-impl fmt::Display for Owner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "node {} of cluster {}, incarnation {:x}", self.node, self.cluster, self.incarnation.get())
     }
 }

@@ -2,13 +2,12 @@
 //!
 //! Terms and indexes are plain numbers here; elections and commitment are decided above.
 
-use std::fmt;
-
 use bytes::Bytes;
 use quipu_protocol::{Index, LogId, ReplicaId, Term};
 
 /// Identifies one replica of one group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("replica {} of group {}", self.replica, self.group)]
 pub struct ReplicaKey {
     /// The log, and the group that replicates it.
     pub group: LogId,
@@ -16,25 +15,14 @@ pub struct ReplicaKey {
     pub replica: ReplicaId,
 }
 
-impl fmt::Display for ReplicaKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "replica {} of group {}", self.replica, self.group)
-    }
-}
-
 /// Identifies an entry: its index, and the term of the leader that wrote it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("entry {} of term {}", self.index, self.term)]
 pub struct EntryId {
     /// The leader's term.
     pub term: Term,
     /// The position in the group's Raft log.
     pub index: Index,
-}
-
-impl fmt::Display for EntryId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "entry {} of term {}", self.index, self.term)
-    }
 }
 
 /// One item of a group's Raft log.

@@ -1,8 +1,7 @@
 //! Errors of the journal, one enum for each operation.
 
-use std::fmt;
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use quipu_protocol::Index;
 

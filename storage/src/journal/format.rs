@@ -52,7 +52,7 @@
 //! | count | 20..24 | of descriptors |
 //! | group, replica | 24..40 | |
 //! | index, term | 40..56 | by kind |
-//! | recovery generation | 56..64 | reserved, 0 |
+//! | replay generation | 56..64 | reserved, 0 |
 //! | payload length | 64..72 | all payloads together |
 //! | payload checksum | 72..80 | |
 //! | sequence | 80..88 | of the commit it lies in |
@@ -120,7 +120,7 @@ pub(super) enum Kind {
     /// The group has committed (`term`, `index`).
     Committed,
     /// Snapshot of the group's metadata as of its compaction point (`term`, `index`), in
-    /// the payload. It is written for recovery; openraft may send a newer one to other
+    /// the payload. It is written for replay; openraft may send a newer one to other
     /// replicas.
     Snapshot,
     /// Permanently deletes the replica.

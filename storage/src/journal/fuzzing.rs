@@ -1,4 +1,4 @@
-//! Entry points for the fuzz targets (`fuzz/`). They expose decoders that are private to
+//! Entry points for the fuzz targets (`simulation/fuzz/`). They expose decoders that are private to
 //! the journal, and contain no logic of their own.
 
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use super::entry::Entry;
 use super::format::{CommitHeader, FrameHeader, Kind, SegmentHeader};
 use super::frame::{Change, entries_of};
 use super::manifest::Manifest;
-use super::{Journal, JournalConfig, OpenError, Owner, RecoveryReport, index};
+use super::{Journal, JournalConfig, OpenError, Owner, ReplayReport, index};
 use crate::disk::Disk;
 use crate::kv::Kv;
 
@@ -25,7 +25,7 @@ pub fn open(
     random: Arc<dyn Random>,
     config: JournalConfig,
     owner: Owner,
-) -> Result<(Journal, RecoveryReport), OpenError> {
+) -> Result<(Journal, ReplayReport), OpenError> {
     Journal::open_checked(disk, kv, random, config, owner, 0)
 }
 

@@ -11,6 +11,9 @@
 //!
 //! Staged data is readable at once, and durable when its [`Done`] reports success. After
 //! a failed write or sync the journal stops permanently.
+//!
+//! Invariant: A completion is reported only after the fdatasync that covers it has returned. After one failed write or
+//! fdatasync, the journal returns this error to every call.
 
 mod config;
 mod entry;
@@ -25,8 +28,8 @@ mod manifest;
 mod open;
 mod peers;
 mod read;
-mod recovery;
 mod repair;
+mod replay;
 mod report;
 mod segment;
 #[cfg(test)]
@@ -34,13 +37,24 @@ mod tests;
 mod write;
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quipu_protocol::environment::Random;
 use quipu_protocol::{Incarnation, Index, LogId};
+
+use crate::disk::Disk;
+use crate::kv::Kv;
+use gc::relocate::GcState;
+use manifest::{Manifest, Segment};
+use read::queue::{ReadClass, ReadQueue};
+use replay::index_store::IndexStore;
+use segment::SegmentFiles;
+use write::committer::Event;
+use write::state::{JournalState, Located, Refused};
 
 pub use config::{
     ConfigError, JournalConfig, MAX_COMMIT_BYTES, MAX_ENTRY_BYTES, MAX_FRAME_BYTES, MAX_LOW_SPACE_BYTES,
@@ -52,21 +66,10 @@ pub use peers::PeerCommit;
 pub use read::queue::{MAX_WAITING_CLIENT_READS, ReadTicket, WaitingReads};
 pub use repair::scrub::{ScrubDone, ScrubPosition, Scrubbed};
 pub use repair::{CorruptRange, RepairDone, RepairError, Survey, SurveyDone};
-pub use report::{Counters, Footprint, LastCommit, RecoveryReport};
+pub use report::{Counters, Footprint, LastCommit, ReplayReport};
 pub use write::reserve_files::make_space_to_start;
 pub use write::space::{JournalBytes, LowSpace, Urgency};
 pub use write::stall::{CHECK_PROGRESS_EVERY, STALLED_AFTER};
-
-use gc::relocate::GcState;
-use manifest::{Manifest, Segment};
-use read::queue::{ReadClass, ReadQueue};
-use recovery::index_store::IndexStore;
-use segment::SegmentFiles;
-use write::committer::Event;
-use write::state::{JournalState, Located, Refused};
-
-use crate::disk::Disk;
-use crate::kv::Kv;
 
 /// Callback of a write. Called once, when the data is on stable storage or the write has
 /// failed; from any thread, in staging order. It may call the journal, but must not
@@ -449,7 +452,7 @@ struct Shared {
     disk: Arc<dyn Disk>,
     /// Key-value store of the index.
     kv: Arc<dyn Kv>,
-    /// The same store, with access to its recovery.
+    /// The same store, with access to its replay.
     store: Arc<IndexStore>,
     random: Arc<dyn Random>,
     config: JournalConfig,
@@ -487,12 +490,12 @@ impl<T> Default for Slot<T> {
 
 impl<T> Slot<T> {
     fn set(&self, hook: T) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(hook));
+        *self.0.lock() = Some(Arc::new(hook));
     }
 
     /// The hook, to be called without any lock.
     fn get(&self) -> Option<Arc<T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 }
 
@@ -507,13 +510,11 @@ struct Background {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, JournalState> {
-        // Ignores poisoning: the state is consistent between any two statements that can
-        // panic, so a failed assertion stops only its own caller.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn background(&self) -> MutexGuard<'_, Background> {
-        self.background.lock().unwrap_or_else(PoisonError::into_inner)
+        self.background.lock()
     }
 }
 

@@ -1,8 +1,9 @@
 //! Opens a journal: recovers what the disk holds, and prepares the segment to continue in.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use quipu_protocol::environment::Random;
 
 use super::format::{FIRST_COMMIT, Position};
@@ -10,12 +11,12 @@ use super::gc::relocate::GcState;
 use super::manifest::{DIRECTORY, Manifest, PATH, Segment};
 use super::read::buffers::SpanBuffers;
 use super::read::queue::ReadQueue;
-use super::recovery::index_store::IndexStore;
-use super::recovery::{self, Recovered};
+use super::replay::index_store::IndexStore;
+use super::replay::{self, Replayed};
 use super::segment::{self, SegmentFile, SegmentFiles};
 use super::write::committer::{Committer, Event, Resume};
 use super::write::state::JournalState;
-use super::{Background, Hooks, Journal, JournalConfig, OpenError, Owner, RecoveryReport, Shared};
+use super::{Background, Hooks, Journal, JournalConfig, OpenError, Owner, ReplayReport, Shared};
 use crate::disk::Disk;
 use crate::kv::Kv;
 
@@ -32,12 +33,12 @@ impl Journal {
         random: Arc<dyn Random>,
         config: JournalConfig,
         owner: Owner,
-    ) -> Result<(Self, RecoveryReport), OpenError> {
+    ) -> Result<(Self, ReplayReport), OpenError> {
         Self::reopen(disk, kv, random, config, owner, 0)
     }
 
     /// Opens a journal that is known to have held commit `remembered` (see
-    /// [`RecoveryReport::last_commit`]); 0 if unknown.
+    /// [`ReplayReport::last_commit`]); 0 if unknown.
     ///
     /// # Errors
     /// [`OpenError::Older`] if the journal ends before that commit. Nothing is written to
@@ -50,7 +51,7 @@ impl Journal {
         config: JournalConfig,
         owner: Owner,
         remembered: u64,
-    ) -> Result<(Self, RecoveryReport), OpenError> {
+    ) -> Result<(Self, ReplayReport), OpenError> {
         config.check()?;
         Self::open_checked(disk, kv, random, config, owner, remembered)
     }
@@ -62,10 +63,10 @@ impl Journal {
         config: JournalConfig,
         owner: Owner,
         remembered: u64,
-    ) -> Result<(Self, RecoveryReport), OpenError> {
+    ) -> Result<(Self, ReplayReport), OpenError> {
         let (mut manifest, unused) = manifest_of(disk.as_ref(), &owner)?;
         let listed = manifest.clone();
-        let recovered = recovery::recover(&disk, kv.as_ref(), &owner, &mut manifest)?;
+        let recovered = replay::run(&disk, kv.as_ref(), &owner, &mut manifest)?;
         let found = recovered.report.last_commit;
         if found < remembered {
             return Err(OpenError::Older { found, remembered });
@@ -177,7 +178,7 @@ fn begin_segment(
     random: &dyn Random,
     config: &JournalConfig,
     manifest: &mut Manifest,
-    recovered: &Recovered,
+    recovered: &Replayed,
 ) -> Result<Resume, OpenError> {
     let id = manifest.next_segment;
     let segment = Segment { id, epoch: 1, nonce: random.next(), bytes: config.segment_bytes, sealed: None };

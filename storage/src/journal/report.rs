@@ -1,4 +1,4 @@
-//! Reports of a journal: its recovery, its counters, and the memory that it uses.
+//! Reports of a journal: its replay, its counters, and the memory that it uses.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,9 +18,9 @@ impl LastCommit {
     }
 }
 
-/// Result of recovery at start-up.
+/// Result of replay at start-up.
 #[derive(Clone, Debug, Default)]
-pub struct RecoveryReport {
+pub struct ReplayReport {
     /// Number of segments that were scanned.
     pub scanned_segments: u64,
     /// Bytes read by the scan.

@@ -7,7 +7,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
+
+use parking_lot::Mutex;
 
 use super::config::Owner;
 use super::error::OpenError;
@@ -273,12 +275,12 @@ impl SegmentFiles {
 
     /// Drops the handle of segment `id`. Running reads keep the file open.
     pub(super) fn remove(&self, id: u64) {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner).files.remove(&id);
+        self.open.lock().files.remove(&id);
     }
 
     /// The file of `segment`.
     pub(super) fn get(&self, segment: Segment) -> io::Result<Arc<SegmentFile>> {
-        let mut opened = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut opened = self.open.lock();
         opened.uses += 1;
         let now = opened.uses;
         if let Some((used, file)) = opened.files.get_mut(&segment.id) {

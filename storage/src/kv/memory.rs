@@ -5,15 +5,16 @@
 //! ```
 //!
 //! A power cut keeps `durable` and some prefix of the later batches, like an engine
-//! without a write-ahead log that may flush early. A recovery after a failed write
+//! without a write-ahead log that may flush early. A replay after a failed write
 //! ([`MemoryKv::set_faults`]) keeps only `durable`.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -52,7 +53,7 @@ enum Failure {
 #[derive(Default)]
 struct StoreState {
     faults: Option<Faults>,
-    /// The worst failure since the last recovery.
+    /// The worst failure since the last replay.
     failure: Option<Failure>,
     losses: u64,
     live: Pairs,
@@ -72,21 +73,21 @@ impl MemoryKv {
     }
 
     /// Calls `fails` for each operation from now on, which fails if the result is true.
-    /// After a failed write or flush, [`Kv::recover`] drops all unflushed changes.
+    /// After a failed write or flush, [`Kv::reopen`] drops all unflushed changes.
     /// `fails` must not use the store.
     pub fn set_faults(&self, fails: impl FnMut(KvOperation) -> bool + Send + 'static) {
-        self.state().faults = Some(Box::new(fails));
+        self.state.lock().faults = Some(Box::new(fails));
     }
 
     /// Removes the faults, so that operations succeed again.
     pub fn clear_faults(&self) {
-        self.state().faults = None;
+        self.state.lock().faults = None;
     }
 
-    /// Makes every operation fail until [`Kv::recover`], which begins with an empty
+    /// Makes every operation fail until [`Kv::reopen`], which begins with an empty
     /// store, as after damage to an engine's files.
     pub fn spoil(&self) {
-        self.state().failure = Some(Failure::Spoiled);
+        self.state.lock().failure = Some(Failure::Spoiled);
     }
 
     fn of(durable: Pairs) -> Self {
@@ -99,7 +100,7 @@ impl MemoryKv {
     #[must_use]
     pub fn lose_unflushed(&self, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.closed = true;
         if state.failure == Some(Failure::Spoiled) {
             return Self::new();
@@ -115,12 +116,8 @@ impl MemoryKv {
         Self::of(left)
     }
 
-    fn state(&self) -> MutexGuard<'_, StoreState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn open(&self) -> Result<MutexGuard<'_, StoreState>, KvError> {
-        let state = self.state();
+        let state = self.state.lock();
         if state.closed { Err(KvError::Closed) } else { Ok(state) }
     }
 
@@ -202,14 +199,14 @@ impl Kv for MemoryKv {
     }
 
     fn bytes_written(&self) -> u64 {
-        self.state().flushed_bytes
+        self.state.lock().flushed_bytes
     }
 
     fn has_failed(&self) -> bool {
-        self.state().failure.is_some()
+        self.state.lock().failure.is_some()
     }
 
-    fn recover(&self, _: &dyn Fn()) -> Result<(), KvError> {
+    fn reopen(&self, _: &dyn Fn()) -> Result<(), KvError> {
         let mut state = self.open()?;
         match state.failure.take() {
             None | Some(Failure::Read) => return Ok(()),
@@ -224,7 +221,7 @@ impl Kv for MemoryKv {
     }
 
     fn losses(&self) -> u64 {
-        self.state().losses
+        self.state.lock().losses
     }
 
     fn close(&self) -> Result<(), KvError> {
@@ -293,12 +290,12 @@ mod tests {
         late.expect_losses(kv.losses());
         let holds = |number: u8| kv.get(Space::State, &[number]).expect("a read").is_some();
         assert!(holds(1) && holds(2), "reads still succeed");
-        kv.recover(&|| ()).expect("recovered");
+        kv.reopen(&|| ()).expect("recovered");
         assert!(holds(1) && !holds(2) && !kv.has_failed());
         assert!(matches!(kv.write(late), Err(KvError::Lost)));
         kv.spoil();
         assert!(kv.get(Space::State, &[1]).is_err());
-        kv.recover(&|| ()).expect("recovered");
+        kv.reopen(&|| ()).expect("recovered");
         assert!(!holds(1));
         assert_eq!(kv.losses(), 2);
     }

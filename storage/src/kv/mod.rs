@@ -11,7 +11,7 @@
 //! ```
 //!
 //! An engine may fail while the process runs, because of a full disk or a corrupt block.
-//! [`recover`](Kv::recover) opens it again, with the same losses as a crash, or creates a
+//! [`recover`](Kv::reopen) opens it again, with the same losses as a crash, or creates a
 //! new store if its data cannot be read. [`Kv::losses`] counts these events, for callers
 //! that rely on earlier writes.
 
@@ -75,7 +75,7 @@ pub trait Kv: Send + Sync + 'static {
     /// Number of bytes that the engine has written to the disk since it was opened.
     fn bytes_written(&self) -> u64;
 
-    /// Returns whether an operation has failed since the last [`recover`](Self::recover).
+    /// Returns whether an operation has failed since the last [`recover`](Self::reopen).
     fn has_failed(&self) -> bool {
         false
     }
@@ -85,7 +85,7 @@ pub trait Kv: Send + Sync + 'static {
     /// must be called again. Blocks: call it from
     /// [`Lane::Background`](crate::Lane::Background). An engine that reads all of its
     /// data calls `meanwhile` periodically, for work that cannot wait that long.
-    fn recover(&self, meanwhile: &dyn Fn()) -> Result<(), KvError> {
+    fn reopen(&self, meanwhile: &dyn Fn()) -> Result<(), KvError> {
         let _ = meanwhile;
         Ok(())
     }
@@ -129,7 +129,7 @@ pub enum KvError {
 
 impl KvError {
     /// Returns whether the operation may succeed once the store was
-    /// [recovered](Kv::recover).
+    /// [recovered](Kv::reopen).
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::Engine { .. } | Self::Lost)
     }

@@ -17,10 +17,11 @@ use std::error::Error;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use rocksdb::statistics::{StatsLevel, Ticker};
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, Direction, FlushOptions,
@@ -109,7 +110,7 @@ impl RocksKv {
 
     /// Runs `act` on the engine, and notes whether the engine has failed.
     fn with_engine<T>(&self, act: impl FnOnce(&DB) -> Result<T, KvError>) -> Result<T, KvError> {
-        let engine = self.engine.read().unwrap_or_else(PoisonError::into_inner);
+        let engine = self.engine.read();
         match &*engine {
             Engine::Open(engine) => act(engine).inspect_err(|error| {
                 if matches!(error, KvError::Engine { .. }) {
@@ -132,7 +133,7 @@ impl RocksKv {
     }
 
     fn is_open(&self) -> bool {
-        matches!(&*self.engine.read().unwrap_or_else(PoisonError::into_inner), Engine::Open(_))
+        matches!(&*self.engine.read(), Engine::Open(_))
     }
 }
 
@@ -316,7 +317,7 @@ impl Kv for RocksKv {
         self.failed.load(Ordering::Relaxed)
     }
 
-    fn recover(&self, meanwhile: &dyn Fn()) -> Result<(), KvError> {
+    fn reopen(&self, meanwhile: &dyn Fn()) -> Result<(), KvError> {
         if !self.has_failed() {
             return Ok(());
         }
@@ -332,7 +333,7 @@ impl Kv for RocksKv {
             self.failed.store(false, Ordering::Relaxed);
             return Ok(());
         }
-        let mut engine = self.engine.write().unwrap_or_else(PoisonError::into_inner);
+        let mut engine = self.engine.write();
         if matches!(*engine, Engine::Closed) {
             return Err(KvError::Closed);
         }
@@ -360,7 +361,7 @@ impl Kv for RocksKv {
 
     fn close(&self) -> Result<(), KvError> {
         self.flush()?;
-        let mut engine = self.engine.write().unwrap_or_else(PoisonError::into_inner);
+        let mut engine = self.engine.write();
         match std::mem::replace(&mut *engine, Engine::Closed) {
             Engine::Open(engine) => {
                 engine.cancel_all_background_work(true);
@@ -472,7 +473,7 @@ mod tests {
         assert!(kv.flush().is_err() && kv.write(refused).is_err() && kv.has_failed());
         assert_eq!(holds(&kv, "flushed"), [true; 3], "it still serves reads");
         std::fs::rename(&away, &path).unwrap();
-        kv.recover(&|| ()).unwrap();
+        kv.reopen(&|| ()).unwrap();
         assert_eq!((kv.losses(), kv.has_failed()), (1, false));
         assert_eq!(holds(&kv, "flushed"), [true; 3]);
         put(&kv, "after");
@@ -489,7 +490,7 @@ mod tests {
         kv.write(rows).unwrap();
         kv.failed.store(true, Ordering::Relaxed);
         let pauses = Cell::new(0);
-        kv.recover(&|| pauses.set(pauses.get() + 1)).unwrap();
+        kv.reopen(&|| pauses.set(pauses.get() + 1)).unwrap();
         assert_eq!((pauses.get(), kv.has_failed()), (2, false));
     }
 
@@ -514,7 +515,7 @@ mod tests {
         assert!(kv.get(Space::State, b"flushed").is_err() && kv.has_failed());
         let mut late = Batch::new();
         late.expect_losses(kv.losses());
-        kv.recover(&|| ()).unwrap();
+        kv.reopen(&|| ()).unwrap();
         assert_eq!(holds(&kv, "flushed"), [false; 3]);
         assert!(matches!(kv.write(late), Err(KvError::Lost)));
         put(&kv, "after");

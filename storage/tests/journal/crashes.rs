@@ -14,13 +14,14 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_protocol::environment::Random;
 use quipu_protocol::{ClusterId, Incarnation, Index, LogId, NodeId, ReplicaId, Term};
 use quipu_storage::journal::{
-    Entry, EntryId, Journal, JournalConfig, JournalError, OpenError, Owner, ReadError, RecoveryReport, ReplicaKey, Vote,
+    Entry, EntryId, Journal, JournalConfig, JournalError, OpenError, Owner, ReadError, ReplayReport, ReplicaKey, Vote,
 };
 use quipu_storage::{Disk, Kv, Lane, MemoryDisk, MemoryKv};
 use rand::rngs::StdRng;
@@ -35,7 +36,7 @@ struct Seeded(Mutex<StdRng>);
 
 impl Random for Seeded {
     fn next(&self) -> u64 {
-        self.0.lock().unwrap().next_u64()
+        self.0.lock().next_u64()
     }
 }
 
@@ -108,18 +109,18 @@ struct Session {
     context: String,
 }
 
-fn open(disk: &Arc<MemoryDisk>, kv: &Arc<MemoryKv>, seed: u64) -> (Journal, RecoveryReport) {
+fn open(disk: &Arc<MemoryDisk>, kv: &Arc<MemoryKv>, seed: u64) -> (Journal, ReplayReport) {
     try_open(disk, kv, seed).unwrap_or_else(|error| panic!("seed {seed}: {error}: {error:?}"))
 }
 
-fn try_open(disk: &Arc<MemoryDisk>, kv: &Arc<MemoryKv>, seed: u64) -> Result<(Journal, RecoveryReport), OpenError> {
+fn try_open(disk: &Arc<MemoryDisk>, kv: &Arc<MemoryKv>, seed: u64) -> Result<(Journal, ReplayReport), OpenError> {
     let random = Arc::new(Seeded(Mutex::new(StdRng::seed_from_u64(seed))));
     let (disk, kv): (Arc<dyn Disk>, Arc<dyn Kv>) = (disk.clone(), kv.clone());
     Journal::open(disk, kv, random, CONFIG, OWNER)
 }
 
 impl Session {
-    fn begin(disk: MemoryDisk, kv: MemoryKv, seed: u64, context: &str) -> (Self, RecoveryReport) {
+    fn begin(disk: MemoryDisk, kv: MemoryKv, seed: u64, context: &str) -> (Self, ReplayReport) {
         let (disk, kv) = (Arc::new(disk), Arc::new(kv));
         disk.hold();
         let (journal, report) = open(&disk, &kv, seed);
@@ -337,7 +338,7 @@ fn corrupt_place(rng: &mut StdRng, disk: &MemoryDisk) -> Option<String> {
 impl Session {
     /// Checks that every replica holds all of its data, or is known to be damaged, or
     /// reports damage when it is read.
-    fn check_damaged(&self, expected: &Model, report: &RecoveryReport) {
+    fn check_damaged(&self, expected: &Model, report: &ReplayReport) {
         for (key, expected) in expected {
             if self.journal.damage(*key).is_some() {
                 continue;

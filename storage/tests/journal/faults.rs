@@ -1,11 +1,12 @@
 //! Scenarios that are easy to get wrong. Each test names the guarantee that would break.
 
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 
+use parking_lot::Mutex;
 use quipu_protocol::environment::Random;
 use quipu_protocol::{ClusterId, Incarnation, Index, LogId, NodeId, ReplicaId, Term};
 use quipu_storage::journal::{
-    Entry, EntryId, Journal, JournalConfig, JournalError, OpenError, Owner, RecoveryReport, ReplicaKey, Vote,
+    Entry, EntryId, Journal, JournalConfig, JournalError, OpenError, Owner, ReplayReport, ReplicaKey, Vote,
 };
 use quipu_storage::{Disk, Kv, Lane, MemoryDisk, MemoryKv};
 use rand::rngs::StdRng;
@@ -23,11 +24,11 @@ struct Seeded(Mutex<StdRng>);
 
 impl Random for Seeded {
     fn next(&self) -> u64 {
-        self.0.lock().unwrap().next_u64()
+        self.0.lock().next_u64()
     }
 }
 
-fn try_open(disk: &Arc<MemoryDisk>, kv: &Arc<MemoryKv>) -> Result<(Journal, RecoveryReport), OpenError> {
+fn try_open(disk: &Arc<MemoryDisk>, kv: &Arc<MemoryKv>) -> Result<(Journal, ReplayReport), OpenError> {
     open_with(CONFIG, disk, kv)
 }
 
@@ -35,13 +36,13 @@ fn open_with(
     config: JournalConfig,
     disk: &Arc<MemoryDisk>,
     kv: &Arc<MemoryKv>,
-) -> Result<(Journal, RecoveryReport), OpenError> {
+) -> Result<(Journal, ReplayReport), OpenError> {
     let random = Arc::new(Seeded(Mutex::new(StdRng::seed_from_u64(disk.changes()))));
     let (disk, kv): (Arc<dyn Disk>, Arc<dyn Kv>) = (disk.clone(), kv.clone());
     Journal::open(disk, kv, random, config, OWNER)
 }
 
-fn open(disk: &Arc<MemoryDisk>, kv: &Arc<MemoryKv>) -> (Journal, RecoveryReport) {
+fn open(disk: &Arc<MemoryDisk>, kv: &Arc<MemoryKv>) -> (Journal, ReplayReport) {
     try_open(disk, kv).unwrap_or_else(|error| panic!("{error}: {error:?}"))
 }
 

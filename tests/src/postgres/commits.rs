@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::join_all;
-use quipu_postgres::client::{Conninfo, Mode, Session, SessionError};
+use quipu_postgres::client::{Connection, ConnectionError, Conninfo, Mode};
 use quipu_sdk::system;
 use tokio::sync::{oneshot, watch};
 
@@ -23,7 +23,7 @@ pub struct Commits {
 pub struct Clients {
     commits: Commits,
     running: watch::Sender<bool>,
-    ended: oneshot::Receiver<Vec<Result<(), SessionError>>>,
+    ended: oneshot::Receiver<Vec<Result<(), ConnectionError>>>,
 }
 
 impl Commits {
@@ -73,8 +73,8 @@ impl Commits {
         assert!(lost.is_empty(), "{} lacks {} of {} commits: {lost:?}", server.data(), lost.len(), acknowledged.len());
     }
 
-    async fn client(&self, settings: &Conninfo, is_running: &watch::Receiver<bool>) -> Result<(), SessionError> {
-        let mut session = Session::connect(settings, Mode::Sql, &system::environment()).await?;
+    async fn client(&self, settings: &Conninfo, is_running: &watch::Receiver<bool>) -> Result<(), ConnectionError> {
+        let mut session = Connection::connect(settings, Mode::Sql, &system::environment()).await?;
         while *is_running.borrow() && is_running.has_changed().is_ok() {
             self.insert(&mut session).await?;
         }
@@ -82,7 +82,7 @@ impl Commits {
     }
 
     /// Commits one row in `session`. Returns false if the commit ended with a warning.
-    pub async fn insert(&self, session: &mut Session) -> Result<bool, SessionError> {
+    pub async fn insert(&self, session: &mut Connection) -> Result<bool, ConnectionError> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         session.query(&format!("INSERT INTO ledger VALUES ({id}, {})", padding(&id.to_string()))).await?;
         let is_acknowledged = session.warning().is_none();

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quipu_postgres::client::{Conninfo, Mode, Session, SessionError};
+use quipu_postgres::client::{Connection, ConnectionError, Conninfo, Mode};
 use quipu_postgres::wal::Lsn;
 use quipu_sdk::system;
 use rustix::process::{Pid, Signal, kill_process};
@@ -65,8 +65,8 @@ impl Server {
     }
 
     /// Opens a session of the superuser. `more` is added to the connection string.
-    pub async fn connect(&self, mode: Mode, more: &str) -> Result<Session, SessionError> {
-        Session::connect(&self.client_settings(more), mode, &system::environment()).await
+    pub async fn connect(&self, mode: Mode, more: &str) -> Result<Connection, ConnectionError> {
+        Connection::connect(&self.client_settings(more), mode, &system::environment()).await
     }
 
     pub(super) fn client_settings(&self, more: &str) -> Conninfo {
@@ -83,7 +83,7 @@ impl Server {
             session.close().await?;
             rows.iter().map(|row| Ok(row.optional::<String>(0)?.unwrap_or_default())).collect()
         };
-        let lines: Result<Vec<String>, SessionError> = within(run).await;
+        let lines: Result<Vec<String>, ConnectionError> = within(run).await;
         lines.unwrap_or_else(|error| panic!("{}: {statements}: {error:?}", self.data())).join("\n")
     }
 

@@ -14,13 +14,10 @@ const BOOK: &str = "docs";
 const CONTENTS: &str = "docs/SUMMARY.md";
 
 /// Pages that name tests and promises of the simulator.
-const PAGES_WITH_PROOFS: [&str; 2] = ["docs/verification.md", "docs/simulation.md"];
+const PAGES_WITH_PROOFS: [&str; 3] = ["docs/verification.md", "docs/simulation.md", "simulation/bugs/README.md"];
 
 /// The list of the simulator's promises.
 const PROMISES: &str = "simulation/src/promises.rs";
-
-/// Page that may name files of earlier versions.
-const CHANGELOG: &str = "CHANGELOG.md";
 
 #[test]
 fn links_have_targets() {
@@ -49,7 +46,7 @@ fn table_of_contents_lists_every_page_of_the_book() {
 #[test]
 fn named_files_exist() {
     let mut missing = Vec::new();
-    for (page, text) in pages().iter().filter(|(page, _)| *page != Path::new(CHANGELOG)) {
+    for (page, text) in &pages() {
         let files = code_spans(text).into_iter().filter(|name| is_file(name));
         let files = files.filter(|name| !repository().join(name).exists());
         missing.extend(files.map(|name| format!("{}: {name}", page.display())));
@@ -82,11 +79,10 @@ fn named_tests_and_promises_exist() {
     assert!(missing.is_empty(), "no test or promise has this name:\n{}", missing.join("\n"));
 }
 
-/// Markdown files of the repository's root and of the book, by path relative to the
-/// repository.
+/// Markdown files of the repository's root, the book and the seeded bugs, by path relative to the repository.
 fn pages() -> BTreeMap<PathBuf, String> {
     let mut pages = BTreeMap::new();
-    for directory in ["", BOOK] {
+    for directory in ["", BOOK, "simulation/bugs"] {
         for entry in fs::read_dir(repository().join(directory)).expect("a readable directory") {
             let path = entry.expect("a directory's entry").path();
             if path.extension().is_some_and(|extension| extension == "md") {
@@ -201,4 +197,13 @@ fn is_defined(functions: &Functions<'_>, name: &str) -> bool {
 
 fn is_in_module(path: &Path, source: &str, module: &str) -> bool {
     path.with_extension("").iter().any(|part| part == module) || source.contains(&format!("mod {module} {{"))
+}
+
+#[test]
+fn overviews_stay_short() {
+    let pages = pages();
+    for (page, limit) in [("ARCHITECTURE.md", 2_500), ("docs/benchmarks.md", 1_500), ("CHANGELOG.md", 300)] {
+        let words = pages[Path::new(page)].split_whitespace().count();
+        assert!(words <= limit, "{page} has {words} words, and may have {limit}");
+    }
 }

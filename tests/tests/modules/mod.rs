@@ -10,52 +10,37 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 use super::{CRATES, sources};
 
-/// Allowed circles: directory, names of the modules, and the reason.
-const CIRCLES: &[(&str, &[&str], &str)] = &[
-    (
-        "sdk/protocol/src",
-        &["generated", "read_response"],
-        "generated code contains one message that is written by hand, which contains a generated one",
-    ),
-    ("server/src/config", &["draft", "environment", "error", "origin"], "each needs names of settings or variables"),
-    ("server/src/services", &["cursors", "log"], "an append may carry commits of cursors, which are in a log"),
-    (
-        "simulation/src",
-        &["cluster", "environment", "faults", "recorder", "relay", "run", "scenario", "workloads"],
-        "a run contains everything, and faults change all of it",
-    ),
-    ("simulation/src/relay", &["late", "service", "stream"], "a stream opens another one for late messages"),
-    ("simulation/src/run", &["followers", "judge"], "each has functions that the other one calls"),
-];
-
 #[test]
 fn modules_of_a_directory_do_not_import_each_other_in_circles() {
     let sources = sources();
     let crates = CRATES.iter().map(|(directory, ..)| Modules::read(&sources, directory));
     let mut imports: Vec<Import> = crates.flat_map(|modules| modules.imports()).collect();
+    // One message of the generated package is written by hand, and contains a generated one.
+    imports.retain(|import| !(import.importer.ends_with("v1") && import.imported.ends_with("read_response")));
     assert!(imports.len() > 1000, "only {} imports were recognized", imports.len());
-    for (directory, names, reason) in CIRCLES {
-        let group: Vec<PathBuf> = names.iter().map(|name| Path::new(directory).join(name)).collect();
-        let is_inside = |import: &Import| group.contains(&import.importer) && group.contains(&import.imported);
-        let (inside, others) = imports.into_iter().partition(is_inside);
-        assert!(
-            !in_circles(inside).is_empty(),
-            "{directory}: {names:?} no longer form a circle: remove the exception ({reason})"
-        );
-        // The rest of the check treats them as one module.
-        imports = others;
-        for import in &mut imports {
-            for module in [&mut import.importer, &mut import.imported] {
-                if group.contains(module) {
-                    module.clone_from(&group[0]);
-                }
-            }
-        }
-    }
     let mut found: Vec<String> = in_circles(imports).into_iter().map(|import| import.example).collect();
     found.sort();
     found.dedup();
     assert!(found.is_empty(), "modules import each other in a circle:\n{}", found.join("\n"));
+}
+
+#[test]
+fn components_of_a_node_use_only_those_above_them_in_its_table() {
+    let sources = sources();
+    let node = Path::new("raft/src/node");
+    let rows = sources[&node.join("mod.rs")].lines().filter_map(|line| line.strip_prefix("//! | `")?.split('`').next());
+    // Modules without a state come first.
+    let order: Vec<PathBuf> =
+        ["config", "errors", "membership_plan"].into_iter().chain(rows).map(|it| node.join(it)).collect();
+    let rank = |module: &Path| {
+        order.iter().position(|it| it == module).unwrap_or_else(|| panic!("{} has no row", module.display()))
+    };
+    let imports = Modules::read(&sources, "raft").imports();
+    let imports: Vec<&Import> = imports.iter().filter(|import| import.importer.parent() == Some(node)).collect();
+    assert!(imports.len() > 100, "only {} imports were recognized", imports.len());
+    for import in imports {
+        assert!(rank(&import.imported) < rank(&import.importer), "{}, which is below it", import.example);
+    }
 }
 
 #[test]

@@ -112,7 +112,7 @@ async fn two_downloads_do_not_write_one_file() {
     cluster.quipu(["checkpoint", "put", "users", "--offset", "0"]).input(state(1, 1 << 10)).succeeds().await;
     let path = cluster.directory().join("copy");
     let other = File::create(path.with_extension("partial")).expect("a file");
-    other.lock().expect("is locked");
+    other.lock().expect("the file is free");
     let get = || cluster.quipu(["checkpoint", "get", "users", path.to_str().expect("text")]);
     get().is_refused().await.complains_of("another download writes");
     drop(other);

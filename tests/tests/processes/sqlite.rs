@@ -15,7 +15,7 @@ use quipu_tests::{Cluster, Program, eventually, within};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::sync::oneshot;
 
-#[path = "../../../sqlite/examples/ledger.rs"]
+#[path = "../../../integrations/sqlite/examples/ledger.rs"]
 #[allow(dead_code, reason = "its main is not called")]
 mod ledger;
 

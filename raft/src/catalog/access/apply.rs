@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quipu_formats::stored::access_rules::Applied;
+use quipu_formats::stored::change_access::{Change, Create, CreateToken, Permissions, RedeemToken, Rotate};
 use quipu_protocol::access::{KeyId, Permission, ScramCredentials, join_token_id};
-use quipu_protocol::stored::access_rules::Applied;
-use quipu_protocol::stored::change_access::{Change, Create, CreateToken, Permissions, RedeemToken, Rotate};
 use quipu_protocol::{ApiError, NodeId, Timestamp, UserName};
 
 use super::{AccessRules, Actor, JoinToken, User};

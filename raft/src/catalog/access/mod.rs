@@ -12,8 +12,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quipu_formats::stored::access_rules as stored;
 use quipu_protocol::access::{Action, KeyId, Limit, Permission, Quota, Quotas, ScramCredentials, join_token_id};
-use quipu_protocol::stored::access_rules as stored;
 use quipu_protocol::{LogName, LogPattern, NodeId, Timestamp, UserName};
 
 pub use apply::MAX_PERMISSIONS;
@@ -170,7 +170,7 @@ impl AccessRules {
     }
 
     /// Encodes the rules for a snapshot; `None` if they were never changed.
-    pub(super) fn to_stored(&self) -> Option<quipu_protocol::stored::AccessRules> {
+    pub(super) fn to_stored(&self) -> Option<quipu_formats::stored::AccessRules> {
         let key = |(key, at): (&KeyId, &Timestamp)| stored::RevokedKey { key_id: key.to_bytes(), revoked_at: at.get() };
         let token = |(hash, token): (&Bytes, &JoinToken)| stored::JoinToken {
             hash: hash.clone(),
@@ -181,7 +181,7 @@ impl AccessRules {
             creator: token.creator.user.to_string(),
             creator_key_id: token.creator.key.map(KeyId::to_bytes).unwrap_or_default(),
         };
-        (*self != Self::default()).then(|| quipu_protocol::stored::AccessRules {
+        (*self != Self::default()).then(|| quipu_formats::stored::AccessRules {
             users: self.users.iter().map(|(name, user)| user.to_stored(name)).collect(),
             revoked_keys: self.revoked_keys.iter().map(key).collect(),
             tokens: self.tokens.iter().map(token).collect(),
@@ -189,7 +189,7 @@ impl AccessRules {
         })
     }
 
-    pub(super) fn from_stored(stored: quipu_protocol::stored::AccessRules) -> Result<Self, String> {
+    pub(super) fn from_stored(stored: quipu_formats::stored::AccessRules) -> Result<Self, String> {
         let key = |id: &[u8]| KeyId::try_from(id).map_err(|error| error.to_string());
         let mut rules = Self { applied: stored.applied.into(), ..Self::default() };
         for user in stored.users {

@@ -1,8 +1,9 @@
 //! Changes of the access rules.
 
+use quipu_formats::stored::Blank;
+use quipu_formats::stored::change_access::{Change, Create, CreateToken, Permissions, RedeemToken, Rotate};
+use quipu_protocol::ApiError;
 use quipu_protocol::access::Action;
-use quipu_protocol::stored::change_access::{Change, Create, CreateToken, Permissions, RedeemToken, Rotate};
-use quipu_protocol::{ApiError, stored::Blank};
 
 use super::apply::MAX_DELEGATED_BY_ONE;
 use super::*;

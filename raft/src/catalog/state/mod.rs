@@ -1,8 +1,12 @@
 //! State of the catalog, in memory and as a snapshot.
 
+mod apply;
 mod origins;
 mod owners;
 mod placement;
+mod recovery;
+
+pub(crate) use apply::bootstrap_nodes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -10,9 +14,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
+use quipu_formats::stored;
+use quipu_protocol::v1::LogSummary;
 use quipu_protocol::{
     BootCount, ClusterId, Incarnation, LogConfig, LogId, LogName, LogPattern, NodeAddress, NodeId, ProducerId,
-    ReplicaId, Timestamp, UserName, stored,
+    ReplicaId, Timestamp, UserName,
 };
 
 use super::changes::{Affected, Changes};
@@ -99,17 +105,6 @@ pub struct CatalogLog {
     pub founders: Vec<Place>,
     /// Replicas that it should have now.
     pub wanted: Vec<Place>,
-}
-
-/// A log without its replicas.
-#[derive(Clone, Debug, PartialEq)]
-pub struct LogSummary {
-    /// Its name.
-    pub name: LogName,
-    /// Its id.
-    pub id: LogId,
-    /// Its complete configuration, without open defaults.
-    pub config: LogConfig,
 }
 
 /// A replica and its node.
@@ -322,7 +317,7 @@ impl Catalog {
     /// Name, id and configuration of a log.
     pub fn summary(&self, id: LogId) -> Option<LogSummary> {
         let log = self.logs.get(&id)?;
-        Some(LogSummary { name: log.name.clone(), id, config: log.config })
+        Some(LogSummary { name: log.name.to_string(), id: id.get(), config: Some(log.config) })
     }
 
     /// Addresses of all nodes.

@@ -12,7 +12,8 @@
 
 use std::collections::BTreeMap;
 
-use quipu_protocol::{ClusterId, LogId, Offset, Timestamp, stored};
+use quipu_formats::stored;
+use quipu_protocol::{ClusterId, LogId, Offset, Timestamp};
 
 /// Number of origins that a cluster keeps. Positions from older ones are refused.
 pub(in crate::catalog) const MAX_ORIGINS: usize = 16;

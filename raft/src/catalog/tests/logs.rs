@@ -153,15 +153,14 @@ fn ten_thousand_logs_are_created_listed_described_and_deleted() {
     let apply = |catalog: &mut Catalog, index: usize, command| {
         let id = EntryId { term: Term::new(1), index: Index::new(100 + index as u64) };
         let reply = catalog.apply(id, &encode(Timestamp::new(NOW), command)).expect("a known command");
-        let Reply::Catalog(reply) = reply else { panic!("the catalog answers as the catalog") };
-        CatalogReply::decode(reply).expect("a reply").outcome.expect("an outcome")
+        reply.outcome.expect("an outcome")
     };
     let config = v1::LogConfig { replicas: Some(3), max_batch_bytes: Some(1 << 20), ..v1::LogConfig::default() };
     let names: Vec<String> = (0..LOGS).map(|n| format!("tenant-{:03}/log-{n:05}", n % 100)).collect();
     for (n, name) in names.iter().enumerate() {
         let command = create_log(&name.parse().expect("a log name"), config, []);
         let created = apply(&mut story.catalog, n, command);
-        assert!(matches!(created, Outcome::LogCreated(LogCreated { created: true, .. })), "{created:?}");
+        assert!(matches!(created, Outcome::LogCreated(CreateLogResponse { created: true, .. })), "{created:?}");
     }
     let (all, pages) = listed(&story.catalog, None, 1_000);
     let mut sorted = names.clone();
@@ -171,7 +170,7 @@ fn ten_thousand_logs_are_created_listed_described_and_deleted() {
     for name in &names {
         let (id, log) = story.catalog.log_named(&name.parse().expect("a log name")).expect("it is there");
         let summary = story.catalog.summary(id).expect("it is there");
-        assert_eq!((summary.name.as_str(), summary.config), (name.as_str(), config));
+        assert_eq!((summary.name.as_str(), summary.config), (name.as_str(), Some(config)));
         assert_eq!(log.founders.len(), 3);
     }
     let mut replicas: BTreeMap<NodeId, usize> = BTreeMap::new();

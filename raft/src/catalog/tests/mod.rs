@@ -2,15 +2,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use prost::Message;
-use quipu_protocol::peer::catalog_reply::Outcome;
-use quipu_protocol::peer::{CatalogReply, Introduction, Joined, LogCreated, ProducersAllocated, refusal};
-use quipu_protocol::stored::catalog_command::Command;
-use quipu_protocol::{ClusterId, Incarnation, Index, LogId, NodeId, Term, Timestamp, stored, v1};
+use quipu_formats::peer::catalog_reply::Outcome;
+use quipu_formats::peer::{Introduction, Joined, ProducersAllocated, refusal};
+use quipu_formats::stored;
+use quipu_formats::stored::catalog_command::Command;
+use quipu_protocol::v1::{self, CreateLogResponse};
+use quipu_protocol::{ClusterId, Incarnation, Index, LogId, NodeId, Term, Timestamp};
 use quipu_storage::journal::EntryId;
 
 use super::*;
 use crate::machine::Machine;
-use crate::types::Reply;
 
 mod logs;
 
@@ -37,12 +38,10 @@ impl Story {
         self.index += 1;
         let id = EntryId { term: Term::new(1), index: Index::new(self.index) };
         let reply = self.catalog.apply(id, &encode(Timestamp::new(self.now), command)).expect("a known command");
-        let Reply::Catalog(reply) = reply else { panic!("the catalog answers as the catalog") };
         // The snapshot restores the same state.
         let mut copy = Catalog::default();
         copy.install(&self.catalog.snapshot()).expect("its own snapshot");
         assert_eq!(copy, self.catalog);
-        let reply = CatalogReply::decode(reply).expect("a reply");
         assert_eq!(reply.version, self.catalog.version());
         reply.outcome.expect("an outcome")
     }
@@ -67,7 +66,7 @@ impl Story {
 
     fn created(&mut self, name: &str, replicas: u32) -> CatalogLog {
         match self.create(name, replicas, &[]) {
-            Outcome::LogCreated(LogCreated { created: true, .. }) => {}
+            Outcome::LogCreated(CreateLogResponse { created: true, .. }) => {}
             other => panic!("{other:?}"),
         }
         self.log(name)
@@ -291,7 +290,7 @@ fn log_is_created_once() {
     let log = story.created("a", 3);
     for replicas in [3, 0] {
         match story.create("a", replicas, &[]) {
-            Outcome::LogCreated(LogCreated { created: false, log: Some(summary) }) => {
+            Outcome::LogCreated(CreateLogResponse { created: false, log: Some(summary) }) => {
                 assert_eq!(summary.config, Some(log.config));
             }
             other => panic!("{other:?}"),

@@ -9,7 +9,6 @@ use super::*;
 use crate::catalog;
 use crate::clocks::Stamp;
 use crate::machine::Machine;
-use crate::types::Reply;
 
 /// States of a cluster, and a leader that keeps the logs of its groups up to date.
 struct Story {
@@ -44,18 +43,15 @@ impl Story {
         EntryId { term: Term::new(1), index: Index::new(self.index) }
     }
 
-    fn apply_to_catalog(&mut self, command: quipu_protocol::stored::catalog_command::Command) {
+    fn apply_to_catalog(&mut self, command: quipu_formats::stored::catalog_command::Command) {
         let id = self.next();
         self.catalog.borrow_mut().apply(id, &catalog::encode(Timestamp::new(1), command)).expect("it is understood");
     }
 
-    fn apply(&mut self, command: quipu_protocol::stored::coordinator_command::Command) -> CoordinatorAnswer {
+    fn apply(&mut self, command: quipu_formats::stored::coordinator_command::Command) -> CoordinatorAnswer {
         let id = self.next();
         let stamp = Stamp { at: Timestamp::new(1), steady_ms: 0 };
-        match self.coordinator.borrow_mut().apply(id, &encode(stamp, command)).expect("it is understood") {
-            Reply::Coordinator(answer) => answer,
-            reply => panic!("{reply:?}"),
-        }
+        self.coordinator.borrow_mut().apply(id, &encode(stamp, command)).expect("it is understood")
     }
 
     fn create(&mut self, log: &str) {

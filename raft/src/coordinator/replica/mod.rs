@@ -4,12 +4,13 @@ mod maintenance;
 mod sessions;
 
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
+use quipu_formats::stored::coordinator_command::Command;
 use quipu_protocol::environment::{Environment, Task};
-use quipu_protocol::stored::coordinator_command::Command;
-use quipu_protocol::{Generation, LogId, LogName, LogPattern, MemberId, NodeId, ReaderGroupName, ReplicaId, Term};
+use quipu_protocol::{Generation, LogId, LogPattern, MemberId, NodeId, ReaderGroupName, ReplicaId, Term, v1};
 use quipu_storage::Kv;
 use quipu_storage::journal::{Journal, ReplicaKey};
 
@@ -22,7 +23,7 @@ use super::{
 use crate::catalog::Catalog;
 use crate::clocks::NodeClock;
 use crate::group::{BarrierError, Group, GroupOptions, ProposeError, Role, StartError, StopReason, Transport};
-use crate::types::Reply;
+use crate::types::Outcome;
 
 /// Maximum time to wait until this node's copy of the catalog has the logs that the coordinator
 /// refers to.
@@ -58,35 +59,7 @@ pub struct MemberAssignment {
     /// Generation of the group.
     pub generation: Generation,
     /// Its logs, by name.
-    pub logs: Vec<(LogName, LogId, LogAssignment)>,
-}
-
-/// State of a reader group, for display.
-#[derive(Clone, Debug)]
-pub struct GroupDescription {
-    /// Pattern of the shared logs.
-    pub pattern: String,
-    /// Generation of its last change.
-    pub generation: Generation,
-    /// Its members.
-    pub members: Vec<MemberDescription>,
-    /// Number of logs that it shares.
-    pub logs: usize,
-    /// Number of further matching logs, which exceed the limit.
-    pub left_out: u64,
-}
-
-/// State of a member of a reader group, for display.
-#[derive(Clone, Debug)]
-pub struct MemberDescription {
-    /// Number of the member.
-    pub id: MemberId,
-    /// The member as it joined.
-    pub member: Member,
-    /// Time since its last heartbeat.
-    pub silent_for: Duration,
-    /// Its logs, by name.
-    pub logs: Vec<(LogName, LogId, LogAssignment)>,
+    pub logs: Vec<v1::LogAssignment>,
 }
 
 /// Errors of a coordinator's operations.
@@ -167,18 +140,13 @@ impl CoordinatorReplica {
         let shared = &self.inner.shared;
         shared.settle().await?;
         let matched = shared.matched(&joining.pattern);
-        match shared.propose(commands::join(joining, &matched)).await? {
-            CoordinatorAnswer::Joined { member, generation, session_ms } => {
-                quipu_protocol::point!("reader-joined");
-                // The join counts as a heartbeat, whichever leader it was proposed by.
-                if let Ok(term) = shared.leads() {
-                    shared.heartbeats().on_heartbeat(member, term, shared.now());
-                }
-                Ok((member, generation, session_ms))
-            }
-            CoordinatorAnswer::Refused(refused) => Err(refused.into()),
-            answer => unreachable!("a join was answered by {answer:?}"),
+        let (member, generation, session_ms) = shared.propose(commands::join(joining, &matched)).await?;
+        quipu_protocol::point!("reader-joined");
+        // The join counts as a heartbeat, whichever leader it was proposed by.
+        if let Ok(term) = shared.leads() {
+            shared.heartbeats().on_heartbeat(member, term, shared.now());
         }
+        Ok((member, generation, session_ms))
     }
 
     /// Ends a membership. Returns true if it existed.
@@ -257,23 +225,27 @@ impl CoordinatorReplica {
     }
 
     /// Current state of a group.
-    pub async fn describe(&self, name: &ReaderGroupName) -> Result<GroupDescription, CoordinatorError> {
+    pub async fn describe(&self, name: &ReaderGroupName) -> Result<v1::DescribeReaderGroupResponse, CoordinatorError> {
         let shared = &self.inner.shared;
         shared.barrier().await?;
         let described = |group: &ReaderGroup| {
             let now = shared.now();
+            let silent_ms = |last| u64::try_from(now.saturating_sub(last).as_millis()).unwrap_or(u64::MAX);
             let heartbeats = shared.heartbeats();
-            let member = |(id, member): (&MemberId, &Member)| MemberDescription {
-                id: *id,
-                member: member.clone(),
-                silent_for: heartbeats.last_heartbeat(*id).map_or(Duration::ZERO, |last| now.saturating_sub(last)),
-                logs: shared.named(group, *id),
+            let member = |(id, member): (&MemberId, &Member)| v1::ReaderMemberDescription {
+                member: id.get(),
+                client: member.client.clone(),
+                session_ms: member.session_ms,
+                joined: member.joined.get(),
+                since_heartbeat_ms: heartbeats.last_heartbeat(*id).map_or(0, silent_ms),
+                assignments: shared.named(group, *id),
             };
-            Ok(GroupDescription {
-                pattern: group.pattern.as_str().to_owned(),
-                generation: group.generation,
+            Ok(v1::DescribeReaderGroupResponse {
+                group: name.to_string(),
+                pattern: group.pattern.to_string(),
+                generation: group.generation.get(),
                 members: group.members.iter().map(member).collect(),
-                logs: group.logs.len(),
+                logs: group.logs.len() as u64,
                 left_out: group.left_out,
             })
         };
@@ -296,13 +268,20 @@ impl CoordinatorReplica {
         &self,
         after: Option<&ReaderGroupName>,
         limit: usize,
-    ) -> Result<(Vec<(ReaderGroupName, GroupSummary)>, bool), CoordinatorError> {
+    ) -> Result<(Vec<v1::ReaderGroupSummary>, bool), CoordinatorError> {
         let shared = &self.inner.shared;
         shared.barrier().await?;
         Ok(shared.group.view(|coordinator| {
             let from = after.map_or(Bound::Unbounded, Bound::Excluded);
             let mut later = coordinator.groups().range::<ReaderGroupName, _>((from, Bound::Unbounded));
-            let page = later.by_ref().take(limit).map(|(name, group)| (name.clone(), GroupSummary::of(group)));
+            let page = later.by_ref().take(limit).map(|(name, group)| v1::ReaderGroupSummary {
+                group: name.to_string(),
+                pattern: group.pattern.to_string(),
+                generation: group.generation.get(),
+                members: group.members.len() as u64,
+                logs: group.logs.len() as u64,
+                owner: group.owner.user().to_owned(),
+            });
             let page = page.collect();
             (page, later.next().is_some())
         }))
@@ -323,33 +302,6 @@ pub(crate) struct CoordinatorFootprint {
     pub(crate) writer_sessions: usize,
 }
 
-/// A reader group in a listing.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupSummary {
-    /// Pattern of the shared logs.
-    pub pattern: String,
-    /// Generation of its last change.
-    pub generation: Generation,
-    /// Number of members.
-    pub members: usize,
-    /// Number of logs that they share.
-    pub logs: usize,
-    /// The user that it counts against; empty if there is none.
-    pub owner: String,
-}
-
-impl GroupSummary {
-    fn of(group: &ReaderGroup) -> Self {
-        Self {
-            pattern: group.pattern.as_str().to_owned(),
-            generation: group.generation,
-            members: group.members.len(),
-            logs: group.logs.len(),
-            owner: group.owner.user().to_owned(),
-        }
-    }
-}
-
 fn session_of(group: &ReaderGroup, member: MemberId) -> Result<Duration, Refused> {
     let found = group.members.get(&member).ok_or(Refused::UnknownMember)?;
     Ok(Duration::from_millis(found.session_ms))
@@ -361,8 +313,7 @@ impl Shared {
     }
 
     pub(super) fn heartbeats(&self) -> MutexGuard<'_, HeartbeatTracker> {
-        // Every change under the lock is a single step, so that a panic leaves it valid.
-        self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner)
+        self.heartbeats.lock()
     }
 
     /// The term in which this replica leads.
@@ -403,10 +354,12 @@ impl Shared {
         })
     }
 
-    pub(super) async fn propose(&self, command: Command) -> Result<CoordinatorAnswer, CoordinatorError> {
-        match self.group.propose(commands::encode(self.stamps.stamp(), command).into()).await {
-            Ok(Reply::Coordinator(answer)) => Ok(answer),
-            Ok(reply) => unreachable!("a coordinator answered {reply:?}"),
+    pub(super) async fn propose<T>(&self, command: Command) -> Result<T, CoordinatorError>
+    where
+        Result<T, Refused>: Outcome<CoordinatorAnswer>,
+    {
+        match self.group.outcome_of::<Result<T, Refused>>(commands::encode(self.stamps.stamp(), command).into()).await {
+            Ok(outcome) => Ok(outcome?),
             Err(ProposeError::NotLeader { leader }) => Err(CoordinatorError::NotLeader { leader }),
             Err(ProposeError::OutcomeUnknown) => Err(CoordinatorError::OutcomeUnknown),
             Err(ProposeError::Stopped(reason)) => Err(CoordinatorError::Stopped(reason)),
@@ -415,11 +368,7 @@ impl Shared {
 
     /// Proposes a command that is answered with a number.
     pub(super) async fn done(&self, command: Command) -> Result<usize, CoordinatorError> {
-        match self.propose(command).await? {
-            CoordinatorAnswer::Done(count) => Ok(count),
-            CoordinatorAnswer::Refused(refused) => Err(refused.into()),
-            answer => unreachable!("a command was answered by {answer:?}"),
-        }
+        self.propose(command).await
     }
 
     /// Logs that match, according to this node's copy of the catalog.
@@ -474,12 +423,15 @@ impl Shared {
     }
 
     /// Logs of `member`, by name. Deleted logs have no name any more and are left out.
-    fn named(&self, group: &ReaderGroup, member: MemberId) -> Vec<(LogName, LogId, LogAssignment)> {
+    fn named(&self, group: &ReaderGroup, member: MemberId) -> Vec<v1::LogAssignment> {
         let mut logs: Vec<_> = self.catalog.view(|catalog| {
-            let name = |(log, held)| Some((catalog.logs().get(&log)?.name.clone(), log, held));
-            group.logs_of(member).filter_map(name).collect()
+            let named = |(id, LogAssignment { generation, returning, .. })| {
+                let log = catalog.logs().get(&id)?.name.to_string();
+                Some(v1::LogAssignment { log, log_id: id.get(), generation: generation.get(), returning })
+            };
+            group.logs_of(member).filter_map(named).collect()
         });
-        logs.sort_by(|(one, ..), (other, ..)| one.cmp(other));
+        logs.sort_by(|one, other| one.log.cmp(&other.log));
         logs
     }
 }

@@ -11,16 +11,17 @@
 //! then waits a whole timeout.
 
 use std::future::pending;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::stored::coordinator_command::Command;
-use quipu_protocol::{Term, point, stored};
+use quipu_formats::stored;
+use quipu_formats::stored::coordinator_command::Command;
+use quipu_protocol::{Term, point};
 
 use super::{CoordinatorError, CoordinatorReplica, Shared};
 use crate::coordinator::session_timers::{Confirmation, SessionTimers, Step};
 use crate::coordinator::writer_sessions::WriterSessions;
-use crate::coordinator::{CoordinatorAnswer, Owner, Refused, WriterSession};
+use crate::coordinator::{Owner, Refused, WriterSession};
 
 /// A leader that needs longer to confirm its majority may have been cut off.
 const PROMPT_CONFIRMATION: Duration = Duration::from_millis(100);
@@ -36,11 +37,7 @@ impl CoordinatorReplica {
         let shared = &self.inner.shared;
         let fence_key = shared.environment.random.next();
         let open = stored::OpenWriterSession { timeout_ms, owner: owner.to_stored(), fence_key };
-        match shared.propose(Command::OpenSession(open)).await? {
-            CoordinatorAnswer::Opened(number) => Ok((number, fence_key)),
-            CoordinatorAnswer::Refused(refused) => Err(refused.into()),
-            answer => unreachable!("the opening of a session was answered by {answer:?}"),
-        }
+        Ok((shared.propose(Command::OpenSession(open)).await?, fence_key))
     }
 
     /// Returns the [`owner`](WriterSession::owner) of a writer session; `None` if it has ended.
@@ -172,7 +169,7 @@ impl Shared {
         change: impl FnOnce(&mut SessionTimers, &WriterSessions, Duration) -> T,
     ) -> Result<T, CoordinatorError> {
         self.group.view(|coordinator| {
-            let mut timers = self.timers.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut timers = self.timers.lock();
             let timers = timers.of_term(term).ok_or(CoordinatorError::NotLeader { leader: None })?;
             Ok(change(timers, &coordinator.sessions, self.now()))
         })

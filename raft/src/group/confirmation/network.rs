@@ -1,7 +1,7 @@
 //! Wraps a network, and reports the answers to appends to an [`AckTracker`].
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
@@ -14,10 +14,10 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
+use parking_lot::Mutex;
 use quipu_protocol::Term;
 
 use super::AckTracker;
-use crate::group::POISONED;
 use crate::group::purges::PendingPurge;
 use crate::types::{Member, TypeConfig, Vote};
 
@@ -85,14 +85,14 @@ impl<T: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for AckClient<T
         let (sent, acks) = (Arc::clone(&under_way), Arc::clone(&self.acks));
         let input = input.inspect(move |request| {
             let term = Term::new(request.vote.leader_id.term);
-            sent.lock().expect(POISONED).push_back((term, acks.on_send()));
+            sent.lock().push_back((term, acks.on_send()));
         });
         let (replica, acks) = (self.replica, Arc::clone(&self.acks));
         let purges = self.purges.clone();
         let answers = self.client.stream_append(input, option);
         Box::pin(async move {
             let answers = answers.await?.inspect(move |answer| {
-                let answered = under_way.lock().expect(POISONED).pop_front();
+                let answered = under_way.lock().pop_front();
                 if let (Some((term, request)), Ok(Ok(_))) = (answered, answer) {
                     acks.on_answer(term, replica, request);
                 }

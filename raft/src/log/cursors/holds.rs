@@ -19,10 +19,11 @@
 
 use std::ops::RangeInclusive;
 
-use quipu_protocol::{CursorName, Offset, Timestamp, point, stored};
+use quipu_formats::stored;
+use quipu_protocol::{CursorRefusal, Offset, Timestamp, point};
 
 use super::Cursors;
-use crate::types::{Cursor, CursorHold, CursorRefusal, Hold, HoldState};
+use crate::types::{Cursor, CursorHold, Hold, HoldState};
 
 /// Maximum number of active holds of a log.
 pub const MAX_HOLDS: usize = 100;
@@ -71,16 +72,6 @@ impl Cursors {
         let Some(mut known) = self.remove(name) else { return };
         known.cursor.hold = known.cursor.hold.map(|hold| CursorHold { state, ..hold });
         self.insert(name.to_owned(), known);
-    }
-
-    /// Creates a cursor that takes the place of a lease. It gets the name of the lease's holder, or
-    /// `lease-N` if that is invalid or in use.
-    pub(crate) fn adopt(&mut self, lease: Hold, now: Timestamp) {
-        let names = [lease.cursor].into_iter().chain((1_u64..).map(|number| format!("lease-{number}")));
-        let mut free = names.filter(|name| name.parse::<CursorName>().is_ok() && self.get(name).is_none());
-        let name = free.next().expect("a log has fewer cursors than there are numbers");
-        let hold_ms = lease.until.get().abs_diff(now.get());
-        self.set(name, stored::CommitCursor { position: lease.offset.get(), hold_ms, ..Default::default() }, now);
     }
 
     pub(super) fn is_holding(&self, name: &str) -> bool {

@@ -31,12 +31,13 @@ mod holds;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use prost::Message as _;
-use quipu_protocol::stored::commit_cursor::Expected;
-use quipu_protocol::stored::cursor_command::Action;
-use quipu_protocol::{CursorName, LogId, Offset, OffsetRange, Timestamp, stored};
+use quipu_formats::stored;
+use quipu_formats::stored::commit_cursor::Expected;
+use quipu_formats::stored::cursor_command::Action;
+use quipu_protocol::{CursorName, CursorRefusal, LogId, Offset, OffsetRange, Timestamp};
 
 use crate::machine::MachineError;
-use crate::types::{Cursor, CursorAnswer, CursorHold, CursorRefusal, HoldState};
+use crate::types::{Cursor, CursorAnswer, CursorHold, HoldState};
 
 pub use holds::MAX_HOLDS;
 
@@ -324,8 +325,7 @@ impl Cursors {
     pub(crate) fn from_snapshot(state: &mut stored::LogState) -> Result<Self, MachineError> {
         let refuse = |reason: String| MachineError::new("the cursors of a log's snapshot", reason);
         let (snapshot, written) = (std::mem::take(&mut state.cursors), state.cursor_bytes);
-        // Leases became cursors whether there was room or not.
-        if snapshot.len() > MAX_CURSORS + MAX_HOLDS {
+        if snapshot.len() > MAX_CURSORS {
             return Err(refuse(format!("{} cursors", snapshot.len())));
         }
         if written > MAX_WRITTEN_BYTES {

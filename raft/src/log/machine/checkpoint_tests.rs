@@ -13,7 +13,7 @@ use crate::types::{CheckpointAnswer, CheckpointRefusal};
 impl Story {
     fn act(&mut self, action: Action) -> Result<CheckpointAnswer, CheckpointRefusal> {
         match self.run(Command::Checkpoint(stored::CheckpointCommand { action: Some(action) })) {
-            Reply::Checkpoint(answer) => answer,
+            LogReply::Checkpoint(answer) => answer,
             reply => panic!("{reply:?}"),
         }
     }
@@ -54,7 +54,7 @@ impl Story {
 
 #[test]
 fn checkpoint_exists_from_its_commit_on_and_repeated_commands_change_nothing() {
-    let mut story = Story::new(RULES);
+    let mut story = Story::new();
     assert_eq!([story.begin(4, 77), story.begin(4, 77), story.begin(4, 0)], [Ok(1), Ok(1), Ok(2)]);
     assert_eq!(story.kept(), []);
     let committed = story.commit(1, false);
@@ -67,7 +67,7 @@ fn checkpoint_exists_from_its_commit_on_and_repeated_commands_change_nothing() {
 
 #[test]
 fn abort_deletes_no_checkpoint_and_deletion_ends_no_upload() {
-    let mut story = Story::new(RULES);
+    let mut story = Story::new();
     let id = story.begin(4, 0).unwrap();
     assert_eq!(story.act(Action::Delete(id)), Err(CheckpointRefusal::NotCommitted));
     story.commit(id, false).unwrap();
@@ -77,7 +77,7 @@ fn abort_deletes_no_checkpoint_and_deletion_ends_no_upload() {
 
 #[test]
 fn log_keeps_the_checkpoints_with_the_highest_offsets() {
-    let mut story = Story::new(RULES);
+    let mut story = Story::new();
     for offset in [5, 3, 8, 5] {
         assert_eq!(story.put(offset, false), 0);
     }
@@ -89,7 +89,7 @@ fn log_keeps_the_checkpoints_with_the_highest_offsets() {
 
 #[test]
 fn checkpoints_and_uploads_hold_their_records_beyond_any_limit_of_bytes() {
-    let mut story = Story::new(RULES);
+    let mut story = Story::new();
     story.put(3, false);
     story.begin(6, 0).unwrap();
     assert_eq!(story.trim(7, OnHolds::Refuse, 9), Err("checkpoint 1 upload 2".into()));
@@ -107,7 +107,7 @@ fn checkpoints_and_uploads_hold_their_records_beyond_any_limit_of_bytes() {
 
 #[test]
 fn new_checkpoint_may_trim_to_the_oldest_kept_one_but_past_no_hold() {
-    let mut story = Story::new(RULES);
+    let mut story = Story::new();
     assert_eq!([2, 4, 5].map(|offset| story.put(offset, true)), [2, 2, 4]);
     story.send(hold("slow", 6, 1_000));
     assert_eq!([8, 9].map(|offset| story.put(offset, true)), [5, 6]);
@@ -115,7 +115,7 @@ fn new_checkpoint_may_trim_to_the_oldest_kept_one_but_past_no_hold() {
 
 #[test]
 fn upload_ends_without_renewals_or_when_eight_others_were_used_since() {
-    let mut story = Story::new(RULES);
+    let mut story = Story::new();
     for _ in 1..=8 {
         story.begin(0, 0).unwrap();
     }
@@ -129,7 +129,7 @@ fn upload_ends_without_renewals_or_when_eight_others_were_used_since() {
 
 #[test]
 fn exclusive_upload_is_refused_while_another_one_runs_but_may_be_repeated() {
-    let mut story = Story::new(RULES);
+    let mut story = Story::new();
     let other = |id| Err(CheckpointRefusal::OtherUpload(CheckpointId::new(id)));
     assert_eq!([77, 77, 78].map(|request| story.begin_exclusively(10, request)), [Ok(1), Ok(1), other(1)]);
     assert_eq!(story.begin(4, 0), Ok(2), "a plain upload is not refused");
@@ -141,7 +141,7 @@ fn exclusive_upload_is_refused_while_another_one_runs_but_may_be_repeated() {
 
 #[test]
 fn exclusive_upload_is_not_needed_if_a_checkpoint_is_recent_enough() {
-    let mut story = Story::new(RULES);
+    let mut story = Story::new();
     story.put(3, false);
     story.put(5, false);
     let not_needed = Err(CheckpointRefusal::NotNeeded(CheckpointId::new(2)));
@@ -150,7 +150,7 @@ fn exclusive_upload_is_not_needed_if_a_checkpoint_is_recent_enough() {
 
 #[test]
 fn exclusive_upload_ends_another_one_that_was_not_renewed_for_two_minutes() {
-    let mut story = Story::new(RULES);
+    let mut story = Story::new();
     story.begin_exclusively(10, 77).unwrap();
     story.pass(60_000);
     story.act(Action::Renew(1)).unwrap();
@@ -163,7 +163,7 @@ fn exclusive_upload_ends_another_one_that_was_not_renewed_for_two_minutes() {
 
 #[test]
 fn snapshot_with_an_impossible_checkpoint_is_refused() {
-    let mut story = Story::new(RULES);
+    let mut story = Story::new();
     story.put(3, false);
     story.put(5, false);
     story.begin(6, 0).unwrap();

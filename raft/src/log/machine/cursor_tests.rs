@@ -1,24 +1,23 @@
 //! Cursors together with the rest of a log: appends that carry commits, snapshots and stamps.
 
-use quipu_protocol::LogId;
+use quipu_protocol::{CursorRefusal, LogId};
 use stored::commit_cursor::Expected;
 use stored::cursor_command::Action;
 
 use super::tests::{NOW, batch, id, producer, run};
 use super::*;
-use crate::types::{CursorAnswer, CursorRefusal};
+use crate::types::CursorAnswer;
 
 fn commit(position: u64) -> stored::CommitCursor {
     stored::CommitCursor { position, ..stored::CommitCursor::default() }
 }
 
-pub(super) fn command(cursor: &str, commit: stored::CommitCursor) -> stored::WaitingCommand {
+pub(super) fn command(cursor: &str, commit: stored::CommitCursor) -> stored::CursorCommand {
     of(cursor, Action::Commit(commit))
 }
 
-pub(super) fn of(cursor: &str, action: Action) -> stored::WaitingCommand {
-    let command = stored::CursorCommand { cursor: cursor.to_owned(), action: Some(action) };
-    stored::WaitingCommand { command: Some(Waiting::Cursor(command)) }
+pub(super) fn of(cursor: &str, action: Action) -> stored::CursorCommand {
+    stored::CursorCommand { cursor: cursor.to_owned(), action: Some(action) }
 }
 
 /// Conditions of the first batch, which carries these commits.
@@ -38,7 +37,7 @@ pub(super) fn append(
 ) -> BatchOutcome {
     let append = stored::AppendBatches { batches: vec![batch], conditions: vec![conditions], ..Default::default() };
     match run(machine, index, stored::log_command::Command::Append(append)) {
-        Reply::Append(mut outcomes) => outcomes.remove(0),
+        LogReply::Append(mut outcomes, _) => outcomes.remove(0),
         reply => panic!("{reply:?}"),
     }
 }
@@ -95,11 +94,11 @@ fn commands_of_an_entry_run_before_its_batches() {
     let reply = run(&mut machine, 1, stored::log_command::Command::Append(entry));
     let refused = Err(CursorRefusal::BeyondEnd { end: Offset::ZERO });
     let committed = Ok(CursorAnswer::Committed);
-    assert_eq!(reply, Reply::AppendAndCommands(vec![appended(0, 5)], vec![refused, committed.clone()]));
+    assert_eq!(reply, LogReply::Append(vec![appended(0, 5)], vec![refused, committed.clone()]));
     // An entry without batches does not change the log's records.
     let alone = stored::AppendBatches { commands: vec![command("a", commit(5))], ..Default::default() };
     let reply = run(&mut machine, 2, stored::log_command::Command::Append(alone));
-    assert_eq!(reply, Reply::AppendAndCommands(Vec::new(), vec![committed]));
+    assert_eq!(reply, LogReply::Append(Vec::new(), vec![committed]));
     assert_eq!((position(&machine, "a"), machine.range().end()), (Some(5), Offset::new(5)));
 }
 
@@ -112,7 +111,7 @@ fn cursors_expire_by_the_setting_in_the_entry_and_survive_trims() {
     let mut later = |index, stamp, cursor_expiry_ms| {
         let append = stored::AppendBatches { cursor_expiry_ms, ..Default::default() };
         let command = Some(stored::log_command::Command::Append(append));
-        let command = stored::LogCommand { stamp, command, ..stored::LogCommand::default() };
+        let command = stored::LogCommand { stamp, command, steady_ms: u64::MAX, ..Default::default() };
         machine.apply(id(index), &command.encode_to_vec().into()).expect("is applied");
         machine.cursors().totals().count
     };
@@ -127,7 +126,7 @@ fn late_command_renews_an_expired_cursor_and_respects_its_generation() {
     let expiring = || stored::AppendBatches { cursor_expiry_ms: 1_000, ..Default::default() };
     let at = |machine: &mut LogMachine, index, late: i64, entry: stored::AppendBatches| {
         let command = Some(stored::log_command::Command::Append(entry));
-        let command = stored::LogCommand { stamp: NOW + late, command, ..stored::LogCommand::default() };
+        let command = stored::LogCommand { stamp: NOW + late, command, steady_ms: u64::MAX, ..Default::default() };
         machine.apply(id(index), &command.encode_to_vec().into()).expect("is applied")
     };
     let mut machine = LogMachine::new();
@@ -138,7 +137,7 @@ fn late_command_renews_an_expired_cursor_and_respects_its_generation() {
     let late = vec![claim(6), claim(8)];
     let conditions = vec![carrying(&[("carried", commit(2))])];
     let entry = stored::AppendBatches { batches: vec![batch(1, None)], conditions, commands: late, ..expiring() };
-    let Reply::AppendAndCommands(_, answers) = at(&mut machine, 3, 5_000, entry) else { panic!("it has commands") };
+    let LogReply::Append(_, answers) = at(&mut machine, 3, 5_000, entry) else { panic!("it has commands") };
     assert_eq!(answers[0], Err(CursorRefusal::Fenced { generation: 7 }));
     let Ok(CursorAnswer::Claimed(claimed)) = &answers[1] else { panic!("{answers:?}") };
     assert_eq!(claimed.position, Some(Offset::new(3)), "it goes on where it was");
@@ -164,18 +163,16 @@ fn snapshot_contains_cursors_and_the_size_of_their_commands() {
 
 #[test]
 fn unknown_cursor_command_stops_the_replica() {
-    let command = stored::CursorCommand { cursor: "a".to_owned(), action: None };
-    let nothing = stored::WaitingCommand { command: Some(Waiting::Cursor(command)) };
+    let nothing = stored::CursorCommand { cursor: "a".to_owned(), action: None };
     let unknown = stored::CarriedCommit { cursor: "a".to_owned(), commit: None };
     let carries = stored::AppendConditions { cursors: vec![unknown], ..stored::AppendConditions::default() };
     let entries = [
         stored::AppendBatches { commands: vec![nothing], ..Default::default() },
-        stored::AppendBatches { commands: vec![stored::WaitingCommand { command: None }], ..Default::default() },
         stored::AppendBatches { batches: vec![batch(1, None)], conditions: vec![carries], ..Default::default() },
     ];
     for entry in entries {
         let command = Some(stored::log_command::Command::Append(entry));
-        let command = stored::LogCommand { stamp: NOW, command, ..stored::LogCommand::default() };
+        let command = stored::LogCommand { stamp: NOW, command, steady_ms: u64::MAX, ..Default::default() };
         LogMachine::new().apply(id(1), &command.encode_to_vec().into()).expect_err("is of a newer version");
     }
 }

@@ -1,5 +1,6 @@
-//! Holds together with the rest of a log: trims, time, snapshots, and the leases before them.
+//! Holds together with the rest of a log: trims, time and snapshots.
 
+use quipu_protocol::CursorRefusal;
 use stored::OnHolds;
 use stored::cursor_command::Action;
 use stored::log_command::Command;
@@ -8,45 +9,43 @@ use super::cursor_tests::{append, carrying, command, of};
 use super::tests::{NOW, batch, id};
 use super::*;
 use crate::log::MAX_HOLDS;
-use crate::types::CursorRefusal;
 
 /// Commit that begins a hold, or that moves the cursor if `hold_ms` is 0.
-pub(in crate::log) fn hold(cursor: &str, position: u64, hold_ms: u64) -> stored::WaitingCommand {
+pub(in crate::log) fn hold(cursor: &str, position: u64, hold_ms: u64) -> stored::CursorCommand {
     command(cursor, stored::CommitCursor { position, hold_ms, ..Default::default() })
 }
 
-/// A log with ten records, and the rules and the time of its next entries.
+/// A log with ten records, and the time of its next entries.
 pub(super) struct Story {
     pub(super) log: LogMachine,
     index: u64,
-    rules: u32,
     now: i64,
 }
 
 impl Story {
-    pub(super) fn new(rules: u32) -> Self {
-        let mut story = Self { log: LogMachine::new(), index: 0, rules, now: NOW };
+    pub(super) fn new() -> Self {
+        let mut story = Self { log: LogMachine::new(), index: 0, now: NOW };
         story.run(Command::Append(stored::AppendBatches { batches: vec![batch(10, None)], ..Default::default() }));
         story
     }
 
-    pub(super) fn run(&mut self, command: Command) -> Reply {
-        let (stamp, rules, command) = (self.now, self.rules, Some(command));
-        let command = stored::LogCommand { stamp, rules, command, steady_ms: u64::MAX, ..Default::default() };
+    pub(super) fn run(&mut self, command: Command) -> LogReply {
+        let command =
+            stored::LogCommand { stamp: self.now, command: Some(command), steady_ms: u64::MAX, ..Default::default() };
         self.index += 1;
         let reply = self.log.apply(id(self.index), &command.encode_to_vec().into()).unwrap();
         let mut copy = LogMachine::new();
         copy.install(&self.log.snapshot()).unwrap();
-        assert_eq!((&copy.cursors, &copy.leases), (&self.log.cursors, &self.log.leases), "a snapshot has all of it");
+        assert_eq!(copy.cursors, self.log.cursors, "a snapshot has all of it");
         assert_eq!(copy.checkpoints, self.log.checkpoints);
         reply
     }
 
     /// Returns the refusal of a command, if there is one.
-    pub(super) fn send(&mut self, command: stored::WaitingCommand) -> Option<CursorRefusal> {
+    pub(super) fn send(&mut self, command: stored::CursorCommand) -> Option<CursorRefusal> {
         let entry = stored::AppendBatches { commands: vec![command], cursor_expiry_ms: 5_000, ..Default::default() };
         match self.run(Command::Append(entry)) {
-            Reply::AppendAndCommands(_, mut outcomes) => outcomes.remove(0).err(),
+            LogReply::Append(_, mut outcomes) => outcomes.remove(0).err(),
             _ => None,
         }
     }
@@ -55,15 +54,15 @@ impl Story {
     pub(super) fn trim(&mut self, to: u64, on_holds: OnHolds, past_before: u64) -> Result<(u64, String), String> {
         let names = |holds: Vec<Hold>| holds.into_iter().map(|hold| hold.cursor).collect::<Vec<_>>().join(" ");
         match self.run(Command::Trim(stored::Trim { to, on_holds: on_holds.into(), past_before })) {
-            Reply::Trim(Trimmed { range, ended }) => Ok((range.start().get(), names(ended))),
-            Reply::Held(holds) => Err(names(holds)),
+            LogReply::Trim(Trimmed { range, ended }) => Ok((range.start().get(), names(ended))),
+            LogReply::Held(holds) => Err(names(holds)),
             reply => panic!("{reply:?}"),
         }
     }
 
     fn release(&mut self, cursor: &str, number: u64) -> bool {
         self.run(Command::ReleaseHold(stored::ReleaseHold { cursor: cursor.to_owned(), number }))
-            == Reply::Released(true)
+            == LogReply::Released(true)
     }
 
     pub(super) fn pass(&mut self, ms: i64) {
@@ -78,7 +77,7 @@ impl Story {
 
 #[test]
 fn trim_is_refused_by_stops_at_or_ends_holds_as_requested() {
-    let mut story = Story::new(RULES);
+    let mut story = Story::new();
     for (cursor, position) in [("b", 6), ("a", 3), ("c", 7)] {
         assert_eq!(story.send(hold(cursor, position, 1_000)), None);
     }
@@ -94,7 +93,7 @@ fn trim_is_refused_by_stops_at_or_ends_holds_as_requested() {
 
 #[test]
 fn hold_moves_with_its_cursor_and_expires_without_commits() {
-    let mut story = Story::new(RULES);
+    let mut story = Story::new();
     story.send(hold("a", 2, 1_000));
     story.pass(999);
     story.send(hold("a", 6, 0));
@@ -110,7 +109,7 @@ fn hold_moves_with_its_cursor_and_expires_without_commits() {
 
 #[test]
 fn cursor_that_holds_records_is_neither_deleted_nor_expired() {
-    let mut story = Story::new(RULES);
+    let mut story = Story::new();
     story.send(hold("a", 2, 60_000));
     story.send(hold("plain", 2, 0));
     story.pass(5_001);
@@ -120,7 +119,7 @@ fn cursor_that_holds_records_is_neither_deleted_nor_expired() {
 
 #[test]
 fn late_release_does_not_end_a_newer_hold() {
-    let mut story = Story::new(RULES);
+    let mut story = Story::new();
     story.send(hold("a", 2, 1_000));
     story.send(hold("a", 2, 1_000));
     assert_eq!([story.release("a", 1), story.release("a", 2), story.release("a", 2)], [false, true, false]);
@@ -132,7 +131,7 @@ fn late_release_does_not_end_a_newer_hold() {
 
 #[test]
 fn only_readable_positions_of_the_own_log_are_held() {
-    let mut story = Story::new(RULES);
+    let mut story = Story::new();
     story.trim(4, OnHolds::Refuse, 0).unwrap();
     story.send(hold("a", 4, 1_000));
     let elsewhere = |hold_ms| stored::CommitCursor { position: 5, of: 9, hold_ms, ..Default::default() };
@@ -146,7 +145,7 @@ fn only_readable_positions_of_the_own_log_are_held() {
 
 #[test]
 fn number_of_active_holds_is_limited_for_carried_commits_too() {
-    let mut story = Story::new(RULES);
+    let mut story = Story::new();
     for number in 1..MAX_HOLDS {
         story.send(hold(&number.to_string(), 0, 1_000));
     }
@@ -162,7 +161,7 @@ fn number_of_active_holds_is_limited_for_carried_commits_too() {
 
 #[test]
 fn snapshot_with_an_impossible_hold_is_refused() {
-    let mut story = Story::new(RULES);
+    let mut story = Story::new();
     story.send(hold("a", 2, 1_000));
     let spoilers: [fn(&mut stored::LogState); 7] = [
         |state| state.start = 3,
@@ -178,29 +177,4 @@ fn snapshot_with_an_impossible_hold_is_refused() {
         spoil(&mut state);
         LogMachine::new().install(&state.encode_to_vec().into()).unwrap_err();
     }
-}
-
-#[test]
-fn leases_of_old_entries_stop_their_trims_and_then_become_holds() {
-    let mut story = Story::new(RULES_WITH_HOLDS - 1);
-    story.send(hold("taken", 9, 0));
-    for (holder, offset, ms) in [("replica-7", 3, 900), ("taken", 4, 900), ("a\n", 5, 900), ("short", 3, 100)] {
-        let lease = stored::HoldLease { holder: holder.to_owned(), offset: Some(offset), ms, ..Default::default() };
-        story.send(stored::WaitingCommand { command: Some(Waiting::Lease(lease)) });
-    }
-    assert_eq!(story.trim(4, OnHolds::Refuse, 0), Err("replica-7 short".into()));
-    assert_eq!(story.log.cursors().totals().count, 1);
-
-    story.rules = RULES_WITH_HOLDS;
-    story.pass(100);
-    let held = |cursor: &str, offset| Hold {
-        is_checkpoint: false,
-        cursor: cursor.to_owned(),
-        offset: Offset::new(offset),
-        until: Timestamp::new(NOW + 900),
-    };
-    assert_eq!(story.log.holds(), [held("lease-1", 5), held("lease-2", 4), held("replica-7", 3)]);
-    assert_eq!((story.state("taken"), &story.log.leases), (None, &Leases::default()));
-    assert!(story.release("replica-7", 0));
-    assert_eq!(story.trim(9, OnHolds::Stop, 0), Ok((4, String::new())));
 }

@@ -16,30 +16,35 @@
 //! - Offsets are contiguous: every accepted batch starts at the end.
 //! - Time is the log's own ([`GroupTime`]), made of the stamps that leaders put into
 //!   commands. No clock is read.
+//!
+//! Invariant: Writer epochs, expected ends and commits of cursors are checked when a batch is applied, not when it is
+//! proposed: the leader may have changed in between.
+
+mod retained;
+pub(super) mod retention;
+
+pub use retained::{HoldUsage, Retained};
+pub use retention::Retention;
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use prost::Message;
+use quipu_formats::{peer, stored};
 use quipu_protocol::batch::{BatchHeader, Producer};
-use quipu_protocol::stored::waiting_command::Command as Waiting;
-use quipu_protocol::{Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence, Timestamp, WriterEpoch, peer, stored};
+use quipu_protocol::{Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence, Timestamp, WriterEpoch};
 use quipu_storage::Kv;
 use quipu_storage::journal::{EntryId, ReplicaKey};
 
 use super::checkpoints::LogCheckpoints;
-use super::commands::{
-    RULES, RULES_IGNORING_CLOCK_JUMPS, RULES_REFUSING_UNISSUED_IDS, RULES_WITH_HOLDS, RULES_WITH_ISSUED_IDS,
-};
 use super::cursors::Cursors;
-use super::former_leases::Leases;
 use super::offsets::{MAX_APPENDED_BYTES, MAX_OFFSET, OffsetRow, RecentRows, saved_from};
-use super::producers::{Producers, RULES_KEEPING_ACTIVE_PRODUCERS};
+use super::producers::Producers;
 use super::times::TimeIndex;
 use super::writer::{Writer, WriterStatus};
 use crate::clocks::Stamp;
 use crate::machine::{CompactionPoint, GroupTime, Machine, MachineError, Purgeable, Row, check_rules};
-use crate::types::{self, BatchOutcome, CommandOutcome, Hold, HoldState, Reply, Trimmed};
+use crate::types::{self, BatchOutcome, CommandOutcome, Hold, HoldState, LogReply, Trimmed};
 
 /// The state of one log.
 #[derive(Debug, Default)]
@@ -50,7 +55,6 @@ pub struct LogMachine {
     producers: Producers,
     writer: Writer,
     cursors: Cursors,
-    leases: Leases,
     checkpoints: LogCheckpoints,
     /// Uploads get higher ids, since the cluster was recovered.
     numbered_after: u64,
@@ -130,29 +134,28 @@ impl LogMachine {
 
     /// Moves the log's start forward. If cursors hold records before `trim.to`, the command
     /// decides: nothing is trimmed, or only the records before the first hold are, or these holds end.
-    fn trim(&mut self, trim: &stored::Trim) -> Reply {
+    fn trim(&mut self, trim: &stored::Trim) -> LogReply {
         let (mut to, past_before) = (Offset::new(trim.to).min(self.end), Offset::new(trim.past_before));
         let mut holds = self.holds();
         let is_in_the_way = |hold: &&Hold| hold.offset < to && (hold.is_checkpoint || hold.offset >= past_before);
         let in_the_way: Vec<Hold> = holds.iter().filter(is_in_the_way).cloned().collect();
         match trim.on_holds() {
-            stored::OnHolds::Refuse if !in_the_way.is_empty() => return Reply::Held(in_the_way),
+            stored::OnHolds::Refuse if !in_the_way.is_empty() => return LogReply::Held(in_the_way),
             stored::OnHolds::Stop => to = in_the_way.iter().map(|hold| hold.offset).fold(to, Offset::min),
             stored::OnHolds::Refuse | stored::OnHolds::End => {}
         }
         self.start = self.start.max(to);
         self.times.trim(self.start, self.end);
-        self.leases.trim(self.start);
         self.checkpoints.trim(self.start);
         holds.retain(|hold| hold.offset < self.start);
         for Hold { cursor, offset, .. } in holds.iter().filter(|hold| !hold.is_checkpoint) {
             let state = if *offset < past_before { HoldState::TooManyBytes } else { HoldState::Trimmed };
             self.cursors.end_hold(cursor, state);
         }
-        Reply::Trim(Trimmed { range: self.full_range(), ended: holds })
+        LogReply::Trim(Trimmed { range: self.full_range(), ended: holds })
     }
 
-    fn run_checkpoint_command(&mut self, command: stored::CheckpointCommand) -> Result<Reply, MachineError> {
+    fn run_checkpoint_command(&mut self, command: stored::CheckpointCommand) -> Result<LogReply, MachineError> {
         let action = command.action.ok_or_else(|| unknown("a command to a checkpoint"))?;
         // Only now: nodes look for the chunks of every log that ever had an id of an upload.
         if matches!(action, stored::checkpoint_command::Action::Begin(_)) {
@@ -168,17 +171,17 @@ impl LogMachine {
                 past_before: 0,
             });
         }
-        Ok(Reply::Checkpoint(answer))
+        Ok(LogReply::Checkpoint(answer))
     }
 
     /// Ends the work of the former cluster's clients, and skips the numbers that they may have.
-    fn recover(&mut self, recovery: &stored::RecoverLog) -> Result<Reply, MachineError> {
+    fn recover(&mut self, recovery: &stored::RecoverLog) -> Result<LogReply, MachineError> {
         let number = check_number(recovery.numbered_after)?;
         self.numbered_after = self.numbered_after.max(number);
         self.writer.recover(WriterEpoch::new(number), self.time.by_clock(self.time.now()));
         self.cursors.recover(number, &recovery.ends);
         self.checkpoints.end_uploads();
-        Ok(Reply::None)
+        Ok(LogReply::None)
     }
 
     /// Range from the log's start to its end, even if this replica does not have all of it.
@@ -188,8 +191,7 @@ impl LogMachine {
 
     /// Holds that are active at the current log time, by cursor.
     pub fn holds(&self) -> Vec<Hold> {
-        let mut holds: Vec<Hold> =
-            self.cursors.holds().chain(self.checkpoints.holds()).chain(self.leases.holds()).collect();
+        let mut holds: Vec<Hold> = self.cursors.holds().chain(self.checkpoints.holds()).collect();
         holds.sort_by(|one, other| one.cursor.cmp(&other.cursor));
         holds
     }
@@ -227,58 +229,32 @@ impl LogMachine {
         row.ok_or_else(|| missing(format!("there is none for offset {offset}")))
     }
 
-    /// Advances log time, selects the rules of the entry, and ends expired producers and holds.
+    /// Advances log time, and ends expired producers, holds and uploads.
     fn begin_entry(&mut self, command: &stored::LogCommand) {
-        let ignores_clock_jumps = command.rules >= RULES_IGNORING_CLOCK_JUMPS;
-        let stamp = Stamp { at: Timestamp::new(command.stamp), steady_ms: command.steady_ms };
-        if ignores_clock_jumps {
-            self.time.advance(stamp);
-        } else {
-            self.time.follow(stamp.at);
-        }
-        let next = (command.rules >= RULES_WITH_ISSUED_IDS).then_some(command.next_producer);
-        self.producers.set_issued(next.map(ProducerId::new));
-        let has_bound = command.rules >= RULES_REFUSING_UNISSUED_IDS && command.unissued_producer > 0;
-        self.producers.begin_entry(has_bound.then_some(ProducerId::new(command.unissued_producer)));
-        self.producers.accept_old_ids(ignores_clock_jumps);
+        self.time.advance(Stamp { at: Timestamp::new(command.stamp), steady_ms: command.steady_ms });
+        let unissued = (command.unissued_producer > 0).then_some(ProducerId::new(command.unissued_producer));
+        self.producers.begin_entry(ProducerId::new(command.next_producer), unissued);
         self.producers.expire(self.time.now());
-        self.producers.keep_active(command.rules >= RULES_KEEPING_ACTIVE_PRODUCERS);
         self.cursors.expire_holds(self.time.now());
         self.checkpoints.expire(self.time.now());
-        self.leases.expire(self.time.now());
-        if command.rules >= RULES_WITH_HOLDS {
-            std::mem::take(&mut self.leases).holds().for_each(|lease| self.cursors.adopt(lease, self.time.now()));
-        }
     }
 
     /// Removes expired cursors, except those that the entry names: a late command renews its
     /// cursor with its generation, instead of creating a new one.
     fn expire_cursors(&mut self, entry: &stored::AppendBatches) {
         let carried = entry.conditions.iter().flat_map(|conditions| &conditions.cursors).map(|one| one.cursor.as_str());
-        let commanded = entry.commands.iter().filter_map(|one| match &one.command {
-            Some(Waiting::Cursor(command)) => Some(command.cursor.as_str()),
-            Some(Waiting::Lease(_)) | None => None,
-        });
-        let named = commanded.chain(carried).collect();
+        let named = entry.commands.iter().map(|command| command.cursor.as_str()).chain(carried).collect();
         self.cursors.expire(self.time.now(), entry.cursor_expiry_ms, &named);
     }
 
     /// Executes the commands that an entry contains besides its batches.
-    fn run_commands(&mut self, commands: Vec<stored::WaitingCommand>) -> Result<Vec<CommandOutcome>, MachineError> {
-        let (range, now, mut outcomes) = (self.full_range(), self.time.now(), Vec::new());
-        for stored::WaitingCommand { command } in commands {
-            match command.ok_or_else(|| unknown("a command that went along with others"))? {
-                Waiting::Cursor(command) => {
-                    self.cursors.count(command.encoded_len());
-                    let stored::CursorCommand { cursor, action } = command;
-                    let action = action.ok_or_else(|| unknown("a command to a cursor"))?;
-                    outcomes.push(self.cursors.run(cursor, action, range, now));
-                }
-                // Its proposer was a former version, so that no caller waits for an outcome.
-                Waiting::Lease(lease) => self.leases.hold(lease, now, range),
-            }
-        }
-        Ok(outcomes)
+    fn run_commands(&mut self, commands: Vec<stored::CursorCommand>) -> Result<Vec<CommandOutcome>, MachineError> {
+        let run = |command: stored::CursorCommand| {
+            self.cursors.count(command.encoded_len());
+            let action = command.action.ok_or_else(|| unknown("a command to a cursor"))?;
+            Ok(self.cursors.run(command.cursor, action, self.full_range(), self.time.now()))
+        };
+        commands.into_iter().map(run).collect()
     }
 
     fn append(
@@ -358,7 +334,7 @@ impl LogMachine {
         conditions: &stored::AppendConditions,
     ) -> Option<BatchOutcome> {
         if let Some(producer) = header.producer {
-            if let Some(unclear) = self.producers.unknown_outcome(producer, self.time.now()) {
+            if let Some(unclear) = self.producers.unknown_outcome(producer) {
                 return Some(unclear);
             }
             if let Some(range) = self.producers.find_repeated(producer, header.count) {
@@ -407,18 +383,20 @@ fn unknown(what: &'static str) -> MachineError {
 }
 
 impl Machine for LogMachine {
+    type Reply = LogReply;
+
     const COMPACTION_POINT: CompactionPoint = CompactionPoint::Trimmed;
 
     fn blank(&self) -> Self {
         Self::with_exclusive(self.exclusive)
     }
 
-    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Reply, MachineError> {
+    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<LogReply, MachineError> {
         use stored::log_command::Command;
         let refuse = |reason: &dyn ToString| MachineError::new("a log's command", reason.to_string());
         self.since_compaction += command.len() as u64;
         let command = decode(command.clone()).map_err(|error| refuse(&error))?;
-        check_rules("a log's command", command.rules, RULES)?;
+        check_rules("a log's command", command.rules)?;
         self.begin_entry(&command);
         match command.command {
             Some(Command::Append(append)) => {
@@ -426,30 +404,22 @@ impl Machine for LogMachine {
                 // Before the batches, because they have waited longer.
                 let commands = self.run_commands(append.commands)?;
                 let outcomes = self.append(id, &append.batches, append.conditions)?;
-                Ok(if commands.is_empty() {
-                    Reply::Append(outcomes)
-                } else {
-                    Reply::AppendAndCommands(outcomes, commands)
-                })
+                Ok(LogReply::Append(outcomes, commands))
             }
             Some(Command::Trim(trim)) => Ok(self.trim(&trim)),
             Some(Command::Checkpoint(command)) => self.run_checkpoint_command(command),
             Some(Command::Recover(recovery)) => self.recover(&recovery),
             Some(Command::ReleaseHold(release)) => {
                 self.cursors.count(release.encoded_len());
-                Ok(Reply::Released(self.cursors.release(&release.cursor, release.number)))
-            }
-            Some(Command::ReleaseLease(stored::ReleaseLease { holder, grant })) => {
-                self.leases.release(&holder, grant);
-                Ok(Reply::None)
+                Ok(LogReply::Released(self.cursors.release(&release.cursor, release.number)))
             }
             Some(Command::AcquireWriter(request)) => {
                 let now = self.time.by_clock(self.time.now());
-                Ok(self.writer.acquire(request, self.end, now).map_or_else(Reply::EpochMismatch, Reply::Acquired))
+                Ok(self.writer.acquire(request, self.end, now).map_or_else(LogReply::EpochMismatch, LogReply::Acquired))
             }
             Some(Command::ReleaseWriter(stored::ReleaseWriter { request_id })) => {
                 self.writer.release(&request_id);
-                Ok(Reply::None)
+                Ok(LogReply::None)
             }
             Some(Command::Resolve(append)) => {
                 let epoch = i16::try_from(append.producer_epoch).map_err(|error| refuse(&error))?;
@@ -458,7 +428,7 @@ impl Machine for LogMachine {
                 }
                 let (id, sequence) = (ProducerId::new(append.producer_id), Sequence::new(append.sequence));
                 let producer = Producer { id, epoch: ProducerEpoch::new(epoch), sequence };
-                Ok(Reply::Resolved(self.producers.resolve(producer, self.time.now())))
+                Ok(LogReply::Resolved(self.producers.resolve(producer, self.time.now())))
             }
             None => Err(refuse(&"its kind is unknown to this version: upgrade this node")),
         }
@@ -482,7 +452,6 @@ impl Machine for LogMachine {
         };
         snapshot.next_producer = self.producers.next().get();
         self.cursors.snapshot(&mut snapshot);
-        self.leases.snapshot(&mut snapshot);
         snapshot.encode_to_vec().into()
     }
 
@@ -500,7 +469,6 @@ impl Machine for LogMachine {
         }
         let cursors = Cursors::from_snapshot(&mut state)?;
         let checkpoints = LogCheckpoints::from_snapshot(&mut state)?;
-        let leases = Leases::from_snapshot(&mut state)?;
         *self = Self {
             start: Offset::new(state.start),
             end: Offset::new(state.end),
@@ -508,7 +476,6 @@ impl Machine for LogMachine {
             producers: Producers::from_snapshot(&state.producers, ProducerId::new(state.forgotten_producer))?,
             writer: Writer::from_snapshot(state.writer, Offset::new(state.end))?,
             cursors,
-            leases,
             checkpoints,
             numbered_after: check_number(state.numbered_after)?,
             exclusive: self.exclusive,
@@ -518,7 +485,7 @@ impl Machine for LogMachine {
             local_start: LocalStart::default(),
             since_compaction: 0,
         };
-        self.producers.set_issued(Some(ProducerId::new(state.next_producer)));
+        self.producers.begin_entry(ProducerId::new(state.next_producer), None);
         Ok(())
     }
 

@@ -1,8 +1,7 @@
 use quipu_protocol::batch::{BatchBuilder, Compression, Record};
-use quipu_protocol::{Index, Term};
+use quipu_protocol::{Index, Resolution, Term};
 
 use super::*;
-use crate::types::Resolution;
 
 pub(super) const NOW: i64 = 1_700_000_000_000;
 const KEY: ReplicaKey = ReplicaKey { group: quipu_protocol::LogId::new(1), replica: quipu_protocol::ReplicaId::new(1) };
@@ -24,7 +23,7 @@ pub(super) fn producer(sequence: i32) -> Option<Producer> {
 fn command(stamp: i64, batches: Vec<Bytes>) -> Bytes {
     let append = stored::AppendBatches { batches, ..stored::AppendBatches::default() };
     let command = Some(stored::log_command::Command::Append(append));
-    stored::LogCommand { stamp, command, ..stored::LogCommand::default() }.encode_to_vec().into()
+    stored::LogCommand { stamp, command, steady_ms: u64::MAX, ..Default::default() }.encode_to_vec().into()
 }
 
 pub(super) fn id(index: u64) -> EntryId {
@@ -33,7 +32,7 @@ pub(super) fn id(index: u64) -> EntryId {
 
 fn apply(machine: &mut LogMachine, index: u64, stamp: i64, batches: Vec<Bytes>) -> Vec<BatchOutcome> {
     match machine.apply(id(index), &command(stamp, batches)).unwrap() {
-        Reply::Append(outcomes) => outcomes,
+        LogReply::Append(outcomes, _) => outcomes,
         reply => panic!("an append is answered by {reply:?}"),
     }
 }
@@ -53,7 +52,7 @@ fn batches_of_an_entry_get_consecutive_offsets() {
 #[test]
 fn command_of_a_newer_version_stops_the_replica() {
     let mut machine = LogMachine::new();
-    let none = stored::LogCommand { stamp: NOW, ..stored::LogCommand::default() }.encode_to_vec();
+    let none = stored::LogCommand { stamp: NOW, steady_ms: u64::MAX, ..Default::default() }.encode_to_vec();
     // A field that this version does not know, of a length and one byte.
     let unknown = [&none[..], &[0x82, 0x7d, 1, 0]].concat();
     assert!(stored::LogCommand::decode(&unknown[..]).is_ok_and(|command| command.command.is_none()));
@@ -130,9 +129,9 @@ fn malformed_batch_is_refused_and_changes_nothing() {
 
 fn trim(machine: &mut LogMachine, index: u64, to: u64) -> OffsetRange {
     let command = Some(stored::log_command::Command::Trim(stored::Trim { to, ..stored::Trim::default() }));
-    let command = stored::LogCommand { stamp: NOW, command, ..stored::LogCommand::default() }.encode_to_vec();
+    let command = stored::LogCommand { stamp: NOW, command, steady_ms: u64::MAX, ..Default::default() }.encode_to_vec();
     match machine.apply(id(index), &command.into()).unwrap() {
-        Reply::Trim(trimmed) => trimmed.range,
+        LogReply::Trim(trimmed) => trimmed.range,
         reply => panic!("a trim is answered by {reply:?}"),
     }
 }
@@ -153,13 +152,13 @@ fn apply_under(
         ..stored::AppendBatches::default()
     });
     match run(machine, index, append) {
-        Reply::Append(outcomes) => outcomes,
+        LogReply::Append(outcomes, _) => outcomes,
         reply => panic!("{reply:?}"),
     }
 }
 
-pub(super) fn run(machine: &mut LogMachine, index: u64, command: stored::log_command::Command) -> Reply {
-    let command = stored::LogCommand { stamp: NOW, command: Some(command), ..stored::LogCommand::default() };
+pub(super) fn run(machine: &mut LogMachine, index: u64, command: stored::log_command::Command) -> LogReply {
+    let command = stored::LogCommand { stamp: NOW, command: Some(command), steady_ms: u64::MAX, ..Default::default() };
     machine.apply(id(index), &command.encode_to_vec().into()).unwrap()
 }
 
@@ -167,7 +166,7 @@ fn acquire(machine: &mut LogMachine, index: u64, request: u8) -> (u64, u64) {
     let request_id = Bytes::from(vec![request; 16]);
     let acquire = stored::AcquireWriter { holder: format!("db-{request}"), request_id, ..Default::default() };
     match run(machine, index, stored::log_command::Command::AcquireWriter(acquire)) {
-        Reply::Acquired(acquired) => (acquired.epoch.get(), acquired.end.get()),
+        LogReply::Acquired(acquired) => (acquired.epoch.get(), acquired.end.get()),
         reply => panic!("{reply:?}"),
     }
 }
@@ -249,7 +248,7 @@ fn resolve_is_decided_when_applied_and_is_in_the_snapshot() {
     let resolve = |machine: &mut LogMachine, index, sequence| {
         let resolve = stored::Resolve { producer_id: NOW << 20, producer_epoch: 0, sequence };
         match run(machine, index, stored::log_command::Command::Resolve(resolve)) {
-            Reply::Resolved(resolution) => resolution,
+            LogReply::Resolved(resolution) => resolution,
             reply => panic!("{reply:?}"),
         }
     };
@@ -269,7 +268,7 @@ fn conditions_without_a_batch_are_refused() {
     let append =
         stored::AppendBatches { batches: vec![batch(1, None)], conditions, ..stored::AppendBatches::default() };
     let command = Some(stored::log_command::Command::Append(append));
-    let command = stored::LogCommand { stamp: NOW, command, ..stored::LogCommand::default() };
+    let command = stored::LogCommand { stamp: NOW, command, steady_ms: u64::MAX, ..Default::default() };
     machine.apply(id(1), &command.encode_to_vec().into()).unwrap_err();
 }
 
@@ -318,7 +317,7 @@ fn entries_with_cursor_commits_only_are_purgeable() {
             ..stored::CommitCursor::default()
         });
         let command = stored::CursorCommand { cursor: "in".to_owned(), action: Some(action) };
-        let commands = vec![stored::WaitingCommand { command: Some(Waiting::Cursor(command)) }];
+        let commands = vec![command];
         let append = stored::AppendBatches { commands, ..stored::AppendBatches::default() };
         run(&mut machine, index, stored::log_command::Command::Append(append));
     }
@@ -358,7 +357,7 @@ fn log_time_never_goes_back() {
 #[test]
 fn unknown_command_stops_the_replica() {
     let mut machine = LogMachine::new();
-    let unknown = stored::LogCommand { stamp: NOW, ..stored::LogCommand::default() }.encode_to_vec();
+    let unknown = stored::LogCommand { stamp: NOW, steady_ms: u64::MAX, ..Default::default() }.encode_to_vec();
     machine.apply(id(1), &unknown.into()).unwrap_err();
     machine.apply(id(1), &Bytes::from_static(&[0xff; 4])).unwrap_err();
 }
@@ -423,41 +422,12 @@ fn blank_machine_of_an_exclusive_log_is_exclusive() {
 }
 
 #[test]
-fn entry_is_applied_by_the_rules_it_was_proposed_with() {
-    let made_up = Producer { id: ProducerId::new(i64::MAX), epoch: ProducerEpoch::new(0), sequence: Sequence::new(0) };
-    let unissued_producer = (NOW + 20_000) << 20;
-    let append = |rules| {
-        let batches = vec![batch(1, Some(made_up))];
-        let command = stored::log_command::Command::Append(stored::AppendBatches { batches, ..Default::default() });
-        let command = Some(command);
-        stored::LogCommand { stamp: NOW, command, rules, unissued_producer, ..Default::default() }.encode_to_vec()
-    };
-    let apply = |rules| LogMachine::new().apply(id(1), &append(rules).into());
-    assert!(matches!(apply(0).unwrap(), Reply::Append(outcomes) if outcomes == [BatchOutcome::Appended(range(0, 1))]));
-    assert!(matches!(apply(1).unwrap(), Reply::Append(outcomes) if outcomes == [BatchOutcome::UnknownProducer]));
-    let error = apply(RULES + 1).unwrap_err().to_string();
-    assert!(error.contains("upgrade this node"), "{error}");
-}
-
-#[test]
-fn producers_are_forgotten_by_the_rules_of_each_entry() {
-    let from = |number: i64| {
-        let id = ProducerId::new((NOW << 20) + number);
-        batch(1, Some(Producer { id, epoch: ProducerEpoch::new(0), sequence: Sequence::new(0) }))
-    };
-    let retried_after = |others: i64, rules| {
-        let mut machine = LogMachine::new();
-        let mut append = |index, batches| {
-            let command = stored::log_command::Command::Append(stored::AppendBatches { batches, ..Default::default() });
-            let command = stored::LogCommand { stamp: NOW, command: Some(command), rules, ..Default::default() };
-            machine.apply(id(index), &command.encode_to_vec().into()).unwrap()
-        };
-        append(1, (0..=others).map(from).collect());
-        append(2, vec![from(0)])
-    };
-    for (rules, expected) in [(1, BatchOutcome::UnknownProducer), (2, BatchOutcome::Duplicate(range(0, 1)))] {
-        assert_eq!(retried_after(4_096, rules), Reply::Append(vec![expected]), "rules {rules}");
-    }
+fn entry_with_other_rules_is_refused_by_name() {
+    let command = Some(stored::log_command::Command::Append(stored::AppendBatches::default()));
+    let entry =
+        stored::LogCommand { stamp: NOW, command, rules: 6, steady_ms: u64::MAX, ..Default::default() }.encode_to_vec();
+    let error = LogMachine::new().apply(id(1), &entry.into()).unwrap_err().to_string();
+    assert!(error.contains("it uses rules 6, and this build only 0"), "{error}");
 }
 
 const DAY: i64 = 24 * 60 * 60 * 1000;
@@ -471,68 +441,49 @@ fn forgotten_producer_stays_refused_under_a_leader_with_an_old_catalog() {
         let id = ProducerId::new(issued);
         vec![batch(1, Some(Producer { id, epoch: ProducerEpoch::new(0), sequence: Sequence::new(0) }))]
     };
-    let retried = |rules| {
-        let mut snapshot = LogMachine::new().snapshot();
-        let mut append = |index, passed: i64, next_producer, batches| {
-            let command = stored::log_command::Command::Append(stored::AppendBatches { batches, ..Default::default() });
-            let command = stored::LogCommand {
-                stamp: NOW + passed,
-                steady_ms: passed.unsigned_abs(),
-                rules,
-                unissued_producer: next_producer + skew,
-                next_producer,
-                command: Some(command),
-                ..Default::default()
-            };
-            // Each entry is applied to a snapshot of the state before.
-            let mut machine = LogMachine::new();
-            machine.install(&snapshot).unwrap();
-            let reply = machine.apply(id(index), &command.encode_to_vec().into()).unwrap();
-            snapshot = machine.snapshot();
-            reply
+    let mut snapshot = LogMachine::new().snapshot();
+    let mut append = |index, passed: i64, next_producer, batches| {
+        let command = stored::log_command::Command::Append(stored::AppendBatches { batches, ..Default::default() });
+        let command = stored::LogCommand {
+            stamp: NOW + passed,
+            steady_ms: passed.unsigned_abs(),
+            unissued_producer: next_producer + skew,
+            next_producer,
+            command: Some(command),
+            ..Default::default()
         };
-        append(1, 0, issued + 1, first());
-        // The log forgets the producer while this leader's copy of the catalog is old.
-        append(2, DAY + 1, (NOW + DAY) << 20, Vec::new());
-        append(3, DAY + 1, issued + 1, first())
+        // Each entry is applied to a snapshot of the state before.
+        let mut machine = LogMachine::new();
+        machine.install(&snapshot).unwrap();
+        let reply = machine.apply(id(index), &command.encode_to_vec().into()).unwrap();
+        snapshot = machine.snapshot();
+        reply
     };
-    for (rules, expected) in [(3, BatchOutcome::Appended(range(1, 2))), (4, BatchOutcome::UnknownProducer)] {
-        assert_eq!(retried(rules), Reply::Append(vec![expected]), "rules {rules}");
-    }
+    append(1, 0, issued + 1, first());
+    // The log forgets the producer while this leader's copy of the catalog is old.
+    append(2, DAY + 1, (NOW + DAY) << 20, Vec::new());
+    assert_eq!(
+        append(3, DAY + 1, issued + 1, first()),
+        LogReply::Append(vec![BatchOutcome::UnknownProducer], Vec::new())
+    );
 }
 
 /// Applies an entry whose leader's clock shows `stamp` and jumped a second ago.
-fn apply_by(machine: &mut LogMachine, rules: u32, index: u64, stamp: i64, append: stored::AppendBatches) -> Reply {
+fn apply_by(machine: &mut LogMachine, index: u64, stamp: i64, append: stored::AppendBatches) -> LogReply {
     let command = Some(stored::log_command::Command::Append(append));
-    let command = stored::LogCommand { stamp, steady_ms: 1_000, rules, command, ..Default::default() };
+    let command = stored::LogCommand { stamp, steady_ms: 1_000, command, ..Default::default() };
     machine.apply(id(index), &command.encode_to_vec().into()).unwrap()
 }
 
 #[test]
-fn clock_jump_of_a_year_expires_nothing_under_current_rules() {
-    let left = |rules| {
-        let mut machine = LogMachine::new();
-        let commit = stored::cursor_command::Action::Commit(stored::CommitCursor::default());
-        let cursor = Waiting::Cursor(stored::CursorCommand { cursor: "c".to_owned(), action: Some(commit) });
-        let commands = [stored::WaitingCommand { command: Some(cursor) }, hold_tests::hold("h", 0, 60_000)];
-        let (batches, commands) = (vec![batch(1, producer(0))], commands.into());
-        apply_by(&mut machine, rules, 1, NOW, stored::AppendBatches { batches, commands, ..Default::default() });
-        let expires = stored::AppendBatches { cursor_expiry_ms: 60_000, ..Default::default() };
-        apply_by(&mut machine, rules, 2, NOW + YEAR, expires);
-        (machine.producers(), machine.cursors().totals().count, machine.holds().len())
-    };
-    assert_eq!(left(1), (0, 0, 0));
-    assert_eq!(left(RULES), (1, 2, 1));
-}
-
-#[test]
-fn log_whose_time_had_jumped_accepts_new_producers_again() {
+fn clock_jump_of_a_year_expires_nothing() {
     let mut machine = LogMachine::new();
-    apply_by(&mut machine, 1, 1, NOW + YEAR, stored::AppendBatches::default());
-    let id = ProducerId::new((NOW + 5) << 20);
-    let new = Producer { id, epoch: ProducerEpoch::new(0), sequence: Sequence::new(0) };
-    let append = || stored::AppendBatches { batches: vec![batch(1, Some(new))], ..Default::default() };
-    let outcomes = [1, RULES].map(|rules| apply_by(&mut machine, rules, 2, NOW + 10, append()));
-    let expected = [BatchOutcome::UnknownProducer, BatchOutcome::Appended(range(0, 1))];
-    assert_eq!(outcomes, expected.map(|outcome| Reply::Append(vec![outcome])));
+    let commit = stored::cursor_command::Action::Commit(stored::CommitCursor::default());
+    let cursor = stored::CursorCommand { cursor: "c".to_owned(), action: Some(commit) };
+    let commands = [cursor, hold_tests::hold("h", 0, 60_000)];
+    let (batches, commands) = (vec![batch(1, producer(0))], commands.into());
+    apply_by(&mut machine, 1, NOW, stored::AppendBatches { batches, commands, ..Default::default() });
+    let expires = stored::AppendBatches { cursor_expiry_ms: 60_000, ..Default::default() };
+    apply_by(&mut machine, 2, NOW + YEAR, expires);
+    assert_eq!((machine.producers(), machine.cursors().totals().count, machine.holds().len()), (1, 2, 1));
 }

@@ -23,12 +23,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use quipu_formats::stored;
 use quipu_protocol::batch::Producer;
-use quipu_protocol::{Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence, Timestamp, stored};
+use quipu_protocol::{Offset, OffsetRange, ProducerEpoch, ProducerId, Resolution, Sequence, Timestamp};
 
 use super::offsets::MAX_OFFSET;
 use crate::machine::MachineError;
-use crate::types::{self, BatchOutcome, Resolution};
+use crate::types::{self, BatchOutcome};
 
 /// Number of a producer's appends that are remembered. At most so many may be in flight under one
 /// producer id.
@@ -48,13 +49,6 @@ pub const MAX_PRODUCERS: usize = 16_384;
 /// Time after its last append for which a producer is active, in milliseconds of log time (5 min).
 /// A client that retries for less than that is never forgotten in between.
 pub(super) const PRODUCER_ACTIVE_MS: i64 = 5 * 60 * 1000;
-
-/// The first rules under which active producers are kept.
-pub(super) const RULES_KEEPING_ACTIVE_PRODUCERS: u32 = 2;
-
-/// [`MAX_PRODUCERS`] of older rules, under which a full log forgets the producer with the oldest
-/// last append, active or not.
-const MAX_PRODUCERS_BEFORE: usize = 4096;
 
 /// Number of low bits that distinguish the producer ids of one millisecond.
 const COUNTER_BITS: u32 = 20;
@@ -87,16 +81,9 @@ pub(crate) struct Producers {
     forgotten: ProducerId,
     /// Ids below this one have been issued: the largest bound of any entry.
     next: ProducerId,
-    /// True if the rules of the current entry use `next`. Not part of the state.
-    uses_next: bool,
     /// First id that the catalog cannot have issued when the current entry was proposed,
     /// if the entry says so. Not part of the state.
     unissued: Option<ProducerId>,
-    /// True if the rules of the current entry keep active producers. Not part of the state.
-    keeps_active: bool,
-    /// True if the rules of the current entry accept ids that were allotted long ago. Not part of
-    /// the state.
-    accepts_old_ids: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -127,45 +114,25 @@ struct Remembered {
 }
 
 impl Producers {
-    /// Sets whether the rules of the current entry keep active producers.
-    pub(crate) fn keep_active(&mut self, keeps: bool) {
-        self.keeps_active = keeps;
-    }
-
-    /// Sets the bound of the current entry: its leader saw that ids below `next` had been issued.
-    /// `None` if the entry's rules do not use the bound.
+    /// Begins an entry whose leader saw that ids below `next` had been issued, and that those from
+    /// `unissued` on cannot have been.
     ///
-    /// Ids are ahead of the time if the catalog's clock was. Without the bound, a log whose leader
+    /// Ids are ahead of the time if the catalog's clock was. Without `next`, a log whose leader
     /// has an old copy of the catalog would take them for forged, and not refuse them once they
     /// are forgotten: a retry could be appended twice.
-    pub(crate) fn set_issued(&mut self, next: Option<ProducerId>) {
-        self.uses_next = next.is_some();
-        self.next = self.next.max(next.unwrap_or_default());
-    }
-
-    /// Begins an entry that was proposed when ids from `unissued` on had not been issued.
-    ///
-    /// Entries without that bound accepted any id. An id far in the future that was then forgotten
-    /// would refuse all new producers: it is replaced by the bound.
-    pub(crate) fn begin_entry(&mut self, unissued: Option<ProducerId>) {
+    pub(crate) fn begin_entry(&mut self, next: ProducerId, unissued: Option<ProducerId>) {
+        self.next = self.next.max(next);
         self.unissued = unissued;
+        // A leader with a clock far ahead may have accepted a forged id, which would refuse all new producers.
         if let Some(unissued) = unissued.filter(|_| self.is_forged(self.forgotten)) {
             self.forgotten = ProducerId::new(unissued.get() - 1);
         }
     }
 
-    /// Sets whether the rules of the current entry accept ids that were allotted more than
-    /// [`PRODUCER_EXPIRY_MS`] ago. Older rules compared the catalog's time with the log's: a log
-    /// whose time had jumped refused every new producer.
-    pub(crate) fn accept_old_ids(&mut self, accepts: bool) {
-        self.accepts_old_ids = accepts;
-    }
-
     /// Returns true if no difference between clocks explains the id.
     fn is_forged(&self, id: ProducerId) -> bool {
-        let is_issued = self.uses_next && id < self.next;
         let ahead = |unissued| allocated_at(id).get().saturating_sub(allocated_at(unissued).get());
-        !is_issued && self.unissued.is_some_and(|unissued| ahead(unissued) > PRODUCER_EXPIRY_MS)
+        id >= self.next && self.unissued.is_some_and(|unissued| ahead(unissued) > PRODUCER_EXPIRY_MS)
     }
 
     /// Forgets producers whose last append is too long before the log time `now`.
@@ -186,10 +153,10 @@ impl Producers {
     }
 
     /// Answer to a batch of which it is unknown if it repeats an applied one; `None` if that is
-    /// known. `now` is the log time.
-    pub(crate) fn unknown_outcome(&self, producer: Producer, now: Timestamp) -> Option<BatchOutcome> {
+    /// known.
+    pub(crate) fn unknown_outcome(&self, producer: Producer) -> Option<BatchOutcome> {
         match self.known.get(&producer.id) {
-            None => (!self.may_be_new(producer.id, now)).then_some(BatchOutcome::UnknownProducer),
+            None => (!self.may_be_new(producer.id)).then_some(BatchOutcome::UnknownProducer),
             Some(known) => {
                 known.is_over(producer.epoch).then_some(BatchOutcome::ProducerFenced { current: known.epoch })
             }
@@ -198,9 +165,8 @@ impl Producers {
 
     /// Returns true if an unknown id can be that of a new producer: it was issued, and cannot have
     /// been forgotten.
-    fn may_be_new(&self, id: ProducerId, now: Timestamp) -> bool {
-        let is_recent = self.accepts_old_ids || now.get().saturating_sub(allocated_at(id).get()) <= PRODUCER_EXPIRY_MS;
-        is_recent && id > self.forgotten && self.unissued.is_none_or(|unissued| id < unissued)
+    fn may_be_new(&self, id: ProducerId) -> bool {
+        id > self.forgotten && self.unissued.is_none_or(|unissued| id < unissued)
     }
 
     /// Accepts `count` records from `producer` at offset `base`. A refused append changes nothing.
@@ -210,7 +176,7 @@ impl Producers {
         let starts = producer.sequence == Sequence::new(0);
         match self.known.get_mut(&producer.id) {
             None => {
-                if !starts || !self.may_be_new(producer.id, now) {
+                if !starts || !self.may_be_new(producer.id) {
                     return BatchOutcome::UnknownProducer;
                 }
                 if !self.make_room(now) {
@@ -271,7 +237,7 @@ impl Producers {
     pub(crate) fn resolve(&mut self, producer: Producer, now: Timestamp) -> Resolution {
         let Producer { id, epoch, sequence } = producer;
         let Some(known) = self.known.get_mut(&id) else {
-            if !self.may_be_new(id, now) {
+            if !self.may_be_new(id) {
                 return Resolution::Forgotten;
             }
             if !self.make_room(now) {
@@ -311,11 +277,9 @@ impl Producers {
     /// Makes room for one more producer at log time `now`. Returns false if every producer is
     /// active.
     fn make_room(&mut self, now: Timestamp) -> bool {
-        let bound = if self.keeps_active { MAX_PRODUCERS } else { MAX_PRODUCERS_BEFORE };
-        let oldest = self.by_time.first().copied().filter(|_| self.known.len() >= bound);
+        let oldest = self.by_time.first().copied().filter(|_| self.known.len() >= MAX_PRODUCERS);
         let Some((last_append, id)) = oldest else { return true };
-        let is_active = now.get().saturating_sub(last_append.get()) <= PRODUCER_ACTIVE_MS;
-        if self.keeps_active && is_active {
+        if now.get().saturating_sub(last_append.get()) <= PRODUCER_ACTIVE_MS {
             return false;
         }
         self.forget(last_append, id);

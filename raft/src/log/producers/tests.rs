@@ -78,14 +78,6 @@ fn unknown_producer_starts_at_sequence_0() {
 }
 
 #[test]
-fn unknown_producer_with_an_expired_id_is_refused() {
-    let late = Timestamp::new(NOW.get() + PRODUCER_EXPIRY_MS + 1);
-    let mut producers = Producers::default();
-    assert_eq!(producers.append(at(id(1), 0, 0), 1, Offset::ZERO, late), BatchOutcome::UnknownProducer);
-    accept(&mut producers, at(id(1), 0, 0), 1, 0, Timestamp::new(late.get() - 1));
-}
-
-#[test]
 fn retry_of_a_forgotten_producer_is_not_stored_twice() {
     let mut producers = Producers::default();
     accept(&mut producers, at(id(1), 0, 0), 1, 0, NOW);
@@ -129,31 +121,13 @@ fn log_remembers_as_many_appends_as_a_producer_has_in_flight() {
     assert_eq!(forgotten, BatchOutcome::OutOfSequence { expected: Sequence::new(remembered + 1) });
 }
 
-#[test]
-fn older_rules_forget_the_producer_that_appended_longest_ago() {
-    const BOUND: i64 = MAX_PRODUCERS_BEFORE as i64;
-    let mut producers = Producers::default();
-    for n in 0..BOUND {
-        accept(&mut producers, at(id(n), 0, 0), 1, 0, Timestamp::new(NOW.get() + n));
-    }
-    let later = Timestamp::new(NOW.get() + BOUND);
-    accept(&mut producers, at(id(0), 0, 1), 1, 0, later);
-    accept(&mut producers, at(id(BOUND), 0, 0), 1, 0, later);
-    assert_eq!(producers.known.len(), MAX_PRODUCERS_BEFORE);
-    assert_eq!(producers.append(at(id(1), 0, 1), 1, Offset::ZERO, later), BatchOutcome::UnknownProducer);
-    assert_eq!(producers.append(at(id(0), 0, 1), 1, Offset::ZERO, later), duplicate(0, 1));
-    // Its first append is not applied twice, either.
-    assert_eq!(producers.append(at(id(1), 0, 0), 1, Offset::ZERO, later), BatchOutcome::UnknownProducer);
-}
-
 const MOST: i64 = MAX_PRODUCERS as i64;
 const REFUSED: BatchOutcome = BatchOutcome::TooManyProducers { limit: MAX_PRODUCERS as u64 };
 
-/// The maximum number of producers, under rules that keep active ones: the first appended
+/// The maximum number of producers, all of them active: the first appended
 /// at [`NOW`], the next a millisecond later, and so on.
 fn full() -> Producers {
     let mut producers = Producers::default();
-    producers.keep_active(true);
     for n in 0..MOST {
         accept(&mut producers, at(id(n), 0, 0), 1, 0, Timestamp::new(NOW.get() + n));
     }
@@ -305,7 +279,7 @@ fn old_append_is_resolved_as_forgotten() {
     let late = Timestamp::new(NOW.get() + PRODUCER_EXPIRY_MS + 1);
     producers.expire(late);
     assert_eq!(producers.resolve(at(id(1), 2, 0), late), Resolution::Forgotten);
-    assert_eq!(producers.resolve(at(id(2), 0, 0), late), Resolution::Forgotten);
+    assert_eq!(producers.resolve(at(id(2), 0, 0), late), Resolution::NotAppended, "no such id was forgotten");
 }
 
 #[test]
@@ -377,10 +351,10 @@ fn unissued() -> ProducerId {
 #[test]
 fn producer_id_not_issued_by_the_catalog_is_refused_and_not_remembered() {
     let mut producers = Producers::default();
-    producers.begin_entry(Some(unissued()));
+    producers.begin_entry(ProducerId::default(), Some(unissued()));
     for made_up in [unissued(), ProducerId::new(i64::MAX)] {
         assert_eq!(producers.append(at(made_up, 0, 0), 1, Offset::ZERO, NOW), BatchOutcome::UnknownProducer);
-        assert_eq!(producers.unknown_outcome(at(made_up, 0, 0), NOW), Some(BatchOutcome::UnknownProducer));
+        assert_eq!(producers.unknown_outcome(at(made_up, 0, 0)), Some(BatchOutcome::UnknownProducer));
         assert_eq!(producers.resolve(at(made_up, 0, 0), NOW), Resolution::Forgotten);
     }
     assert_eq!(producers.count(), 0);
@@ -399,19 +373,19 @@ fn forgotten_made_up_producer_id_does_not_block_new_producers() {
     assert_eq!(producers.append(new(0), 1, Offset::new(2), late), BatchOutcome::UnknownProducer);
 
     let bound = |after: i64| Some(ProducerId::new((late.get() + after) << COUNTER_BITS));
-    producers.begin_entry(bound(20_000));
+    producers.begin_entry(ProducerId::default(), bound(20_000));
     // It may have been forgotten before the bound was known.
     assert_eq!(producers.append(new(0), 1, Offset::new(2), late), BatchOutcome::UnknownProducer);
-    producers.begin_entry(bound(40_000));
+    producers.begin_entry(ProducerId::default(), bound(40_000));
     accept(&mut producers, new(20_001), 1, 2, Timestamp::new(late.get() + 20_001));
 }
 
 #[test]
-fn made_up_producer_id_from_an_old_entry_does_not_block_new_producers() {
+fn made_up_producer_id_from_an_entry_without_a_bound_does_not_block_new_producers() {
     let mut producers = Producers::default();
     accept(&mut producers, at(ProducerId::new(i64::MAX), 0, 0), 1, 0, NOW);
     let late = Timestamp::new(NOW.get() + PRODUCER_EXPIRY_MS + 1);
-    producers.begin_entry(Some(ProducerId::new((late.get() + 20_000) << COUNTER_BITS)));
+    producers.begin_entry(ProducerId::default(), Some(ProducerId::new((late.get() + 20_000) << COUNTER_BITS)));
     producers.expire(late);
     assert_eq!(producers.count(), 0);
     accept(&mut producers, at(ProducerId::new(late.get() << COUNTER_BITS), 0, 0), 1, 1, late);
@@ -423,8 +397,6 @@ fn log_with_a_time_ahead_of_the_catalog_accepts_new_producers() {
     let ahead = Timestamp::new(NOW.get() + 365 * PRODUCER_EXPIRY_MS);
     accept(&mut producers, at(id(1), 0, 0), 1, 0, NOW);
     producers.expire(ahead);
-    assert_eq!(producers.append(at(id(2), 0, 0), 1, Offset::new(1), ahead), BatchOutcome::UnknownProducer);
-    producers.accept_old_ids(true);
     assert_eq!(producers.append(at(id(1), 0, 0), 1, Offset::new(1), ahead), BatchOutcome::UnknownProducer, "forgotten");
     accept(&mut producers, at(id(2), 0, 0), 1, 1, ahead);
 }

@@ -19,17 +19,19 @@
 mod waiting;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use parking_lot::Mutex;
 use prost::Message as _;
+use quipu_formats::stored;
+use quipu_formats::stored::log_command::Command;
 use quipu_protocol::environment::Clock;
-use quipu_protocol::stored::log_command::Command;
 use quipu_protocol::trace::TraceContext;
-use quipu_protocol::{LogConfig, Offset, WriterEpoch, stored};
+use quipu_protocol::{LogConfig, Offset, WriterEpoch};
 use quipu_storage::journal::Journal;
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -39,7 +41,7 @@ use crate::clocks::NodeClock;
 use crate::group::{Group, PeerSpace, ProposeError, Role, StopReason};
 use crate::rounds::{Round, RoundBudget};
 use crate::traces::{Proposal, Traces};
-use crate::types::{BatchOutcome, Reply};
+use crate::types::{BatchOutcome, CommandOutcome, LogReply, Outcome as _};
 use waiting::{CommandResponder, QueuedCommand};
 
 /// Initial capacity for an entry's batches. It grows for entries with more.
@@ -332,9 +334,8 @@ impl AppendQueue {
         queue.closed = Some(reason);
     }
 
-    pub(super) fn lock(&self) -> std::sync::MutexGuard<'_, Queue> {
-        // Every change under the lock is complete before anything can panic.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn lock(&self) -> parking_lot::MutexGuard<'_, Queue> {
+        self.queue.lock()
     }
 }
 
@@ -480,19 +481,18 @@ fn refuse<T, E: From<CommandError>>(
 }
 
 /// Answers each append and each command of an entry with its outcome.
-fn answer(answers: Vec<AppendResponder>, commands: Vec<CommandResponder>, reply: Result<Reply, ProposeError>) {
-    let reply = waiting::answer(commands, reply);
-    let outcomes = match reply {
-        Ok(Reply::Append(outcomes)) => {
-            assert_eq!(outcomes.len(), answers.len(), "every batch of an entry has an outcome");
-            outcomes.into_iter().map(outcome).collect()
+fn answer(appends: Vec<AppendResponder>, commands: Vec<CommandResponder>, reply: Result<LogReply, ProposeError>) {
+    match reply.map(<(Vec<BatchOutcome>, Vec<CommandOutcome>)>::of) {
+        Ok((of_batches, of_commands)) => {
+            assert_eq!((of_batches.len(), of_commands.len()), (appends.len(), commands.len()), "each has an outcome");
+            // A caller that has gone treats the outcome as unknown.
+            commands.into_iter().zip(of_commands).for_each(|(answer, it)| drop(answer.send(Ok(it))));
+            appends.into_iter().zip(of_batches).for_each(|(answer, it)| drop(answer.send(outcome(it))));
         }
-        Ok(reply) => unreachable!("an append was answered by {reply:?}"),
-        Err(error) => vec![Err(CommandError::from(error).into()); answers.len()],
-    };
-    for (answer, outcome) in answers.into_iter().zip(outcomes) {
-        // A caller that has gone treats the outcome as unknown.
-        let _ = answer.send(outcome);
+        Err(error) => {
+            refuse(commands, &error.clone().into());
+            refuse(appends, &error.into());
+        }
     }
 }
 

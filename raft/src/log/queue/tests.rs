@@ -119,7 +119,7 @@ fn closed_queue_returns_the_reason() {
 }
 
 /// Answers to the two appends of an entry.
-fn outcomes_after(reply: Result<Reply, ProposeError>) -> [Result<Appended, AppendError>; 2] {
+fn outcomes_after(reply: Result<LogReply, ProposeError>) -> [Result<Appended, AppendError>; 2] {
     let (first, mut first_answer) = oneshot::channel();
     let (second, mut second_answer) = oneshot::channel();
     answer(vec![first, second], Vec::new(), reply);
@@ -130,7 +130,7 @@ fn outcomes_after(reply: Result<Reply, ProposeError>) -> [Result<Appended, Appen
 fn each_append_of_an_entry_gets_its_own_outcome() {
     let range = OffsetRange::new(Offset::new(4), Offset::new(6));
     let outcomes = vec![BatchOutcome::Duplicate(range), BatchOutcome::UnknownProducer];
-    let answers = outcomes_after(Ok(Reply::Append(outcomes)));
+    let answers = outcomes_after(Ok(LogReply::Append(outcomes, Vec::new())));
     assert_eq!(answers, [Ok(Appended { range, duplicate: true }), Err(AppendError::UnknownProducer)]);
 }
 
@@ -143,4 +143,16 @@ fn outcome_is_unknown_if_the_entry_is_lost_but_not_if_it_is_refused() {
     let refused = outcomes_after(Err(ProposeError::NotLeader { leader }));
     assert_eq!(refused[1], Err(CommandError::NotLeader { leader }.into()));
     assert!(refused[1].as_ref().unwrap_err().has_no_side_effects());
+}
+
+#[test]
+fn each_command_of_an_entry_gets_its_own_outcome_unless_the_entry_is_lost() {
+    let outcomes = [Ok(crate::CursorAnswer::Committed), Err(quipu_protocol::CursorRefusal::Fenced { generation: 3 })];
+    let received = |reply| {
+        let (commands, receivers): (Vec<_>, Vec<_>) = (0..2).map(|_| oneshot::channel()).unzip();
+        answer(Vec::new(), commands, reply);
+        receivers.into_iter().map(|mut receiver| receiver.try_recv().unwrap()).collect::<Vec<_>>()
+    };
+    assert_eq!(received(Ok(LogReply::Append(Vec::new(), outcomes.to_vec()))), outcomes.map(Ok));
+    assert_eq!(received(Err(ProposeError::OutcomeUnknown)), [0, 1].map(|_| Err(CommandError::OutcomeUnknown)));
 }

@@ -8,15 +8,15 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quipu_protocol::stored::waiting_command::Command;
-use quipu_protocol::{CURSOR_EXPIRY_MS, stored};
+use quipu_formats::stored;
+use quipu_protocol::CURSOR_EXPIRY_MS;
 use tokio::sync::oneshot;
 
 use super::{AppendQueue, Queue};
 use crate::clocks::{NodeClock, Stamp};
-use crate::group::{Group, ProposeError, StopReason};
+use crate::group::{Group, StopReason};
 use crate::log::{CommandError, LogMachine};
-use crate::types::{CommandOutcome, Reply};
+use crate::types::CommandOutcome;
 
 /// Maximum size of the commands in one entry in bytes, except for a single larger one. They are
 /// added to a batch that may be as large as an entry can be.
@@ -26,7 +26,7 @@ const ENTRY_BYTES: u64 = 256 << 10;
 pub(in crate::log) type CommandResponder = oneshot::Sender<Result<CommandOutcome, CommandError>>;
 
 pub(in crate::log) struct QueuedCommand {
-    pub(in crate::log) command: stored::WaitingCommand,
+    pub(in crate::log) command: stored::CursorCommand,
     pub(in crate::log) since: Duration,
     /// Deadline for the proposal, by the monotonic clock; `None` if there is none.
     pub(in crate::log) due: Option<Duration>,
@@ -38,7 +38,7 @@ impl AppendQueue {
     /// proposed at `due` at the latest.
     pub(in crate::log) fn push_command(
         &self,
-        command: Command,
+        command: stored::CursorCommand,
         now: Duration,
         due: Option<Duration>,
     ) -> impl Future<Output = Result<CommandOutcome, CommandError>> + Send + use<> {
@@ -54,7 +54,7 @@ impl AppendQueue {
 
     fn try_push_command(
         &self,
-        command: Command,
+        command: stored::CursorCommand,
         now: Duration,
         due: Option<Duration>,
     ) -> Result<oneshot::Receiver<Result<CommandOutcome, CommandError>>, CommandError> {
@@ -72,7 +72,6 @@ impl AppendQueue {
             if queue.commands.len() >= most {
                 return Err(CommandError::Overloaded { bound: "waiting_commands", limit: most as u64 });
             }
-            let command = stored::WaitingCommand { command: Some(command) };
             queue.commands_due = earlier(queue.commands_due, due);
             queue.commands.push_back(QueuedCommand { command, since: now, due, answer });
         }
@@ -101,7 +100,7 @@ impl AppendQueue {
     pub(in crate::log) fn refuse_commands(
         &self,
         error: &CommandError,
-        is_kept: impl Fn(&stored::WaitingCommand) -> bool,
+        is_kept: impl Fn(&stored::CursorCommand) -> bool,
     ) {
         let waiting = std::mem::take(&mut self.lock().commands);
         let (mut kept, refused): (VecDeque<_>, VecDeque<_>) = waiting.into_iter().partition(|it| is_kept(&it.command));
@@ -132,11 +131,9 @@ impl Queue {
 }
 
 /// Returns true for a commit that moves a hold forward. It frees space, so a full disk does not refuse it.
-pub(super) fn advances_hold(group: &Group<LogMachine>, command: &stored::WaitingCommand) -> bool {
+pub(super) fn advances_hold(group: &Group<LogMachine>, command: &stored::CursorCommand) -> bool {
     use stored::cursor_command::Action;
-    let Some(Command::Cursor(stored::CursorCommand { cursor, action: Some(Action::Commit(commit)) })) =
-        &command.command
-    else {
+    let stored::CursorCommand { cursor, action: Some(Action::Commit(commit)) } = command else {
         return false;
     };
     let is_ahead = |log: &LogMachine, held: u64| held < commit.position && commit.position <= log.range().end().get();
@@ -163,50 +160,24 @@ pub(in crate::log) fn close(waiting: &mut VecDeque<QueuedCommand>, reason: &Stop
     }
 }
 
-/// Answers each command with its outcome. Returns the rest of the reply, for the batches of the
-/// entry.
-pub(in crate::log) fn answer(
-    answers: Vec<CommandResponder>,
-    reply: Result<Reply, ProposeError>,
-) -> Result<Reply, ProposeError> {
-    if answers.is_empty() {
-        return reply;
-    }
-    let (outcomes, reply) = match reply {
-        Ok(Reply::AppendAndCommands(batches, outcomes)) => {
-            assert_eq!(outcomes.len(), answers.len(), "every command of an entry has an answer");
-            (outcomes.into_iter().map(Ok).collect(), Ok(Reply::Append(batches)))
-        }
-        Ok(reply) => unreachable!("commands were answered by {reply:?}"),
-        Err(error) => (vec![Err(error.clone().into()); answers.len()], Err(error)),
-    };
-    for (answer, outcome) in answers.into_iter().zip(outcomes) {
-        // A caller that has gone treats the outcome as unknown.
-        let _ = answer.send(outcome);
-    }
-    reply
-}
-
 #[cfg(test)]
 mod tests {
-    use quipu_protocol::Offset;
-    use quipu_protocol::stored::cursor_command::Action;
+    use quipu_formats::stored::cursor_command::Action;
 
     use super::*;
     use crate::log::queue::LogOptions;
-    use crate::types::{BatchOutcome, CursorAnswer, CursorRefusal, range};
 
     const NOW: Duration = Duration::from_secs(100);
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn commit(cursor: &str) -> Command {
+    fn commit(cursor: &str) -> stored::CursorCommand {
         with_metadata(cursor, 0)
     }
 
-    fn with_metadata(cursor: &str, bytes: u64) -> Command {
+    fn with_metadata(cursor: &str, bytes: u64) -> stored::CursorCommand {
         let metadata = vec![0; usize::try_from(bytes).expect("small")].into();
         let action = Action::Commit(stored::CommitCursor { position: 1, metadata, ..stored::CommitCursor::default() });
-        Command::Cursor(stored::CursorCommand { cursor: cursor.to_owned(), action: Some(action) })
+        stored::CursorCommand { cursor: cursor.to_owned(), action: Some(action) }
     }
 
     fn queue() -> AppendQueue {
@@ -214,10 +185,7 @@ mod tests {
     }
 
     fn taken(queue: &AppendQueue) -> Vec<String> {
-        let name = |waiting: QueuedCommand| match waiting.command.command {
-            Some(Command::Cursor(command)) => command.cursor,
-            other => panic!("{other:?}"),
-        };
+        let name = |waiting: QueuedCommand| waiting.command.cursor;
         queue.take_commands().into_iter().map(name).collect()
     }
 
@@ -273,26 +241,5 @@ mod tests {
         assert_eq!(old.try_recv().unwrap(), Err(CommandError::Unavailable));
         close(&mut queue.lock().commands, &StopReason::Shutdown);
         assert_eq!(young.try_recv().unwrap(), Err(CommandError::Stopped(StopReason::Shutdown)));
-    }
-
-    #[test]
-    fn each_command_and_batch_of_an_entry_gets_its_own_answer() {
-        let (answers, mut received): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel()).unzip();
-        let batches = vec![BatchOutcome::Appended(range(Offset::ZERO, 1))];
-        let outcomes =
-            [Ok(CursorAnswer::Committed), Err(CursorRefusal::Holds), Err(CursorRefusal::Fenced { generation: 3 })];
-        let left = answer(answers, Ok(Reply::AppendAndCommands(batches.clone(), outcomes.to_vec())));
-        assert_eq!(left, Ok(Reply::Append(batches)));
-        for (received, outcome) in received.iter_mut().zip(outcomes) {
-            assert_eq!(received.try_recv().unwrap(), Ok(outcome));
-        }
-    }
-
-    #[test]
-    fn outcome_of_commands_in_a_lost_entry_is_unknown() {
-        let (one, mut received) = oneshot::channel();
-        let left = answer(vec![one], Err(ProposeError::OutcomeUnknown));
-        assert_eq!(left, Err(ProposeError::OutcomeUnknown));
-        assert_eq!(received.try_recv().unwrap(), Err(CommandError::OutcomeUnknown));
     }
 }

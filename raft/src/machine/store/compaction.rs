@@ -17,16 +17,16 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use openraft::{EntryPayload, StoredMembership as RaftStoredMembership};
+use quipu_formats::peer::Retained;
 use quipu_protocol::Index;
-use quipu_protocol::peer::Retained;
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 use quipu_storage::{Batch, Space};
 
-use super::{POISONED, Shared};
+use super::Shared;
+use crate::log_store;
 use crate::machine::saved::{SavedState, row_key};
 use crate::machine::{CompactionPoint, Machine, Row};
-use crate::types::StoredMembership;
-use crate::{entry, log_store, types};
+use crate::types::{self, StoredMembership, entry};
 
 /// A snapshot with more bytes than this is written only if as many bytes of entries can be
 /// purged. Otherwise a catalog of many logs would be written again and again.
@@ -86,14 +86,14 @@ impl<M: Machine> Shared<M> {
 
     /// Data that the group still needs, as of the last entry applied here.
     pub(crate) fn still_needed(&self) -> Option<Retained> {
-        let state = self.state.read().expect(POISONED);
+        let state = self.state.read();
         Some(Retained { applied: state.applied.as_ref()?.index, ..state.machine.still_needed()? })
     }
 
     /// Records [`still_needed`](Self::still_needed) of another replica. That is committed, even if
     /// its sender does not lead any more.
     pub(crate) fn on_report(&self, retained: Retained) {
-        let mut reported = self.reported.lock().expect(POISONED);
+        let mut reported = self.reported.lock();
         if reported.as_ref().is_none_or(|before| before.applied < retained.applied) {
             let start = retained.start;
             if reported.replace(retained).is_none_or(|before| before.start < start) {
@@ -104,11 +104,11 @@ impl<M: Machine> Shared<M> {
 
     /// The newest report of another replica.
     pub(crate) fn reported(&self) -> Option<Retained> {
-        self.reported.lock().expect(POISONED).clone()
+        self.reported.lock().clone()
     }
 
     fn reported_start(&self) -> u64 {
-        self.reported.lock().expect(POISONED).as_ref().map_or(0, |reported| reported.start)
+        self.reported.lock().as_ref().map_or(0, |reported| reported.start)
     }
 
     /// Waits until a report moves the log's start.
@@ -124,7 +124,7 @@ impl<M: Machine> Shared<M> {
 
     /// True unless the state is large, and the entries since its last save are smaller.
     pub(crate) fn is_worth_saving(&self) -> bool {
-        self.state.read().expect(POISONED).unsaved >= worthwhile(0, self.snapshot_bytes.load(Ordering::Relaxed))
+        self.state.read().unsaved >= worthwhile(0, self.snapshot_bytes.load(Ordering::Relaxed))
     }
 
     /// Ensures that a restart does not bring back an older state than the current one: a start
@@ -140,13 +140,13 @@ impl<M: Machine> Shared<M> {
     }
 
     fn applied_now(&self) -> Option<EntryId> {
-        self.state.read().expect(POISONED).applied.as_ref().map(types::entry_id)
+        self.state.read().applied.as_ref().map(types::entry_id)
     }
 
     /// Last purgeable entry, if entries of at least `step` bytes can be purged.
     fn purgeable(&self, step: u64) -> io::Result<Option<EntryId>> {
         let (found, applied) = {
-            let state = self.state.read().expect(POISONED);
+            let state = self.state.read();
             let found =
                 state.machine.purgeable(&*self.kv, self.key, self.reported_start()).map_err(io::Error::other)?;
             (found, state.applied.as_ref().map(types::entry_id))
@@ -186,10 +186,10 @@ impl<M: Machine> Shared<M> {
 
     /// Current state in its saved form.
     fn current_state(&self) -> io::Result<SavedState> {
-        let state = self.state.read().expect(POISONED);
+        let state = self.state.read();
         let applied = state.applied.as_ref().map(types::entry_id);
         let applied = applied.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "nothing was applied yet"))?;
-        Ok(SavedState { applied, membership: state.membership.clone(), snapshot: state.machine.snapshot() })
+        Ok(SavedState { applied, membership: state.membership.clone(), snapshot: state.intact().snapshot() })
     }
 
     /// Applies the entries from the compaction point through `to` to the snapshot there.
@@ -209,7 +209,7 @@ impl<M: Machine> Shared<M> {
         // Read before the rest of the data is examined.
         let losses = self.kv.losses();
         let (saved, known) = {
-            let saving = self.saving.lock().expect(POISONED);
+            let saving = self.saving.lock();
             (saving.saved, saving.losses)
         };
         if M::COMPACTION_POINT != CompactionPoint::Trimmed || known == losses {
@@ -224,7 +224,7 @@ impl<M: Machine> Shared<M> {
                 self.write_rows(from, to, losses).await?;
             }
         }
-        let mut saving = self.saving.lock().expect(POISONED);
+        let mut saving = self.saving.lock();
         // A snapshot may have been installed meanwhile.
         if saving.saved == saved {
             saving.losses = losses;
@@ -262,7 +262,7 @@ impl<M: Machine> Shared<M> {
         to: EntryId,
         keep: Option<&(dyn Fn(Vec<Row>) -> io::Result<()> + Send + Sync)>,
     ) -> io::Result<SavedState> {
-        let machine = self.state.read().expect(POISONED).machine.blank();
+        let machine = self.state.read().machine.blank();
         Self::replay_into(machine, &self.journal, self.key, from, to, keep).await
     }
 
@@ -315,7 +315,7 @@ impl<M: Machine> Shared<M> {
 
     /// Reports the compaction to the machine, and deletes rows that are obsolete.
     fn remove_obsolete_rows(&self, snapshot: &Bytes) -> io::Result<()> {
-        let rows = self.state.write().expect(POISONED).machine.compacted(snapshot).map_err(io::Error::other)?;
+        let rows = self.state.write().machine.compacted(snapshot).map_err(io::Error::other)?;
         let Some(rows) = rows else { return Ok(()) };
         let mut batch = Batch::new();
         let (start, end) = (row_key(self.key, rows.start), row_key(self.key, rows.end));

@@ -15,14 +15,15 @@ mod compaction;
 mod stopped;
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, RwLock};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot, SnapshotMeta};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, StoredMembership as RaftStoredMembership};
+use parking_lot::{Mutex, RwLock};
 use quipu_protocol::Index;
 use quipu_protocol::environment::BoxFuture;
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
@@ -31,10 +32,9 @@ use tokio::sync::{Notify, watch};
 
 use super::saved::{self, SavedState};
 use super::{CompactionPoint, LoadError, Machine};
-use crate::log_store;
-use crate::log_store::{Durable, LogStore};
+use crate::log_store::{self, Durable, LogStore};
 use crate::traces::Traces;
-use crate::types::{self, RaftLogId, Reply, StoredMembership, TypeConfig};
+use crate::types::{self, AnyReply, RaftLogId, StoredMembership, TypeConfig};
 
 /// Cost of applying an entry again, in addition to its bytes. It limits the number of small
 /// entries, and of rows in memory, between two saves of the state.
@@ -45,7 +45,7 @@ pub(crate) struct Shared<M> {
     pub(super) key: ReplicaKey,
     pub(super) journal: Journal,
     pub(super) kv: Arc<dyn Kv>,
-    checkpoint_bytes: u64,
+    save_state_bytes: u64,
     pub(super) state: RwLock<AppliedState<M>>,
     /// Cost of the entries that were applied since the last snapshot.
     pub(super) since_compaction: AtomicU64,
@@ -62,7 +62,7 @@ pub(crate) struct Shared<M> {
     /// Notified when a caller needs rows that Kv has lost.
     lacks_rows: Notify,
     /// The newest report of a leader, which a follower gets while its disk is nearly full.
-    reported: Mutex<Option<quipu_protocol::peer::Retained>>,
+    reported: Mutex<Option<quipu_formats::peer::Retained>>,
     /// Notified when such a report has a new start.
     reported_trim: Notify,
 }
@@ -73,6 +73,17 @@ pub(super) struct AppliedState<M> {
     pub(super) membership: StoredMembership,
     /// Cost of the entries that were applied since the last state was prepared for Kv.
     unsaved: u64,
+    /// True while a command is applied, and for good if that has panicked.
+    is_changing: bool,
+}
+
+impl<M> AppliedState<M> {
+    /// # Panics
+    /// If the machine has panicked. Its state must then be neither read nor saved.
+    fn intact(&self) -> &M {
+        assert!(!self.is_changing, "the machine panicked while it was applied");
+        &self.machine
+    }
 }
 
 pub(super) struct Saving {
@@ -84,9 +95,6 @@ pub(super) struct Saving {
     pub(super) losses: u64,
 }
 
-/// Panic message for a poisoned lock: the state cannot be trusted.
-pub(super) const POISONED: &str = "the machine panicked while it was applied";
-
 impl<M: Machine> Shared<M> {
     /// Loads the saved state of a replica from `kv` into `machine`, which has applied nothing.
     /// `log` contains the replica's entries.
@@ -97,7 +105,7 @@ impl<M: Machine> Shared<M> {
         log: &LogStore,
         mut machine: M,
         kv: Arc<dyn Kv>,
-        checkpoint_bytes: u64,
+        save_state_bytes: u64,
     ) -> Result<Arc<Self>, LoadError> {
         let (key, journal) = (log.key(), log.journal().clone());
         let in_journal = compaction::load(&journal, key).await.map_err(|error| LoadError::Snapshot(Arc::new(error)))?;
@@ -127,13 +135,14 @@ impl<M: Machine> Shared<M> {
         if let Some(snapshot) = &journal_snapshot {
             machine.compacted(snapshot)?;
         }
-        let state = AppliedState { machine, applied: applied.map(types::log_id), membership, unsaved: 0 };
+        let state =
+            AppliedState { machine, applied: applied.map(types::log_id), membership, unsaved: 0, is_changing: false };
         let last = journal.replica(key).and_then(|state| state.last);
         Ok(Arc::new(Self {
             key,
             journal,
             kv,
-            checkpoint_bytes,
+            save_state_bytes,
             state: RwLock::new(state),
             since_compaction: AtomicU64::new(0),
             snapshot_bytes: AtomicU64::new(journal_snapshot.map_or(0, |snapshot| snapshot.len() as u64)),
@@ -150,7 +159,7 @@ impl<M: Machine> Shared<M> {
     }
 
     pub(crate) fn view<T>(&self, look: impl FnOnce(&M) -> T) -> T {
-        look(&self.state.read().expect(POISONED).machine)
+        look(self.state.read().intact())
     }
 
     pub(crate) fn key(&self) -> ReplicaKey {
@@ -179,7 +188,7 @@ impl<M: Machine> Shared<M> {
     /// Saves the state in Kv as far as stable storage allows. A state that has to wait is written
     /// by a later call.
     pub(crate) fn save_state(&self) -> Result<(), KvError> {
-        let mut saving = self.saving.lock().expect(POISONED);
+        let mut saving = self.saving.lock();
         // Twice: first a state that has waited, then the current one.
         for _ in 0..2 {
             if saving.pending.is_none() {
@@ -201,20 +210,20 @@ impl<M: Machine> Shared<M> {
             quipu_protocol::point!("state-saved");
             assert!(saving.saved < Some(applied), "saved {:?} went back to {applied:?}", saving.saved);
             saving.saved = Some(applied);
-            self.state.write().expect(POISONED).machine.saved(applied);
+            self.state.write().machine.saved(applied);
         }
         Ok(())
     }
 
     /// State to save; `None` if the current one is saved already.
     fn take(&self, saving: &Saving) -> Option<(EntryId, Batch)> {
-        let mut state = self.state.write().expect(POISONED);
+        let mut state = self.state.write();
         let applied = state.applied.as_ref().map(types::entry_id)?;
         if saving.saved == Some(applied) {
             return None;
         }
         state.unsaved = 0;
-        let snapshot = state.machine.snapshot();
+        let snapshot = state.intact().snapshot();
         let rows = state.machine.rows();
         let mut batch = Batch::new();
         if M::COMPACTION_POINT == CompactionPoint::Trimmed {
@@ -227,8 +236,7 @@ impl<M: Machine> Shared<M> {
 
     /// Returns true if Kv may lack rows that it had. If so, they are rewritten soon.
     pub(crate) fn lacks_rows(&self) -> bool {
-        let lacks = M::COMPACTION_POINT == CompactionPoint::Trimmed
-            && self.saving.lock().expect(POISONED).losses != self.kv.losses();
+        let lacks = M::COMPACTION_POINT == CompactionPoint::Trimmed && self.saving.lock().losses != self.kv.losses();
         if lacks {
             self.lacks_rows.notify_one();
         }
@@ -261,7 +269,7 @@ impl<M: Machine> Shared<M> {
                 return Err(io::Error::other(error.clone()));
             }
             self.save_state().map_err(io::Error::other)?;
-            if self.saving.lock().expect(POISONED).pending.is_none() {
+            if self.saving.lock().pending.is_none() {
                 return Ok(());
             }
             if durable.changed().await.is_err() {
@@ -272,31 +280,34 @@ impl<M: Machine> Shared<M> {
 
     /// Saves the state if enough was applied since the last time, or if a state waits.
     fn save_state_if_due(&self) -> Result<(), KvError> {
-        let due = self.state.read().expect(POISONED).unsaved >= self.checkpoint_bytes;
-        if due || self.saving.lock().expect(POISONED).pending.is_some() { self.save_state() } else { Ok(()) }
+        let due = self.state.read().unsaved >= self.save_state_bytes;
+        if due || self.saving.lock().pending.is_some() { self.save_state() } else { Ok(()) }
     }
 
-    fn apply(&self, entry: types::Entry) -> io::Result<Reply> {
-        let mut state = self.state.write().expect(POISONED);
+    fn apply(&self, entry: types::Entry) -> io::Result<AnyReply> {
+        let mut state = self.state.write();
         let log_id = entry.log_id();
         let (found, next) = (log_id.index, state.applied.map_or(0, |applied| applied.index + 1));
         assert!(found == next, "entry {found} was applied where entry {next} is next");
         let cost = ENTRY_COST + command_bytes(&entry.payload);
         let reply = match entry.payload {
-            EntryPayload::Blank => Reply::None,
+            EntryPayload::Blank => None,
             EntryPayload::Membership(membership) => {
                 state.membership = RaftStoredMembership::new(Some(log_id), membership);
-                Reply::None
+                None
             }
             EntryPayload::Normal(command) => {
                 let body = command.body();
                 let traces = self.traces.as_ref().filter(|_| log_id.index > self.traced_after);
                 let traced = traces.and_then(|traces| Some((traces, Traces::proposed_by(&body)?, traces.now())));
-                let reply = state.machine.apply(types::entry_id(&log_id), &body).map_err(io::Error::other)?;
+                state.is_changing = true;
+                let reply = state.machine.apply(types::entry_id(&log_id), &body);
+                state.is_changing = false;
+                let reply = reply.map_err(io::Error::other)?;
                 if let Some((traces, proposed_by, start)) = traced {
                     traces.record_step(types::entry_id(&log_id), proposed_by, "apply", start);
                 }
-                reply
+                Some(Box::new(reply) as _)
             }
         };
         state.unsaved += cost;
@@ -311,7 +322,7 @@ impl<M: Machine> Shared<M> {
     async fn install(&self, meta: &SnapshotMetaOf, snapshot: &Bytes) -> io::Result<()> {
         // Decoded before the journal has it: a replica with an unreadable snapshot could never
         // start again.
-        let mut machine = self.state.read().expect(POISONED).machine.blank();
+        let mut machine = self.state.read().machine.blank();
         machine.install(snapshot).map_err(io::Error::other)?;
         // After a snapshot, the replica has no entries before it.
         machine.compacted(snapshot).map_err(io::Error::other)?;
@@ -327,8 +338,8 @@ impl<M: Machine> Shared<M> {
 
     /// Replaces the state by `machine`, in which `snapshot` was installed.
     fn replace(&self, meta: &SnapshotMetaOf, machine: M, snapshot: &Bytes) {
-        let mut saving = self.saving.lock().expect(POISONED);
-        let mut state = self.state.write().expect(POISONED);
+        let mut saving = self.saving.lock();
+        let mut state = self.state.write();
         state.machine = machine;
         self.since_compaction.store(0, Ordering::Relaxed);
         state.applied = meta.last_log_id;
@@ -361,8 +372,8 @@ impl<M: Machine> Shared<M> {
                 (Some(types::log_id(saved.applied)), saved.membership, saved.snapshot)
             }
             CompactionPoint::Applied => {
-                let state = self.state.read().expect(POISONED);
-                (state.applied, state.membership.clone(), state.machine.snapshot())
+                let state = self.state.read();
+                (state.applied, state.membership.clone(), state.intact().snapshot())
             }
         };
         let meta = SnapshotMeta { last_log_id, last_membership };
@@ -384,7 +395,7 @@ type SnapshotOf = openraft::type_config::alias::SnapshotOf<TypeConfig, Bytes>;
 /// once instead of once for each kind of group.
 trait ErasedMachine: Send + Sync {
     fn applied_state(&self) -> (Option<RaftLogId>, StoredMembership);
-    fn apply(&self, entry: types::Entry) -> io::Result<Reply>;
+    fn apply(&self, entry: types::Entry) -> io::Result<AnyReply>;
     /// Publishes the last applied entry, and saves the state if that is due.
     fn end_of_batch(&self, applied: Option<EntryId>);
     fn install<'a>(&'a self, meta: &'a SnapshotMetaOf, snapshot: &'a Bytes) -> BoxFuture<'a, io::Result<()>>;
@@ -396,11 +407,11 @@ trait ErasedMachine: Send + Sync {
 
 impl<M: Machine> ErasedMachine for Shared<M> {
     fn applied_state(&self) -> (Option<RaftLogId>, StoredMembership) {
-        let state = self.state.read().expect(POISONED);
+        let state = self.state.read();
         (state.applied, state.membership.clone())
     }
 
-    fn apply(&self, entry: types::Entry) -> io::Result<Reply> {
+    fn apply(&self, entry: types::Entry) -> io::Result<AnyReply> {
         Self::apply(self, entry)
     }
 
@@ -430,7 +441,7 @@ impl<M: Machine> ErasedMachine for Shared<M> {
                 // The log may be purged up to here next.
                 self.compact_to(types::entry_id(at)).await?;
             }
-            let nothing = || self.state.read().expect(POISONED).machine.blank().snapshot();
+            let nothing = || self.state.read().machine.blank().snapshot();
             Ok(snapshot.unwrap_or_else(|| Snapshot { meta: SnapshotMeta::default(), snapshot: nothing() }))
         })
     }
@@ -453,9 +464,9 @@ impl MachineStore {
         log: &LogStore,
         machine: M,
         kv: Arc<dyn Kv>,
-        checkpoint_bytes: u64,
+        save_state_bytes: u64,
     ) -> Result<Self, LoadError> {
-        Ok(Self::of(Shared::open(log, machine, kv, checkpoint_bytes).await?))
+        Ok(Self::of(Shared::open(log, machine, kv, save_state_bytes).await?))
     }
 
     /// Wraps a machine that others read as well.

@@ -10,11 +10,11 @@ use quipu_protocol::NodeId;
 use quipu_storage::Kv;
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 
-use super::{POISONED, Shared, compaction};
-use crate::entry::{self, Membership};
+use super::{Shared, compaction};
 use crate::log_store::{self, LogStore};
 use crate::machine::Machine;
 use crate::machine::saved::SavedState;
+use crate::types::entry::{self, Membership};
 use crate::types::{self, Member, StoredMembership};
 
 /// Largest cost of the entries that are applied to load a state, in bytes.
@@ -42,7 +42,7 @@ impl<M: Machine> Shared<M> {
                 return Err(io::Error::new(io::ErrorKind::NotFound, format!("entry {next} is gone")));
             }
             for stored in entries {
-                if shared.state.read().expect(POISONED).unsaved > MAX_LOAD_BYTES {
+                if shared.state.read().unsaved > MAX_LOAD_BYTES {
                     return Err(io::Error::other("the saved state is far behind the journal"));
                 }
                 let id = stored.id;
@@ -56,7 +56,7 @@ impl<M: Machine> Shared<M> {
 
     /// Membership as of the last applied entry.
     pub(crate) fn membership(&self) -> StoredMembership {
-        self.state.read().expect(POISONED).membership.clone()
+        self.state.read().membership.clone()
     }
 
     /// The last membership in the journal, committed or not. Reads the entries that are not applied.
@@ -92,7 +92,7 @@ impl<M: Machine> Shared<M> {
         let (mut state, log) = (machine.blank(), LogStore::new(key, journal.clone(), MAX_LOAD_BYTES));
         let opened = Self::open(&log, machine, kv, u64::MAX).await.map_err(io::Error::other)?;
         let applied = *opened.applied.borrow();
-        let snapshot = opened.state.read().expect(POISONED).machine.snapshot();
+        let snapshot = opened.state.read().machine.snapshot();
         let saved = applied.map(|applied| SavedState { applied, membership: opened.membership(), snapshot });
         let held = journal.replica(key).unwrap_or_default();
         let committed = Self::advance(&mut state, journal, key, saved, held.committed).await?;

@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use quipu_protocol::peer::Introduction;
+use quipu_formats::peer::Introduction;
 use quipu_protocol::{ClusterId, NodeId};
 
 use crate::node::context::NodeContext;
@@ -81,7 +81,8 @@ pub(crate) async fn wait_for_peer(context: &NodeContext) -> Result<(), Fatal> {
 
 /// Ends this node if `caller` was recovered from its cluster, and answers at a peer's address.
 pub(crate) async fn check_caller(context: &NodeContext, caller: &Introduction) {
-    let (peers, by) = (context.peers(), NodeId::new(caller.node));
+    let peers = context.peers();
+    let by = NodeId::new(caller.node);
     let Some(own) = peers.cluster().filter(|own| caller.recovered_from.contains(&own.get())) else { return };
     let Some(address) = peers.address(by).filter(|_| by != peers.node()) else { return };
     if let Ok(answer) = peers.hello(by, &address, ANSWER_TIMEOUT).await
@@ -111,7 +112,8 @@ enum Wait {
 async fn ask_until(context: &NodeContext, wait: Wait, enough: impl Fn(&PeerClusters) -> bool) -> Result<(), Fatal> {
     let clock = context.clock();
     let own = context.peers().cluster().unwrap_or_default();
-    let (origins, mut reported) = (context.peers().me().recovered_from, BTreeMap::new());
+    let origins = context.peers().me().recovered_from;
+    let mut reported = BTreeMap::new();
     let mut suspected: Option<(ClusterId, Duration)> = None;
     while !context.peers().others().is_empty() {
         let mut answers = ask(context, own, wait).await;

@@ -20,6 +20,9 @@
 //!
 //! A node that lists no peers has nobody to ask. Its cluster may have grown since the list was
 //! written, so it first waits for calls of members.
+//!
+//! Invariant: A replica is initialized once. An empty disk gets new replica ids, and never votes under the old ones. A
+//! disk that is older than its peers remember is refused.
 
 mod cluster_check;
 mod old_disk;
@@ -27,8 +30,9 @@ mod old_disk;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quipu_protocol::peer::{self, Founder, Introduction, JoinReply, Joined, join_reply, refusal};
-use quipu_protocol::{ClusterId, Incarnation, NodeId, stored};
+use quipu_formats::peer::{self, Founder, Introduction, JoinReply, Joined, join_reply, refusal};
+use quipu_formats::stored;
+use quipu_protocol::{ClusterId, Incarnation, NodeId};
 
 use crate::catalog::bootstrap_nodes;
 use crate::node::context::NodeContext;

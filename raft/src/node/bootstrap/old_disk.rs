@@ -100,8 +100,9 @@ async fn ask_peers(context: &NodeContext) -> Vec<NodeId> {
 /// The peers cannot tell the copy of an idle node's disk from the original.
 async fn find_original(context: &NodeContext) -> Option<String> {
     let me = &context.peers().me();
-    let known = context.identity().peers.into_iter().filter(|peer| peer.node == me.node).map(|peer| peer.address);
-    let addresses: BTreeSet<String> = known.chain([me.address.clone()]).collect();
+    let own_addresses =
+        context.identity().peers.into_iter().filter(|peer| peer.node == me.node).map(|peer| peer.address);
+    let addresses: BTreeSet<String> = own_addresses.chain([me.address.clone()]).collect();
     let asked = addresses.into_iter().map(|address| async move {
         let answer = context.peers().hello(context.peers().node(), &address, ANSWER_TIMEOUT).await.ok()?;
         // Usually this process itself answers.

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use quipu_protocol::peer::{Founder, Introduction, NodeAddress};
+use quipu_formats::peer::{Founder, Introduction, NodeAddress};
 use quipu_protocol::{ClusterId, NodeId};
 
 use super::{Decision, cluster_id, decide, founders_of};

@@ -15,17 +15,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use prost::Message;
+use quipu_formats::peer::catalog_reply::Outcome;
+use quipu_formats::peer::{CatalogReply, ProposeReply, propose_reply, refusal as refused};
+use quipu_formats::stored;
+use quipu_formats::stored::catalog_command::Command;
+use quipu_protocol::NodeId;
 use quipu_protocol::environment::BoxFuture;
-use quipu_protocol::peer::catalog_reply::Outcome;
-use quipu_protocol::peer::{self, CatalogReply, ProposeReply, propose_reply, refusal as refused};
-use quipu_protocol::stored::catalog_command::Command;
-use quipu_protocol::{LogId, LogName, NodeId, stored};
 
 use super::CatalogClient;
-use crate::catalog::{self, LogSummary};
+use crate::catalog;
 use crate::group::{BarrierError, Group, ProposeError, Role};
 use crate::node::errors::CatalogError;
-use crate::types::Reply;
 
 /// Longest time for one attempt to reach the catalog's leader.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -105,11 +105,12 @@ impl CatalogClient {
     ) -> Result<CatalogReply, CatalogError> {
         let clock = self.context.clock();
         let deadline = clock.monotonic() + limit;
-        let (mut hint, mut hops) = (None, 0);
+        let mut hint = None;
+        let mut hops = 0;
         // The other nodes in turn, and after them the leader that this node knows by then.
         let mut strangers = self.context.peers().others().into_iter().map(Some).chain([None]).cycle();
         let mut reason = "this node has no cluster yet".to_owned();
-        let mut known = self.catalog_leader();
+        let mut last_leader = self.catalog_leader();
         loop {
             let left = deadline.saturating_sub(clock.monotonic());
             if left.is_zero() {
@@ -122,7 +123,7 @@ impl CatalogClient {
                 tokio::select! {
                     biased;
                     tried = self.try_leader(command.clone(), asked, left.min(ATTEMPT_TIMEOUT), here) => tried,
-                    leader = self.next_leader(&mut known, asked) => Err(AttemptError::NotLeader(Some(leader))),
+                    leader = self.next_leader(&mut last_leader, asked) => Err(AttemptError::NotLeader(Some(leader))),
                 }
             };
             let tried: BoxFuture<'_, _> = Box::pin(tried);
@@ -162,14 +163,14 @@ impl CatalogClient {
 
     /// Completes once the catalog has another leader than the `known` one, unless that is the `asked`
     /// node. A silent node would otherwise hold the request until its timeout.
-    async fn next_leader(&self, known: &mut Option<NodeId>, asked: Option<NodeId>) -> NodeId {
+    async fn next_leader(&self, last_leader: &mut Option<NodeId>, asked: Option<NodeId>) -> NodeId {
         let asked = asked.or_else(|| self.catalog_leader());
         loop {
             // A leader that has handed over may still answer.
-            let leader = self.catalog_leader().filter(|leader| ![*known, asked].contains(&Some(*leader)));
+            let leader = self.catalog_leader().filter(|leader| ![*last_leader, asked].contains(&Some(*leader)));
             self.context.clock().sleep(RETRY_DELAY * 2).await;
             if let Some(leader) = leader {
-                return *known.insert(leader);
+                return *last_leader.insert(leader);
             }
         }
     }
@@ -274,13 +275,6 @@ pub(super) fn unavailable(reason: impl Into<String>) -> CatalogError {
     CatalogError::Unavailable { reason: reason.into() }
 }
 
-/// Converts the log in a reply of the catalog.
-pub(crate) fn summary(log: Option<peer::LogSummary>) -> Result<LogSummary, CatalogError> {
-    let log = log.ok_or_else(|| unavailable("the catalog's reply contains no log"))?;
-    let name = log.name.parse::<LogName>().map_err(|error| unavailable(format!("the catalog's reply: {error}")))?;
-    Ok(LogSummary { name, id: LogId::new(log.id), config: log.config.unwrap_or_default() })
-}
-
 /// Error for a reply that does not fit the request.
 pub(crate) fn unexpected(outcome: &Outcome) -> CatalogError {
     match outcome {
@@ -290,13 +284,10 @@ pub(crate) fn unexpected(outcome: &Outcome) -> CatalogError {
     }
 }
 
-/// Proposes an encoded command, and decodes the reply.
+/// Proposes an encoded command.
 pub(crate) async fn propose(catalog: &Group<catalog::Catalog>, command: Bytes) -> Result<CatalogReply, AttemptError> {
-    let failed = |error: &dyn std::error::Error| AttemptError::Failed(error.to_string());
-    match catalog.propose(command.into()).await {
-        Ok(Reply::Catalog(reply)) => CatalogReply::decode(reply).map_err(|error| failed(&error)),
-        Ok(_) => Err(AttemptError::Failed("the catalog sent the reply of a log".to_owned())),
-        Err(ProposeError::NotLeader { leader }) => Err(AttemptError::NotLeader(leader.map(|(_, node)| node))),
-        Err(error) => Err(failed(&error)),
-    }
+    catalog.propose(command.into()).await.map_err(|error| match error {
+        ProposeError::NotLeader { leader } => AttemptError::NotLeader(leader.map(|(_, node)| node)),
+        error => AttemptError::Failed(error.to_string()),
+    })
 }

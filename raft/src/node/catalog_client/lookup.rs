@@ -1,7 +1,7 @@
 //! Finds logs by name. Reads the local copy, and asks the catalog's leader if the copy may be out of date.
 
-use quipu_protocol::peer::catalog_reply::Outcome;
-use quipu_protocol::stored::catalog_command::Command;
+use quipu_formats::peer::catalog_reply::Outcome;
+use quipu_formats::stored::catalog_command::Command;
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{LogId, LogName, NodeAddress, v1};
 
@@ -19,23 +19,23 @@ impl CatalogClient {
         id: Option<LogId>,
     ) -> Result<(LogId, CatalogLog, Vec<NodeAddress>), LogLookupError> {
         let look = || {
-            let found = self.view(|catalog| {
+            let listed = self.view(|catalog| {
                 let (id, log) = catalog.log_named(name)?;
                 Some((id, log.clone(), catalog.peers_of(log)))
             });
-            found.flatten().map(|(id, log, replicas)| (id, log, self.context.located(replicas)))
+            listed.flatten().map(|(id, log, replicas)| (id, log, self.context.located(replicas)))
         };
-        let is_meant = |found: LogId| id.is_none_or(|id| id == found);
+        let is_meant = |listed: LogId| id.is_none_or(|id| id == listed);
         match look() {
-            Some(found) if is_meant(found.0) => return Ok(found),
+            Some(listed) if is_meant(listed.0) => return Ok(listed),
             // A newer log has its name now: ids only grow.
-            Some((found, ..)) if id.is_some_and(|id| id < found) => return Err(unknown(name)),
+            Some((listed, ..)) if id.is_some_and(|id| id < listed) => return Err(unknown(name)),
             // It may have been created through another node just now.
             _ => {}
         }
         let refreshed = self.refresh().await;
         match (look(), refreshed) {
-            (Some(found), _) if is_meant(found.0) => Ok(found),
+            (Some(listed), _) if is_meant(listed.0) => Ok(listed),
             (_, Ok(())) => Err(unknown(name)),
             (_, Err(error)) => Err(LogLookupError::Starting { reason: error.to_string(), replicas: Vec::new() }),
         }

@@ -4,17 +4,17 @@
 mod changes;
 mod lookup;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quipu_protocol::{LogId, NodeId};
 use quipu_storage::journal::ReplicaKey;
 
 use crate::catalog::{Catalog, CatalogLog, Place};
 use crate::group::Group;
-use crate::node::POISONED;
 use crate::node::context::NodeContext;
 
-pub(crate) use changes::{ATTEMPT_TIMEOUT, AttemptError, catch_up, outcome, propose, summary, unexpected};
+pub(crate) use changes::{ATTEMPT_TIMEOUT, AttemptError, catch_up, outcome, propose, unexpected};
 
 /// Reads and changes the catalog.
 pub(crate) struct CatalogClient {
@@ -29,12 +29,12 @@ impl CatalogClient {
 
     /// Sets the catalog's replica after its start, or removes it. Returns the former one.
     pub(crate) fn set_replica(&self, replica: Option<Group<Catalog>>) -> Option<Group<Catalog>> {
-        std::mem::replace(&mut self.replica.lock().expect(POISONED), replica)
+        std::mem::replace(&mut self.replica.lock(), replica)
     }
 
     /// The catalog's replica, once it runs.
     pub(crate) fn replica(&self) -> Option<Group<Catalog>> {
-        self.replica.lock().expect(POISONED).clone()
+        self.replica.lock().clone()
     }
 
     /// Reads the local copy of the catalog; `None` before there is one.

@@ -94,8 +94,8 @@ impl Checkpoints {
         if let Ok(Some(data)) = fetcher.read_here(hash).await {
             return Ok(data);
         }
-        let known = view.local_checkpoints();
-        if known.has_ended(checkpoint) && known.get(checkpoint).is_none() {
+        let local = view.local_checkpoints();
+        if local.has_ended(checkpoint) && local.get(checkpoint).is_none() {
             return Err(CheckpointRefusal::Gone.into());
         }
         point!("chunk-read-from-a-peer");

@@ -9,8 +9,8 @@
 //! A pass wakes no log, and only logs with checkpoints get one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,8 +20,8 @@ use quipu_protocol::{CheckpointId, Digest, LogId, point};
 
 use super::fetch::Fetcher;
 use super::{CheckpointError, Checkpoints, Chunks};
+use crate::RateLimiter;
 use crate::log::{LogCheckpoints, LogView};
-use crate::node::POISONED;
 use crate::node::config::MIN_SCRUB_INTERVAL;
 
 /// Interval at which the running replicas are checked for changes of their checkpoints.
@@ -95,7 +95,7 @@ pub(super) struct Pinning<'a> {
 impl Drop for Pinning<'_> {
     fn drop(&mut self) {
         // An unknown log may have been deleted.
-        let is_late = self.chunks.schedule().logs.get(&self.log).is_none_or(|it| it.state.has_ended(self.upload));
+        let is_late = self.chunks.schedule.lock().logs.get(&self.log).is_none_or(|it| it.state.has_ended(self.upload));
         if is_late {
             self.chunks.track(self.log);
         }
@@ -105,11 +105,12 @@ impl Drop for Pinning<'_> {
 impl Chunks {
     /// Schedules a pass if the checkpoints or uploads of `view` have changed.
     pub(crate) fn follow(&self, view: &LogView) {
-        let (log, state) = (view.key().group, view.newest_checkpoints());
+        let log = view.key().group;
+        let state = view.newest_checkpoints();
         if state.last_id().get() == 0 {
             return;
         }
-        let before = std::mem::replace(&mut self.schedule().logs.entry(log).or_default().state, state.clone());
+        let before = std::mem::replace(&mut self.schedule.lock().logs.entry(log).or_default().state, state.clone());
         if (before.last_id(), before.kept(), before.running()) != (state.last_id(), state.kept(), state.running()) {
             self.check_soon(log);
         }
@@ -117,7 +118,7 @@ impl Chunks {
 
     /// Schedules a pass if `log` has checkpoints or chunks.
     pub(crate) fn check_soon(&self, log: LogId) {
-        let mut schedule = self.schedule();
+        let mut schedule = self.schedule.lock();
         if schedule.logs.contains_key(&log) {
             let now = schedule.now;
             schedule.add(log, now);
@@ -128,13 +129,13 @@ impl Chunks {
     /// True if this node has fsynced the chunks of these checkpoints, apart from any that no replica has.
     pub(super) fn has_checked(&self, log: LogId, checkpoints: &[u64]) -> bool {
         let is_checked = |tracked: &Tracked, id: &u64| tracked.checked.contains(&CheckpointId::new(*id));
-        self.schedule().logs.get(&log).is_some_and(|tracked| checkpoints.iter().all(|id| is_checked(tracked, id)))
+        self.schedule.lock().logs.get(&log).is_some_and(|tracked| checkpoints.iter().all(|id| is_checked(tracked, id)))
     }
 
     /// Same as [`has_checked`](Self::has_checked) for all checkpoints that were [followed](Self::follow).
     pub(crate) fn has_checked_all(&self, log: LogId) -> bool {
         let is_checked = |it: &Tracked| it.state.kept().iter().all(|checkpoint| it.checked.contains(&checkpoint.id));
-        self.schedule().logs.get(&log).is_none_or(is_checked)
+        self.schedule.lock().logs.get(&log).is_none_or(is_checked)
     }
 
     pub(super) fn begin_pin(&self, log: LogId, upload: CheckpointId) -> Pinning<'_> {
@@ -143,23 +144,19 @@ impl Chunks {
 
     /// Numbers of missing chunks, and of logs whose passes are due or running.
     pub(super) fn backlog(&self) -> (u64, u64) {
-        let schedule = self.schedule();
+        let schedule = self.schedule.lock();
         let logs: BTreeSet<LogId> = schedule.due.iter().map(|(_, log)| *log).chain(schedule.current).collect();
         let missing: usize = logs.iter().filter_map(|log| schedule.logs.get(log)).map(|it| it.missing).sum();
         (missing as u64, logs.len() as u64)
     }
 
     fn track(&self, log: LogId) {
-        self.schedule().logs.entry(log).or_default();
+        self.schedule.lock().logs.entry(log).or_default();
         self.check_soon(log);
     }
 
     fn update(&self, log: LogId, change: impl FnOnce(&mut Tracked)) {
-        self.schedule().logs.entry(log).and_modify(change);
-    }
-
-    fn schedule(&self) -> MutexGuard<'_, Schedule> {
-        self.schedule.lock().expect(POISONED)
+        self.schedule.lock().logs.entry(log).and_modify(change);
     }
 }
 
@@ -180,13 +177,14 @@ impl Checkpoints {
 
     /// Makes the passes that are due, one at a time.
     pub(super) async fn run_passes(self: Arc<Self>) {
-        let (chunks, clock) = (&self.chunks, self.context.clock());
+        let chunks = &self.chunks;
+        let clock = self.context.clock();
         match chunks.on_disk(|store| store.logs()).await {
             Ok(logs) => logs.into_iter().for_each(|log| chunks.track(log)),
             Err(error) => tracing::warn!(%error, "cannot list the directories of chunks"),
         }
         loop {
-            let next = chunks.schedule().take(clock.monotonic());
+            let next = chunks.schedule.lock().take(clock.monotonic());
             match next {
                 Ok((log, state)) => match self.measured_pass(log, &state).await {
                     Ok(()) => chunks.update(log, |tracked| tracked.retry_delay = Duration::ZERO),
@@ -200,7 +198,7 @@ impl Checkpoints {
                         if delay == RETRY_DELAY.1 {
                             tracing::warn!(log = self.catalog.log_name(log), %error, "cannot complete the checkpoints of a log");
                         }
-                        chunks.schedule().add(log, clock.monotonic() + delay);
+                        chunks.schedule.lock().add(log, clock.monotonic() + delay);
                     }
                 },
                 Err(Some(left)) => drop(clock.timeout(left, chunks.is_due.notified()).await),
@@ -219,13 +217,14 @@ impl Checkpoints {
         let chunks = &self.chunks;
         if self.catalog.view(|catalog| catalog.is_deleted(log)) == Some(true) {
             while !chunks.on_disk(move |store| store.remove_log(log)).await? {}
-            let mut schedule = chunks.schedule();
+            let mut schedule = chunks.schedule.lock();
             if schedule.logs.get(&log).is_some_and(|tracked| tracked.due_at.is_none()) {
                 schedule.logs.remove(&log);
             }
             return Ok(());
         }
-        let (last, running) = (state.last_id(), state.running());
+        let last = state.last_id();
+        let running = state.running();
         let ids: Vec<CheckpointId> = state.kept().iter().map(|checkpoint| checkpoint.id).collect();
         let newest = ids.iter().copied().max().unwrap_or_default();
         let may_remove = chunks.on_disk(move |store| store.begin_collection(log, last, &running, newest)).await?;
@@ -244,7 +243,7 @@ impl Checkpoints {
             chunks.update(log, |tracked| tracked.missing = missing.len() - done + pass.lost.len());
             let now = self.context.clock().monotonic();
             if now >= deadline {
-                chunks.schedule().add(log, now);
+                chunks.schedule.lock().add(log, now);
                 return Ok(());
             }
             pass.restore(*hash).await?;
@@ -258,10 +257,11 @@ impl Checkpoints {
     pub(super) async fn count_files(self: Arc<Self>) {
         let (chunks, clock, [after_all, after_log, for_file]) = (&self.chunks, self.context.clock(), COUNT_PAUSES);
         // A log whose pass is due has its own delay between retries.
-        let expected = |log| chunks.schedule().logs.get(&log).filter(|it| it.due_at.is_none()).map_or(0, |it| it.named);
+        let expected =
+            |log| chunks.schedule.lock().logs.get(&log).filter(|it| it.due_at.is_none()).map_or(0, |it| it.named);
         loop {
             clock.sleep(after_all).await;
-            let logs: Vec<LogId> = chunks.schedule().logs.keys().copied().collect();
+            let logs: Vec<LogId> = chunks.schedule.lock().logs.keys().copied().collect();
             for log in logs.into_iter().filter(|log| expected(*log) > 0) {
                 let files = chunks.on_disk(move |store| store.list(log)).await.map_or(0, |files| files.len());
                 if files < expected(log) {
@@ -274,17 +274,19 @@ impl Checkpoints {
 
     /// Reads all chunks again and again, at the rate and the interval of the journal's scrub.
     pub(crate) async fn scrub(self: Arc<Self>) {
-        let (rate, clock) = (self.context.config().storage.scrub_bytes_per_second, self.context.clock());
+        let rate = self.context.config().storage.scrub_bytes_per_second;
+        let clock = self.context.clock();
         if rate == 0 {
             return;
         }
+        let mut limiter = RateLimiter::default();
         loop {
             let due = clock.monotonic() + self.context.config().storage.scrub_interval.max(MIN_SCRUB_INTERVAL);
             for log in self.chunks.on_disk(|store| store.logs()).await.unwrap_or_default() {
                 let fetcher = Fetcher { owner: &self, log, source: None };
                 for hash in self.chunks.on_disk(move |store| store.list(log)).await.unwrap_or_default() {
                     let bytes = fetcher.read_here(hash).await.ok().flatten().map_or(0, |data| data.len() as u64);
-                    clock.sleep(Duration::from_micros(bytes * 1_000_000 / rate)).await;
+                    limiter.pace(clock, bytes, rate).await;
                 }
                 // Finds a directory that a late request has left.
                 self.chunks.track(log);

@@ -16,6 +16,12 @@
 //! # Invariant
 //! A majority of the voters had fsynced all chunks of a checkpoint when its command was proposed.
 //! A replica that has become a voter since has fsynced all of them that still existed.
+//!
+//! Invariants:
+//! - A checkpoint is proposed only after a majority of the voters has fsynced all its chunks. A learner becomes a voter
+//!   only after it has them too, and no checkpoint is committed between that check and the change.
+//! - A chunk is removed only if the replica's own applied state knows every upload for which it has confirmed chunks,
+//!   and no checkpoint or pin names it.
 
 mod fetch;
 mod maintenance;
@@ -25,13 +31,15 @@ mod upload;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use quipu_formats::peer;
+use quipu_formats::peer::refusal::Reason;
 use quipu_protocol::chunk_list::{ChunkListError, MAX_CHUNK_BYTES};
-use quipu_protocol::peer::refusal::Reason;
-use quipu_protocol::{ByteCount, CheckpointId, Digest, DigestError, LogId, NodeId, peer};
+use quipu_protocol::{ByteCount, CheckpointId, Digest, DigestError, LogId, NodeId};
 use quipu_storage::chunks::ChunkStore;
 use quipu_storage::journal::LowSpace;
 use quipu_storage::{Disk, Lane, Operation};
@@ -173,14 +181,13 @@ impl Chunks {
     /// Waits until `peer` has fewer than [`MAX_CALLS_TO_A_PEER`] calls. The caller keeps the permit during its call.
     async fn permit_to_call(&self, peer: NodeId) -> OwnedSemaphorePermit {
         let new = || Arc::new(Semaphore::new(MAX_CALLS_TO_A_PEER));
-        let permits =
-            Arc::clone(self.calls.lock().unwrap_or_else(PoisonError::into_inner).entry(peer).or_insert_with(new));
+        let permits = Arc::clone(self.calls.lock().entry(peer).or_insert_with(new));
         permits.acquire_owned().await.expect("the semaphore is never closed")
     }
 
     /// Number of calls in which peers secure chunks.
     pub(crate) fn calls(&self) -> Gauge {
-        let peers = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.calls.lock();
         let bound = peers.len() * MAX_CALLS_TO_A_PEER;
         let free: usize = peers.values().map(|permits| permits.available_permits()).sum();
         Gauge { name: "chunk-calls", value: (bound - free) as u64, bound: bound as u64 }
@@ -194,8 +201,7 @@ impl Chunks {
         let turn = Arc::clone(&self.turns).acquire_owned().await;
         let (store, (done, result)) = (Arc::clone(&self.store), oneshot::channel());
         let task = move || {
-            // After a panic, pins and marks still err on the side of keeping chunks.
-            drop(done.send(work(&mut store.lock().unwrap_or_else(PoisonError::into_inner))));
+            drop(done.send(work(&mut store.lock())));
             drop(turn);
         };
         self.disk.submit(Lane::Chunks, Operation::Task(Box::new(task)), Box::new(drop));
@@ -204,7 +210,7 @@ impl Chunks {
 
     /// Bytes of the chunks of each log that has some.
     pub(crate) fn sizes(&self) -> MutexGuard<'_, BTreeMap<LogId, u64>> {
-        self.sizes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sizes.lock()
     }
 
     /// Updates the size of the chunks of `log`, after some may have been removed or restored.
@@ -212,7 +218,7 @@ impl Chunks {
         let sizes = Arc::clone(&self.sizes);
         let measured = self.on_disk(move |store| {
             let bytes = store.bytes(log)?;
-            let mut sizes = sizes.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut sizes = sizes.lock();
             sizes.remove(&log);
             sizes.extend((bytes > 0).then_some((log, bytes)));
             Ok(())
@@ -222,7 +228,8 @@ impl Chunks {
 
     /// Fails if there is no space for another chunk.
     async fn check_space(&self) -> Result<(), CheckpointError> {
-        let (disk, bound) = (Arc::clone(&self.disk), self.min_free_bytes);
+        let disk = Arc::clone(&self.disk);
+        let bound = self.min_free_bytes;
         self.on_disk(move |_| check_space(&*disk, bound)).await?
     }
 
@@ -235,7 +242,9 @@ impl Chunks {
         hash: Digest,
         data: Option<Bytes>,
     ) -> Result<Option<u64>, CheckpointError> {
-        let (disk, bound, sizes) = (Arc::clone(&self.disk), self.min_free_bytes, Arc::clone(&self.sizes));
+        let disk = Arc::clone(&self.disk);
+        let bound = self.min_free_bytes;
+        let sizes = Arc::clone(&self.sizes);
         let pinned = self.on_disk(move |store| match data {
             Some(data) if data.is_empty() || data.len() > MAX_CHUNK_BYTES || Digest::of(&data) != hash => {
                 let expected = format!("1 to {MAX_CHUNK_BYTES} bytes with that BLAKE3 hash");
@@ -259,7 +268,7 @@ impl Chunks {
                         }
                         stored => stored?,
                     }
-                    *sizes.lock().unwrap_or_else(PoisonError::into_inner).entry(log).or_default() += bytes;
+                    *sizes.lock().entry(log).or_default() += bytes;
                 }
                 Ok(Ok(Some(bytes)))
             }

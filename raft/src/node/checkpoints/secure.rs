@@ -5,8 +5,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use quipu_formats::peer::secure_chunks_request::{Chunks, Part, Whole};
 use quipu_protocol::chunk_list::{ChunkList, ChunkRef, Level, MAX_CHUNKS_PER_CALL};
-use quipu_protocol::peer::secure_chunks_request::{Chunks, Part, Whole};
 use quipu_protocol::{CheckpointId, Digest, NodeId};
 use quipu_storage::journal::ReplicaKey;
 
@@ -28,7 +28,8 @@ impl Checkpoints {
         let Some(state) = self.table.state(key) else {
             return Err(CheckpointError::Unavailable(format!("this node does not have the replica {key}")));
         };
-        let (log, deadline) = (key.group, self.context.clock().monotonic() + WORK_TIME);
+        let log = key.group;
+        let deadline = self.context.clock().monotonic() + WORK_TIME;
         let work = |upload| Work {
             fetcher: Fetcher { owner: self, log, source },
             upload: CheckpointId::new(upload),
@@ -67,7 +68,9 @@ impl Work<'_> {
     }
 
     async fn pin_whole(mut self, whole: &Whole) -> Result<bool, CheckpointError> {
-        let (chunks, log, upload) = (&self.fetcher.owner.chunks, self.fetcher.log, self.upload);
+        let chunks = &self.fetcher.owner.chunks;
+        let log = self.fetcher.log;
+        let upload = self.upload;
         let root =
             self.pin_list(ChunkRef { hash: whole.root[..].try_into()?, bytes: whole.bytes }, Level::Root).await?;
         let done = chunks.on_disk(move |store| store.pinned_lists(log, upload).cloned()).await?;
@@ -93,7 +96,9 @@ impl Work<'_> {
 
     /// Pins chunks, and checks their sizes where these are given. Returns false if the time is over.
     async fn pin_all(&mut self, mut wanted: VecDeque<(Digest, Option<u64>)>) -> Result<bool, CheckpointError> {
-        let (chunks, log, upload) = (&self.fetcher.owner.chunks, self.fetcher.log, self.upload);
+        let chunks = &self.fetcher.owner.chunks;
+        let log = self.fetcher.log;
+        let upload = self.upload;
         // One operation skips all that earlier calls have pinned.
         wanted = chunks
             .on_disk(move |store| {
@@ -119,7 +124,9 @@ impl Work<'_> {
 
     /// Pins a chunk, and fetches it if needed. Returns its size.
     async fn pin(&mut self, hash: Digest) -> Result<u64, CheckpointError> {
-        let (chunks, log, upload) = (&self.fetcher.owner.chunks, self.fetcher.log, self.upload);
+        let chunks = &self.fetcher.owner.chunks;
+        let log = self.fetcher.log;
+        let upload = self.upload;
         if let Some(size) = chunks.pin(log, upload, hash, None).await? {
             return Ok(size);
         }

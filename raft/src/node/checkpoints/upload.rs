@@ -8,10 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use quipu_protocol::peer::LowSpace;
-use quipu_protocol::peer::secure_chunks_request::{Chunks, Kept, Part, Whole};
-use quipu_protocol::stored::checkpoint_command::Action;
-use quipu_protocol::{Checkpoint, CheckpointId, Digest, KEPT_CHECKPOINTS, LogId, NodeId, ReplicaId, point, stored};
+use quipu_formats::peer::secure_chunks_request::{Chunks, Kept, Part, Whole};
+use quipu_formats::stored;
+use quipu_formats::stored::checkpoint_command::Action;
+use quipu_protocol::v1::LowSpace;
+use quipu_protocol::{Checkpoint, CheckpointId, Digest, KEPT_CHECKPOINTS, LogId, NodeId, ReplicaId, point};
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::{OwnedRwLockWriteGuard, oneshot};
 
@@ -19,7 +20,7 @@ use super::{CheckpointError, Checkpoints};
 use crate::group::{Membership, MembershipChange, Role};
 use crate::log::LogReplica;
 use crate::peers::convert;
-use crate::types::{CheckpointAnswer, CheckpointRefusal};
+use crate::types::CheckpointRefusal;
 
 /// Longest wait for the answer of one replica: its time to work, and one fetch.
 const SECURE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -42,10 +43,7 @@ impl Checkpoints {
         if let Some(shortage) = log.space_shortage() {
             return Err(shortage.into());
         }
-        match log.run_checkpoint(Action::Begin(request)).await?? {
-            CheckpointAnswer::Running(id) => Ok(id),
-            answer => unreachable!("the begin of an upload was answered by {answer:?}"),
-        }
+        Ok(log.run_checkpoint(Action::Begin(request)).await??)
     }
 
     /// Stores chunks of `upload` on a majority, and pins them. Returns the positions of those that
@@ -60,7 +58,8 @@ impl Checkpoints {
         chunks: Vec<(Digest, Option<Bytes>)>,
     ) -> Result<Vec<u32>, CheckpointError> {
         renew(log, upload).await?;
-        let (mut missing, mut hashes) = (Vec::new(), Vec::new());
+        let mut missing = Vec::new();
+        let mut hashes = Vec::new();
         for (position, (hash, data)) in (0..).zip(chunks) {
             let pinned = self.chunks.pin(log.key().group, upload, hash, data).await;
             match end_without_space(log, upload, pinned).await? {
@@ -68,7 +67,8 @@ impl Checkpoints {
                 None => missing.push(position),
             }
         }
-        let (is_empty, part) = (hashes.is_empty(), Chunks::Part(Part { upload: upload.get(), hashes }));
+        let is_empty = hashes.is_empty();
+        let part = Chunks::Part(Part { upload: upload.get(), hashes });
         if is_empty || self.secure_upload(log, upload, &log.group().status().membership, part).await? {
             return Ok(missing);
         }
@@ -102,12 +102,10 @@ impl Checkpoints {
             return Ok(None);
         }
         let config = log.settings();
-        let (keep, trim) = (config.keep_checkpoints.unwrap_or(KEPT_CHECKPOINTS), config.trim_to_checkpoint);
+        let keep = config.keep_checkpoints.unwrap_or(KEPT_CHECKPOINTS);
+        let trim = config.trim_to_checkpoint;
         let commit = stored::CommitCheckpoint { upload: upload.get(), bytes, root: root.to_bytes(), keep, trim };
-        match log.run_checkpoint(Action::Commit(commit)).await?? {
-            CheckpointAnswer::Committed(checkpoint) => Ok(Some(checkpoint)),
-            answer => unreachable!("the commit of a checkpoint was answered by {answer:?}"),
-        }
+        Ok(Some(log.run_checkpoint(Action::Commit(commit)).await??))
     }
 
     /// See [`Checkpoints::secure_on_majority`]. Reports an upload that has ended meanwhile as such, and not by
@@ -132,7 +130,7 @@ impl Checkpoints {
     /// # Errors
     /// If it has become a checkpoint. The call may be repeated, whatever the outcome of the first attempt.
     pub async fn abort_upload(&self, log: &LogReplica, upload: CheckpointId) -> Result<bool, CheckpointError> {
-        Ok(log.run_checkpoint(Action::Abort(upload.get())).await?? == CheckpointAnswer::Aborted(true))
+        Ok(log.run_checkpoint(Action::Abort(upload.get())).await??)
     }
 
     /// Deletes a checkpoint. Returns true if it existed.
@@ -140,7 +138,7 @@ impl Checkpoints {
     /// # Errors
     /// If `id` is a running upload. The call may be repeated, whatever the outcome of the first attempt.
     pub async fn delete_checkpoint(&self, log: &LogReplica, id: CheckpointId) -> Result<bool, CheckpointError> {
-        Ok(log.run_checkpoint(Action::Delete(id.get())).await?? == CheckpointAnswer::Deleted(true))
+        Ok(log.run_checkpoint(Action::Delete(id.get())).await??)
     }
 
     /// Makes this replica and then the other voters secure `chunks`. Returns true once a majority of
@@ -165,7 +163,8 @@ impl Checkpoints {
         // Starts the calls, even if this replica is a majority by itself.
         answers.as_mut().peek().now_or_never();
         let gather = async {
-            let (mut complete, mut working) = (BTreeSet::from([here.replica]), BTreeSet::from([here.replica]));
+            let mut complete = BTreeSet::from([here.replica]);
+            let mut working = BTreeSet::from([here.replica]);
             let mut with_space: BTreeSet<ReplicaId> = membership.replicas.keys().copied().collect();
             let mut failure = String::new();
             while !has_majority(membership, &complete) {
@@ -263,7 +262,7 @@ async fn end_without_space<T>(
 ) -> Result<T, CheckpointError> {
     if let Err(CheckpointError::NoSpace(_)) = outcome {
         point!("upload-without-space");
-        log.run_checkpoint(Action::Abort(upload.get())).await??;
+        log.run_checkpoint::<bool>(Action::Abort(upload.get())).await??;
     }
     outcome
 }
@@ -276,7 +275,7 @@ pub(super) async fn end_futile_uploads(log: &LogReplica) {
     }
     let lacks_space = log.space_shortage().is_some();
     for (upload, _) in uploads.into_iter().filter(|(_, left)| lacks_space || left.is_zero()) {
-        if log.run_checkpoint(Action::Abort(upload.get())).await.is_err() {
+        if log.run_checkpoint::<bool>(Action::Abort(upload.get())).await.is_err() {
             return;
         }
     }
@@ -288,7 +287,7 @@ async fn renew(log: &LogReplica, upload: CheckpointId) -> Result<(), CheckpointE
         return Err(CheckpointRefusal::Gone.into());
     }
     if log.group().status().role != Role::Leader || !log.is_upload_fresh(upload) {
-        log.run_checkpoint(Action::Renew(upload.get())).await??;
+        log.run_checkpoint::<CheckpointId>(Action::Renew(upload.get())).await??;
     }
     Ok(())
 }

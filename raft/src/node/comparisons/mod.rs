@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quipu_protocol::peer::refusal::Reason;
-use quipu_protocol::peer::{self, CompareReply, LastEntry, Refusal};
+use quipu_formats::peer::refusal::Reason;
+use quipu_formats::peer::{self, CompareReply, LastEntry, Refusal};
 use quipu_protocol::{LogId, NodeId, point};
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::watch;
@@ -94,7 +94,8 @@ impl Comparisons {
         if self.context.peers().compare(peer, Vec::new(), ANSWER_TIMEOUT).await.is_err() {
             return self.uncompared.send_modify(|peers| _ = peers.entry(peer).and_modify(|it| it.is_silent = true));
         }
-        let (mut logs, mut again) = (Vec::new(), Vec::new());
+        let mut logs = Vec::new();
+        let mut again = Vec::new();
         self.uncompared.send_modify(|peers| logs.extend(peers.remove(&peer).unwrap_or_default().logs));
         let mut pages = logs.chunks(MAX_LOGS);
         for page in pages.by_ref() {
@@ -149,7 +150,8 @@ impl Comparisons {
 
     /// True if so many nodes of `log` fail to answer comparisons that it can have no leader.
     pub(crate) fn lacks_majority(&self, log: LogId) -> bool {
-        let (others, uncompared) = (self.catalog.other_nodes_of(log), self.uncompared.borrow());
+        let others = self.catalog.other_nodes_of(log);
+        let uncompared = self.uncompared.borrow();
         let silent = others.iter().filter(|node| uncompared.get(node).is_some_and(|it| it.is_silent)).count();
         2 * silent > others.len()
     }

@@ -4,10 +4,11 @@
 //! to each peer, so that 10,000 readers cost a few requests a second.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use quipu_protocol::peer::LastEntry;
+use parking_lot::Mutex;
+use quipu_formats::peer::LastEntry;
 use quipu_protocol::{LogId, NodeId};
 use tokio::sync::{Notify, oneshot};
 
@@ -20,12 +21,7 @@ pub(super) struct NewestChecks {
     asked: Notify,
 }
 
-impl NewestChecks {
-    fn questions(&self) -> MutexGuard<'_, BTreeMap<LogId, Vec<oneshot::Sender<()>>>> {
-        // Every change under the lock is a single step.
-        self.questions.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+impl NewestChecks {}
 
 /// A question in flight. Dropping it answers with no.
 struct Question {
@@ -39,7 +35,7 @@ impl Comparisons {
     pub(super) async fn send_questions(self: Arc<Self>) {
         loop {
             self.newest_checks.asked.notified().await;
-            let mut questions = std::mem::take(&mut *self.newest_checks.questions());
+            let mut questions = std::mem::take(&mut *self.newest_checks.questions.lock());
             while !questions.is_empty() {
                 let page = std::iter::from_fn(|| questions.pop_first()).take(MAX_LOGS).collect();
                 // A silent peer must not delay the next questions.
@@ -53,7 +49,7 @@ impl Comparisons {
     /// log sleeps.
     pub(crate) async fn has_newest_entries(&self, log: LogId) -> bool {
         let (reader, confirmed) = oneshot::channel();
-        self.newest_checks.questions().entry(log).or_default().push(reader);
+        self.newest_checks.questions.lock().entry(log).or_default().push(reader);
         self.newest_checks.asked.notify_one();
         confirmed.await.is_ok()
     }

@@ -1,12 +1,11 @@
 //! Notices when the journal has had no commit for a moment.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_protocol::environment::Clock;
 use tokio::sync::Notify;
-
-use crate::node::POISONED;
 
 /// Time without a commit after which the journal is idle.
 const IDLE: Duration = Duration::from_millis(10);
@@ -24,12 +23,12 @@ impl JournalActivity {
     }
 
     pub(crate) fn record_write(&self) {
-        *self.last_write.lock().expect(POISONED) = self.clock.monotonic();
+        *self.last_write.lock() = self.clock.monotonic();
         self.written.notify_one();
     }
 
     pub(crate) fn since_last_write(&self) -> Duration {
-        self.clock.monotonic().saturating_sub(*self.last_write.lock().expect(POISONED))
+        self.clock.monotonic().saturating_sub(*self.last_write.lock())
     }
 
     /// Waits for a commit, and then until the journal is idle.

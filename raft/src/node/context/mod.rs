@@ -4,19 +4,20 @@ mod activity;
 mod progress;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use quipu_formats::peer::{self, DiskStart, Founder, Introduction};
+use quipu_formats::stored;
 use quipu_protocol::environment::{Clock, Environment, Task};
-use quipu_protocol::peer::{self, DiskStart, Founder, Introduction};
-use quipu_protocol::{ClusterId, Incarnation, NodeAddress, NodeId, stored};
+use quipu_protocol::{ClusterId, Incarnation, NodeAddress, NodeId};
 use quipu_storage::identity::{self, IdentityError};
 use quipu_storage::journal::{EntryId, Journal, OpenError, Owner, ReplicaKey};
 use quipu_storage::{Disk, Kv, KvError};
 use tokio::sync::oneshot;
 
 use crate::clocks::NodeClock;
-use crate::node::POISONED;
 use crate::node::config::NodeConfig;
 use crate::node::errors::{Fatal, NodeStartError};
 use crate::peers::{Deadlines, Peers};
@@ -69,14 +70,16 @@ impl NodeContext {
         let random = Arc::clone(&environment.random);
         let remembered = identity.journal_commit;
         let open = || {
-            let (disk, kv, random) = (Arc::clone(&disk), Arc::clone(&kv), Arc::clone(&random));
+            let disk = Arc::clone(&disk);
+            let kv = Arc::clone(&kv);
+            let random = Arc::clone(&random);
             Journal::reopen(disk, kv, random, config.storage.journal, owner, remembered)
         };
         let (journal, recovered) = match open() {
             // The journal can rebuild the content of the metadata store.
             Err(OpenError::Index(error)) if error.is_transient() => {
                 tracing::warn!(%error, "the metadata store has failed; it is recovered");
-                kv.recover(&|| ())?;
+                kv.reopen(&|| ())?;
                 open()?
             }
             opened => opened?,
@@ -162,27 +165,27 @@ impl NodeContext {
     /// a copy of a data directory that is started with other addresses must not send them to its original.
     pub(crate) fn located(&self, mut nodes: Vec<NodeAddress>) -> Vec<NodeAddress> {
         // A node that has not joined since a recovery may still run in the former cluster.
-        for known in nodes.iter_mut().filter(|known| !known.address.is_empty()) {
-            if let Some(address) = self.peers.address(known.node) {
-                known.address = address;
+        for listed in nodes.iter_mut().filter(|listed| !listed.address.is_empty()) {
+            if let Some(address) = self.peers.address(listed.node) {
+                listed.address = address;
             }
         }
         nodes
     }
 
     pub(crate) fn identity(&self) -> stored::Identity {
-        self.identity.lock().expect(POISONED).clone()
+        self.identity.lock().clone()
     }
 
     /// Incarnation of the disk on which the node runs.
     pub(crate) fn disk_incarnation(&self) -> Incarnation {
-        Incarnation::new(self.identity.lock().expect(POISONED).incarnation)
+        Incarnation::new(self.identity.lock().incarnation)
     }
 
     /// Runs a task until the node ends.
     pub(crate) fn spawn(&self, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
         let task = self.environment.tasks.spawn(name, Box::pin(future));
-        let mut tasks = self.tasks.lock().expect(POISONED);
+        let mut tasks = self.tasks.lock();
         if tasks.len() == tasks.capacity() {
             // With this much spare capacity, each task is checked a constant number of times on
             // average.
@@ -195,7 +198,7 @@ impl NodeContext {
 
     /// Makes the node's cluster durable, and includes it in the introduction to peers.
     pub(crate) fn remember_cluster(&self, change: impl FnOnce(&mut stored::Identity)) -> Result<(), Fatal> {
-        let mut identity = self.identity.lock().expect(POISONED);
+        let mut identity = self.identity.lock();
         let mut changed = identity.clone();
         change(&mut changed);
         identity::write(&*self.disk, &changed).map_err(|error| Fatal::Storage { reason: error.to_string() })?;
@@ -213,7 +216,7 @@ impl NodeContext {
 
     /// Saves the addresses of the peers, for a start without a configured list.
     pub(crate) fn remember_peers(&self, peers: Vec<stored::NodeAddress>) -> Result<(), IdentityError> {
-        let mut identity = self.identity.lock().expect(POISONED);
+        let mut identity = self.identity.lock();
         if identity.peers == peers {
             return Ok(());
         }
@@ -235,12 +238,12 @@ impl NodeContext {
 
     /// Last entry that a replica has, or that its snapshot covers.
     pub(crate) fn last_entry(&self, key: ReplicaKey) -> Option<EntryId> {
-        self.journal.replica(key).and_then(|held| held.last.max(held.snapshot))
+        self.journal.replica(key).and_then(|stored_log| stored_log.last.max(stored_log.snapshot))
     }
 
     /// Ends all tasks at once.
     pub(crate) fn cancel_tasks(&self) {
-        self.tasks.lock().expect(POISONED).clear();
+        self.tasks.lock().clear();
     }
 
     /// Closes the connections to peers, the journal and the metadata store.
@@ -300,8 +303,8 @@ fn founder(node: &stored::Node) -> Founder {
 
 /// Addresses of the nodes: the configured ones, otherwise the last known ones.
 fn addresses(config: &NodeConfig, identity: &stored::Identity) -> BTreeMap<NodeId, String> {
-    let known = identity.peers.iter().map(|peer| (NodeId::new(peer.node), peer.address.clone()));
-    let mut addresses: BTreeMap<NodeId, String> = known.collect();
+    let listed = identity.peers.iter().map(|peer| (NodeId::new(peer.node), peer.address.clone()));
+    let mut addresses: BTreeMap<NodeId, String> = listed.collect();
     addresses.extend(config.members());
     addresses
 }

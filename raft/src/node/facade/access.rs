@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::peer::catalog_reply::Outcome;
-use quipu_protocol::stored::catalog_command::Command;
-use quipu_protocol::{ApiError, UserName, stored};
+use quipu_formats::peer::catalog_reply::Outcome;
+use quipu_formats::stored;
+use quipu_formats::stored::catalog_command::Command;
+use quipu_protocol::{ApiError, UserName};
 
 use super::RaftNode;
 use crate::catalog::AccessRules;

@@ -1,6 +1,6 @@
 //! Finds the coordinator that stores a reader group or a writer session, and this node's replica of it.
 
-use quipu_protocol::peer::catalog_reply::Outcome;
+use quipu_formats::peer::catalog_reply::Outcome;
 use quipu_protocol::{LogId, NodeAddress, ReaderGroupName};
 
 use super::RaftNode;
@@ -101,11 +101,11 @@ impl RaftNode {
         number: usize,
     ) -> Result<CoordinatorReplica, CoordinatorLookupError> {
         let id = *coordinators.get(number).ok_or(CoordinatorLookupError::None)?;
-        let known = self.parts.catalog.view(|catalog| {
+        let listed = self.parts.catalog.view(|catalog| {
             let log = catalog.logs().get(&id)?;
             Some((log.replica_on(self.parts.context.config().node), catalog.peers_of(log)))
         });
-        let (here, replicas) = known.flatten().ok_or_else(|| starting("it is not known here".to_owned()))?;
+        let (here, replicas) = listed.flatten().ok_or_else(|| starting("it is not known here".to_owned()))?;
         let replicas = self.parts.context.located(replicas);
         if here.is_none() {
             return Err(CoordinatorLookupError::NoReplicaHere { replicas });
@@ -119,22 +119,22 @@ impl RaftNode {
 
     /// Nodes with a replica of this coordinator, as far as this node knows.
     pub fn coordinator_replicas(&self, coordinator: LogId) -> Vec<NodeAddress> {
-        let known =
+        let listed =
             self.parts.catalog.view(|catalog| catalog.logs().get(&coordinator).map(|log| catalog.peers_of(log)));
-        self.parts.context.located(known.flatten().unwrap_or_default())
+        self.parts.context.located(listed.flatten().unwrap_or_default())
     }
 
     /// Ids of the coordinators, in order; at least one.
     async fn coordinators(&self) -> Result<Vec<LogId>, CoordinatorLookupError> {
         let look = || self.parts.catalog.view(Catalog::coordinators).unwrap_or_default();
-        let known = look();
-        if !known.is_empty() {
-            return Ok(known);
+        let listed = look();
+        if !listed.is_empty() {
+            return Ok(listed);
         }
         // They may have been created through another node just now.
         self.parts.catalog.refresh().await.map_err(|error| starting(error.to_string()))?;
-        let known = look();
-        if known.is_empty() { Err(CoordinatorLookupError::None) } else { Ok(known) }
+        let listed = look();
+        if listed.is_empty() { Err(CoordinatorLookupError::None) } else { Ok(listed) }
     }
 }
 

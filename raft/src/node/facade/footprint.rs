@@ -51,22 +51,22 @@ impl RaftNode {
     /// Empty until there is a reader group.
     fn coordinator_gauges(&self) -> Vec<Gauge> {
         let here = self.parts.table.lock().active().clone();
-        let held: Vec<CoordinatorFootprint> =
+        let usage: Vec<CoordinatorFootprint> =
             here.values().filter_map(|here| here.state.coordinator().map(CoordinatorReplica::held)).collect();
         let of = |name, bound: usize, measure: fn(&CoordinatorFootprint) -> usize| {
-            Gauge::worst(name, held.iter().map(|held| (measure(held) as u64, bound as u64)))
+            Gauge::worst(name, usage.iter().map(|usage| (measure(usage) as u64, bound as u64)))
         };
         let gauges = [
-            of("reader-groups", coordinator::MAX_GROUPS, |held| held.groups),
-            of("reader-members", coordinator::MAX_MEMBERS_IN_ALL, |held| held.members),
-            of("reader-logs", coordinator::MAX_LOGS_IN_ALL, |held| held.logs),
-            of("writer-sessions", coordinator::MAX_WRITER_SESSIONS, |held| held.writer_sessions),
+            of("reader-groups", coordinator::MAX_GROUPS, |usage| usage.groups),
+            of("reader-members", coordinator::MAX_MEMBERS_IN_ALL, |usage| usage.members),
+            of("reader-logs", coordinator::MAX_LOGS_IN_ALL, |usage| usage.logs),
+            of("writer-sessions", coordinator::MAX_WRITER_SESSIONS, |usage| usage.writer_sessions),
         ];
         gauges.into_iter().flatten().collect()
     }
 
     fn journal_gauges(&self, groups: u64) -> [Gauge; 4] {
-        let held = self.parts.context.journal().footprint();
+        let usage = self.parts.context.journal().footprint();
         let reads = self.parts.context.journal().waiting_reads();
         let options = &self.parts.context.config().log;
         // A leader checks the limit before it proposes, and a follower accepts everything that
@@ -77,12 +77,12 @@ impl RaftNode {
         [
             Gauge {
                 name: "staged-bytes",
-                value: held.staged_bytes,
+                value: usage.staged_bytes,
                 bound: options.staged_bytes.saturating_add(more.saturating_mul(groups + 1)),
             },
             Gauge {
                 name: "tail-cache-bytes",
-                value: held.tail_cache_bytes,
+                value: usage.tail_cache_bytes,
                 bound: self
                     .parts
                     .context
@@ -90,7 +90,7 @@ impl RaftNode {
                     .storage
                     .journal
                     .tail_cache_bytes
-                    .saturating_add(held.tail_cache_staged_bytes),
+                    .saturating_add(usage.tail_cache_staged_bytes),
             },
             Gauge { name: "waiting-client-reads", value: reads.client, bound: MAX_WAITING_CLIENT_READS as u64 },
             Gauge {

@@ -95,7 +95,8 @@ impl RaftNode {
 
     /// Time for which the first sleeping replica has waited for its turn to resync or to trim.
     pub fn wake_queue_delay(&self) -> Duration {
-        let (due, now) = (self.parts.table.lock().first_check(), self.parts.context.clock().monotonic());
+        let due = self.parts.table.lock().first_check();
+        let now = self.parts.context.clock().monotonic();
         due.map_or(Duration::ZERO, |due| now.saturating_sub(due))
     }
 

@@ -19,17 +19,17 @@ mod peer_service;
 
 use std::sync::Arc;
 
+use quipu_formats::peer::catalog_reply::Outcome;
+use quipu_formats::peer::peers_server::PeersServer;
 use quipu_protocol::environment::Environment;
-use quipu_protocol::peer::catalog_reply::Outcome;
-use quipu_protocol::peer::peers_server::PeersServer;
 use quipu_protocol::{
     ClusterId, LogAlteration, LogConfig, LogId, LogName, LogPattern, NodeAddress, NodeId, ProducerId, ReplicaId,
-    Timestamp, UserName,
+    Timestamp, UserName, v1,
 };
 use quipu_storage::{Disk, Kv, KvError};
 use tokio::sync::watch;
 
-use crate::catalog::{self, Catalog, LogSummary};
+use crate::catalog::{self, Catalog};
 use crate::log::LogReplica;
 use crate::node::catalog_client::{self, CatalogClient};
 use crate::node::checkpoints::{Checkpoints, Chunks};
@@ -46,7 +46,6 @@ use crate::node::reconcile_queue::ReconcileQueue;
 use crate::node::repair::Repair;
 use crate::node::replicas::{LogHandle, QueueTimeout, Replicas, WakeLane};
 use crate::node::reports::Reports;
-use crate::node::status::LogDescription;
 use crate::node::table::{LogState, ReplicaTable};
 
 pub use access::LocalAccessRules;
@@ -116,42 +115,6 @@ impl Components {
             repair,
         }
     }
-}
-
-/// Result of a request to create a log.
-#[derive(Clone, Debug, PartialEq)]
-pub struct CreatedLog {
-    /// The log with its complete configuration.
-    pub log: LogSummary,
-    /// False if it existed already with an equal configuration.
-    pub created: bool,
-}
-
-/// Result of a request to change a log's configuration.
-#[derive(Clone, Debug, PartialEq)]
-pub struct AlteredLog {
-    /// The log with its present configuration.
-    pub log: LogSummary,
-    /// False if the log already had this configuration.
-    pub changed: bool,
-}
-
-/// Logs, sorted by name.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct LogPage {
-    /// The logs.
-    pub logs: Vec<LogSummary>,
-    /// True if more logs follow.
-    pub more: bool,
-}
-
-/// A producer id that was never used before.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AllocatedProducer {
-    /// The id.
-    pub id: ProducerId,
-    /// Time at which it was allotted.
-    pub allocated_at: Timestamp,
 }
 
 impl RaftNode {
@@ -277,8 +240,8 @@ impl RaftNode {
 
     /// Nodes with a replica of the log, as far as this node knows.
     pub fn replicas_of(&self, name: &LogName) -> Vec<NodeAddress> {
-        let known = self.parts.catalog.view(|catalog| catalog.log_named(name).map(|(_, log)| catalog.peers_of(log)));
-        self.parts.context.located(known.flatten().unwrap_or_default())
+        let peers = self.parts.catalog.view(|catalog| catalog.log_named(name).map(|(_, log)| catalog.peers_of(log)));
+        self.parts.context.located(peers.flatten().unwrap_or_default())
     }
 
     /// Address of `node`.
@@ -291,7 +254,7 @@ impl RaftNode {
     ///
     /// # Errors
     /// Name the bound or the reason.
-    pub async fn create_log(&self, name: &LogName, config: LogConfig) -> Result<CreatedLog, CreateLogError> {
+    pub async fn create_log(&self, name: &LogName, config: LogConfig) -> Result<v1::CreateLogResponse, CreateLogError> {
         self.create_log_of(None, name, config).await
     }
 
@@ -304,15 +267,13 @@ impl RaftNode {
         owner: Option<&UserName>,
         name: &LogName,
         config: LogConfig,
-    ) -> Result<CreatedLog, CreateLogError> {
+    ) -> Result<v1::CreateLogResponse, CreateLogError> {
         let max_batch_bytes = config.max_batch_bytes.or(Some(self.parts.context.config().default_batch_bytes));
         let config = LogConfig { max_batch_bytes, ..config };
         let reachable = self.parts.reports.reachable_nodes().await;
         let reply = self.parts.catalog.change(catalog::create_log_of(owner, name, config, reachable)).await?;
         match reply {
-            Outcome::LogCreated(created) => {
-                Ok(CreatedLog { log: catalog_client::summary(created.log)?, created: created.created })
-            }
+            Outcome::LogCreated(created) => Ok(created),
             Outcome::Error(error) => Err(CreateLogError::Refused(error)),
             other => Err(catalog_client::unexpected(&other).into()),
         }
@@ -328,11 +289,9 @@ impl RaftNode {
         name: &LogName,
         id: Option<LogId>,
         change: LogAlteration,
-    ) -> Result<AlteredLog, ChangeLogError> {
+    ) -> Result<v1::AlterLogResponse, ChangeLogError> {
         match self.parts.catalog.change_log(name, id, |log| catalog::alter_log(log, change)).await?.1 {
-            Outcome::LogAltered(altered) => {
-                Ok(AlteredLog { log: catalog_client::summary(altered.log)?, changed: altered.changed })
-            }
+            Outcome::LogAltered(altered) => Ok(altered),
             other => Err(catalog_client::unexpected(&other).into()),
         }
     }
@@ -363,18 +322,22 @@ impl RaftNode {
         after: &str,
         pattern: Option<&LogPattern>,
         limit: usize,
-    ) -> Result<LogPage, CatalogError> {
+    ) -> Result<v1::ListLogsResponse, CatalogError> {
         self.parts.catalog.refresh().await?;
         let (logs, more) =
             self.parts.catalog.view(|catalog| catalog.logs_after(after, pattern, limit)).unwrap_or_default();
-        Ok(LogPage { logs, more })
+        Ok(v1::ListLogsResponse { logs, more })
     }
 
     /// Describes a log, with a report on each of its replicas.
     ///
     /// # Errors
     /// If there is no such log.
-    pub async fn describe_log(&self, name: &LogName, id: Option<LogId>) -> Result<LogDescription, LogLookupError> {
+    pub async fn describe_log(
+        &self,
+        name: &LogName,
+        id: Option<LogId>,
+    ) -> Result<v1::DescribeLogResponse, LogLookupError> {
         let (id, log, replicas) = self.parts.catalog.look_up(name, id).await?;
         Ok(self.parts.reports.describe(id, &log, &replicas).await)
     }
@@ -394,13 +357,6 @@ impl RaftNode {
         self.parts.context.peers().me().recovered_from.contains(&cluster.get())
     }
 
-    /// Clusters from which the node's cluster was recovered, oldest first, each with the records of
-    /// `log` that survived.
-    pub fn origins_of(&self, log: LogId) -> Vec<(ClusterId, catalog::Survived)> {
-        let origins = |catalog: &Catalog| catalog.origins().iter().map(|it| (it.cluster, it.survived(log))).collect();
-        self.parts.catalog.view(origins).unwrap_or_default()
-    }
-
     /// Peers that belong to another cluster, and the next step. `None` once a peer of the
     /// node's own cluster has answered. Until then, clients should not be sent here.
     pub fn foreign_peers(&self) -> watch::Receiver<Option<String>> {
@@ -414,18 +370,17 @@ impl RaftNode {
         catalog.status().membership.replicas.into_iter().map(|(replica, node)| (node, replica)).collect()
     }
 
-    /// Allots a producer id.
+    /// Allots a producer id that was never used before. Also returns the time of the allotment.
     ///
     /// # Errors
     /// If the catalog's leader does not answer.
-    pub async fn allocate_producer(&self) -> Result<AllocatedProducer, AllocateProducerError> {
+    pub async fn allocate_producer(&self) -> Result<(ProducerId, Timestamp), AllocateProducerError> {
         // With the id, the caller learns which log has the requested name. So the local copy
         // must be up to date.
         match self.parts.catalog.change_and_wait(catalog::allocate_producers(1)).await? {
-            Outcome::Producers(allotted) => Ok(AllocatedProducer {
-                id: ProducerId::new(allotted.first),
-                allocated_at: Timestamp::new(allotted.allocated_at),
-            }),
+            Outcome::Producers(allotted) => {
+                Ok((ProducerId::new(allotted.first), Timestamp::new(allotted.allocated_at)))
+            }
             Outcome::Error(error) => Err(AllocateProducerError::Refused { reason: error.message }),
             other => Err(catalog_client::unexpected(&other).into()),
         }

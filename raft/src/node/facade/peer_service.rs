@@ -4,8 +4,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt as _};
-use quipu_protocol::peer::peers_server::Peers as PeersRpc;
-use quipu_protocol::peer::{
+use quipu_formats::peer::peers_server::Peers as PeersRpc;
+use quipu_formats::peer::{
     self, CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchChunkReply, FetchChunkRequest,
     FetchReply, FetchRequest, Fetched, Frame, HelloReply, HelloRequest, JoinReply, JoinRequest, ProposeReply,
     ProposeRequest, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, fetch_reply, join_reply,
@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::Components;
 use crate::node::bootstrap;
 use crate::node::checkpoints::CheckpointError;
-use crate::peers::{Peers, StreamKind, bundles, refusal, session};
+use crate::peers::{Peers, StreamKind, bundles, refusal, stream};
 
 /// The service that a node's peers call.
 #[derive(Clone)]
@@ -39,12 +39,13 @@ impl PeersService {
     }
 
     fn stream(&self, stream_kind: StreamKind, request: Request<Streaming<Frame>>) -> Response<Frames> {
-        let (certified, inbound) = (certified(&request), request.into_inner());
+        let certified = certified(&request);
+        let inbound = request.into_inner();
         let (outbound, frames) = bundles::channel();
-        let session = session::serve(Arc::clone(self.peers()), stream_kind, certified, inbound, outbound);
+        let inbound_stream = stream::serve(Arc::clone(self.peers()), stream_kind, certified, inbound, outbound);
         // Ends with the stream: when the peer closes it or opens another one, or when this
         // node's server stops.
-        self.peers().environment().tasks.spawn("peer-session", Box::pin(session)).detach();
+        self.peers().environment().tasks.spawn("peer-stream", Box::pin(inbound_stream)).detach();
         Response::new(Box::pin(frames.map(Ok)))
     }
 
@@ -67,7 +68,7 @@ fn certified<T>(request: &Request<T>) -> Option<NodeId> {
 /// Returns the message of a unary call, unless it claims another sender than the caller's certificate.
 fn of_its_sender<T>(request: Request<T>, from: fn(&T) -> &Option<peer::Introduction>) -> Result<T, Status> {
     let nobody = peer::Introduction::default();
-    let checked = session::check_certificate(certified(&request), from(request.get_ref()).as_ref().unwrap_or(&nobody));
+    let checked = stream::check_certificate(certified(&request), from(request.get_ref()).as_ref().unwrap_or(&nobody));
     checked.map_err(|refusal| {
         tracing::warn!(reason = %refusal.message, "peer refused");
         Status::permission_denied(refusal.message)

@@ -18,8 +18,9 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, FutureExt as _, Shared, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use quipu_protocol::peer::refusal::Reason;
-use quipu_protocol::{LogId, NodeId, ReplicaId, peer, point};
+use quipu_formats::peer;
+use quipu_formats::peer::refusal::Reason;
+use quipu_protocol::{LogId, NodeId, ReplicaId, point};
 use quipu_storage::journal::ReplicaKey;
 
 use super::{Leadership, MAX_ELECTIONS};
@@ -90,7 +91,8 @@ impl Leadership {
     async fn campaign_if_successor(&self, follower: &Follower, mut answers: FuturesUnordered<PendingAnswer<'_>>) {
         let Follower { group, local: LocalReplica { replica, endpoint }, status } = follower;
         let Ok(own) = endpoint.election_state().await else { return };
-        let (voters, mut states) = (&status.membership.voters, BTreeMap::from([(*replica, own)]));
+        let voters = &status.membership.voters;
+        let mut states = BTreeMap::from([(*replica, own)]);
         while !is_successor(*replica, voters, &states) {
             let Some(answer) = answers.next().await else { return };
             states.extend(answer.get(group).copied());

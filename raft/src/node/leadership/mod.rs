@@ -87,7 +87,8 @@ impl Leadership {
 
     /// The running replicas, those of the catalog and the coordinators first.
     fn replicas_by_urgency(&self) -> Vec<(LogId, LocalReplica)> {
-        let (mut replicas, logs) = (self.context.peers().registry().all(), self.table.lock());
+        let mut replicas = self.context.peers().registry().all();
+        let logs = self.table.lock();
         replicas.sort_by_cached_key(|(group, _)| logs.active().get(group).is_some_and(|it| it.state.log().is_some()));
         replicas
     }

@@ -28,13 +28,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quipu_protocol::peer::{Refusal, refusal as refused};
-use quipu_protocol::{BootCount, Incarnation, NodeId, Term, stored};
+use quipu_formats::peer::{Refusal, refusal as refused};
+use quipu_formats::stored;
+use quipu_protocol::{BootCount, Incarnation, NodeId, Term};
 use tokio::sync::{OwnedMutexGuard, oneshot};
 
 use super::Members;
 use crate::catalog::{Catalog, CatalogNode};
-use crate::node::POISONED;
 use crate::peers::refusal;
 
 /// Longest wait for an answer from a former disk.
@@ -149,7 +149,7 @@ impl Members {
     fn silence(&self, node: NodeId, former: &CatalogNode, began: Duration) -> Duration {
         let term = self.catalog.replica().map(|catalog| catalog.status().term).unwrap_or_default();
         let was_active_since = |since| self.context.peers().was_active_since(former.incarnation, since);
-        self.silent_nodes.lock().expect(POISONED).note(node, former.incarnation, term, began, was_active_since)
+        self.silent_nodes.lock().note(node, former.incarnation, term, began, was_active_since)
     }
 
     /// True if every replica on `node` is a voter, apart from those of lost logs.
@@ -162,8 +162,8 @@ impl Members {
 /// The node in the catalog whose disk `new` would replace.
 fn replaced_by(catalog: &Catalog, new: &stored::RegisterNode) -> Option<CatalogNode> {
     let incarnation = Incarnation::new(new.incarnation);
-    let known = catalog.nodes().get(&NodeId::new(new.id))?;
-    (known.incarnation != incarnation && !known.retired.contains(&incarnation)).then(|| known.clone())
+    let member = catalog.nodes().get(&NodeId::new(new.id))?;
+    (member.incarnation != incarnation && !member.retired.contains(&incarnation)).then(|| member.clone())
 }
 
 /// The node whose disk was replaced last, unless that is `node`. A new disk gets a new replica
@@ -216,8 +216,11 @@ mod tests {
 
     #[test]
     fn silence_of_a_node_counts_from_the_first_check_after_its_last_message() {
-        let (node, disk, term) = (NodeId::new(2), Incarnation::new(10), Term::new(3));
-        let (second, never) = (Duration::from_secs, |_: Duration| false);
+        let node = NodeId::new(2);
+        let disk = Incarnation::new(10);
+        let term = Term::new(3);
+        let second = Duration::from_secs;
+        let never = |_: Duration| false;
         let mut silent = SilentNodes::default();
         assert_eq!(silent.note(node, disk, term, second(1), never), second(0));
         assert_eq!(silent.note(node, disk, term, second(3), never), second(2));

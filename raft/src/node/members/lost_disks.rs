@@ -7,13 +7,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quipu_protocol::peer::Introduction;
+use quipu_formats::peer::Introduction;
 use quipu_protocol::{Incarnation, NodeId};
 use quipu_storage::journal::EntryId;
 
 use super::Members;
 use crate::catalog::Catalog;
-use crate::node::POISONED;
 
 /// Shortest time between two log messages about the loss.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -43,14 +42,15 @@ impl Members {
     /// Records that `from` could not join. Returns a description of the loss that prevents it,
     /// if that is known.
     pub(super) fn could_not_join(&self, from: &Introduction) -> Option<String> {
-        let (node, disk) = (NodeId::new(from.node), Incarnation::new(from.incarnation));
+        let node = NodeId::new(from.node);
+        let disk = Incarnation::new(from.incarnation);
         if self.catalog.view(|catalog| catalog.nodes().contains_key(&node) && !catalog.has_disk(node, disk))
             != Some(true)
         {
             return None;
         }
         let now = self.context.clock().monotonic();
-        let mut lost = self.lost_disks.lock().expect(POISONED);
+        let mut lost = self.lost_disks.lock();
         lost.as_of(self.applied_of_catalog()).insert(node);
         let loss = self.catalog.view(|catalog| loss(catalog, self.context.config().node, &lost.nodes)).flatten()?;
         if lost.logged.is_none_or(|logged| now.saturating_sub(logged) >= LOG_INTERVAL) {
@@ -62,7 +62,7 @@ impl Members {
 
     /// Description of the loss, if it affects a majority of the cluster's disks.
     pub(crate) fn lost_majority(&self) -> Option<String> {
-        let mut lost = self.lost_disks.lock().expect(POISONED);
+        let mut lost = self.lost_disks.lock();
         let nodes = lost.as_of(self.applied_of_catalog());
         self.catalog.view(|catalog| loss(catalog, self.context.config().node, nodes)).flatten()
     }

@@ -13,7 +13,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quipu_protocol::peer::{Electorate, ReplicaReport, VoterSet};
+use quipu_formats::peer::{Electorate, ReplicaReport, VoterSet};
 use quipu_protocol::{LogId, NodeId};
 
 use super::Members;
@@ -42,10 +42,13 @@ impl Members {
     /// Checks the groups of absent replicas in turn, until the node ends.
     pub(crate) async fn find_lost_groups(&self) {
         let clock = self.context.clock();
-        let (mut after_absent, mut after_lost, mut rechecked) = (LogId::CATALOG, LogId::CATALOG, clock.monotonic());
+        let mut after_absent = LogId::CATALOG;
+        let mut after_lost = LogId::CATALOG;
+        let mut rechecked = clock.monotonic();
         loop {
             let page = {
-                let (logs, later) = (self.table.lock(), (Excluded(after_absent), Unbounded));
+                let logs = self.table.lock();
+                let later = (Excluded(after_absent), Unbounded);
                 let absent = logs.joining.range(later).take(PAGE).chain(logs.returning.range(later).take(PAGE));
                 next_page(absent, &mut after_absent)
             };
@@ -82,7 +85,8 @@ impl Members {
         let asked = questions.iter().filter(|(node, _)| !diskless.contains(*node));
         let asked = asked.map(|(node, groups)| self.reports.report_of(*node, groups, ANSWER_TIMEOUT));
         let reports = join_all(asked).await.into_iter().flatten().flat_map(|report| report.replicas);
-        let reports: BTreeMap<u64, ReplicaReport> = reports.map(|report| (report.replica, report)).collect();
+        let reports: BTreeMap<u64, ReplicaReport> =
+            reports.filter_map(|report| Some((report.replica.as_ref()?.replica, report))).collect();
         let mut has_found = false;
         for (group, log) in logs {
             let standing = |place: &Place| match reports.get(&place.replica.get()) {
@@ -154,7 +158,8 @@ mod tests {
 
     #[test]
     fn log_is_lost_once_a_majority_of_its_voters_was_replaced() {
-        let (empty, first) = (|| knows(&[]), || knows(&[&[1, 2, 3]]));
+        let empty = || knows(&[]);
+        let first = || knows(&[&[1, 2, 3]]);
         assert!(lost([(11, empty())]));
         assert!(lost([(1, knows(&[&[1, 2]])), (12, empty())]));
         assert!(!lost([(1, first()), (2, first()), (13, empty())]));

@@ -8,17 +8,19 @@ mod lost_disks;
 mod lost_groups;
 mod replica_replacement;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use parking_lot::Mutex;
 use prost::Message as _;
-use quipu_protocol::peer::catalog_reply::Outcome;
-use quipu_protocol::peer::refusal::Reason;
-use quipu_protocol::peer::{CatalogReply, Introduction, Joined, Refusal, propose_reply};
-use quipu_protocol::stored::catalog_command::Command;
-use quipu_protocol::{ClusterId, Incarnation, NodeId, stored};
+use quipu_formats::peer::catalog_reply::Outcome;
+use quipu_formats::peer::refusal::Reason;
+use quipu_formats::peer::{CatalogReply, Introduction, Joined, Refusal, propose_reply};
+use quipu_formats::stored;
+use quipu_formats::stored::catalog_command::Command;
+use quipu_protocol::{ClusterId, Incarnation, NodeId};
 use quipu_storage::journal::ReplicaKey;
 
 use crate::catalog::{self, Catalog};
@@ -189,7 +191,8 @@ impl Members {
     /// Returns a refusal if the catalog has never had the disk of a `member`. The disk joined
     /// after the snapshots were taken from which the other nodes were restored.
     async fn check_member(&self, member: &stored::RegisterNode) -> Result<Option<Refusal>, AttemptError> {
-        let (node, disk) = (NodeId::new(member.id), Incarnation::new(member.incarnation));
+        let node = NodeId::new(member.id);
+        let disk = Incarnation::new(member.incarnation);
         let is_known = |catalog: &Catalog| {
             catalog.cluster().is_none() || catalog.has_disk(node, disk) || catalog.has_replaced(node, disk)
         };

@@ -23,8 +23,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quipu_protocol::peer::{GroupVoters, Refusal, Voter, refusal as refused};
-use quipu_protocol::{LogId, ReplicaId, stored};
+use quipu_formats::peer::{GroupVoters, Refusal, Voter, refusal as refused};
+use quipu_formats::stored;
+use quipu_protocol::{LogId, ReplicaId};
 
 use super::Members;
 use crate::catalog::CatalogLog;
@@ -37,7 +38,8 @@ const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 impl Members {
     /// Checks a request to replace a damaged replica.
     pub(super) async fn check_replica_replacement(&self, damaged: &stored::ReplaceReplica) -> Result<(), Refusal> {
-        let (group, replica) = (LogId::new(damaged.log), ReplicaId::new(damaged.replica));
+        let group = LogId::new(damaged.log);
+        let replica = ReplicaId::new(damaged.replica);
         let log = self.catalog.view(|catalog| catalog.logs().get(&group).cloned()).flatten();
         // If the replica is not wanted any more, the command changes nothing.
         let log = log.filter(|log| log.wanted.iter().any(|place| place.replica == replica));
@@ -95,7 +97,8 @@ fn obstacle(
     // Otherwise two damaged replicas would wait for each other.
     let is_back = voter.is_some_and(|voter| !follows(&voter) || voter.lag <= CAUGHT_UP_ENTRIES);
     (!is_back).then(|| {
-        let (replica, node) = (last.replica, last.node);
+        let replica = last.replica;
+        let node = last.node;
         format!("replica {replica} on node {node}, which was replaced last, does not vote yet or lacks entries")
     })
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quipu_protocol::peer::LastEntry;
+use quipu_formats::peer::LastEntry;
 use quipu_protocol::{LogId, NodeId};
 use quipu_storage::journal::ReplicaKey;
 
@@ -94,10 +94,10 @@ impl Readiness {
 
     /// Returns true if the replica has applied its target. A new target is at least `least`.
     fn has_applied(&self, key: ReplicaKey, targets: &mut Targets, least: u64) -> bool {
-        let mut reaches = |known: u64, status: GroupStatus| {
+        let mut reaches = |commit: u64, status: GroupStatus| {
             let target = targets.entry(key.group).or_insert(u64::MAX);
             // An uncommitted entry may have been replaced.
-            *target = known.max(least).min(*target);
+            *target = commit.max(least).min(*target);
             status.applied.map_or(0, |id| id.index.get()) >= *target
         };
         let state = self.table.state(key);
@@ -144,7 +144,9 @@ mod tests {
 
     #[test]
     fn replica_has_caught_up_unless_others_have_newer_entries_or_a_majority_is_silent() {
-        let (equal, newer, silent) = (Some(false), Some(true), None);
+        let equal = Some(false);
+        let newer = Some(true);
+        let silent = None;
         for others in [&[][..], &[silent], &[equal, silent], &[equal, equal, silent, silent]] {
             assert!(has_caught_up(others), "{others:?}");
         }

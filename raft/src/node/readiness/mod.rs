@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::peer::{GroupProblem, GroupProblems};
+use quipu_protocol::v1::{GroupProblem, GroupProblems};
 use quipu_protocol::{LogId, NodeAddress};
 
 use crate::catalog::Catalog;
@@ -126,7 +126,8 @@ impl Readiness {
         let is_joining = !logs.joining.is_empty() || of_catalog.is_some_and(|it| !it.votes);
         let lost_first = internal.iter().filter(|group| logs.lost.contains_key(*group));
         let lost = lost_first.chain(logs.lost.keys().filter(|group| !internal.contains(group)));
-        let (lost, lost_count) = (lost.take(MAX_NAMED).map(|group| problem(*group, LOST)).collect(), logs.lost.len());
+        let lost = lost.take(MAX_NAMED).map(|group| problem(*group, LOST)).collect();
+        let lost_count = logs.lost.len();
         drop(logs);
         Absences {
             absent: self.named(count, absent),

@@ -1,15 +1,15 @@
 //! Changes the memberships of groups that this node leads.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_protocol::LogId;
 
 use super::Scope;
 use crate::catalog::Catalog;
 use crate::group::{Group, Role};
-use crate::node::POISONED;
 use crate::node::checkpoints::Checkpoints;
 use crate::node::context::NodeContext;
 use crate::node::membership_plan::{is_settled, next_change, wanted_in_catalog, wanted_in_log};
@@ -49,7 +49,7 @@ impl Memberships {
     pub(super) fn advance(&mut self, catalog: &Group<Catalog>, scope: &Scope) {
         match scope {
             Scope::All => {
-                self.unsettled.extend(self.context.peers().registry().all().into_iter().map(|(group, _)| group))
+                self.unsettled.extend(self.context.peers().registry().all().into_iter().map(|(group, _)| group));
             }
             Scope::Groups(groups) => self.unsettled.extend(groups),
         }
@@ -62,7 +62,7 @@ impl Memberships {
     /// follow.
     fn change_next(&self, catalog: &Group<Catalog>, group: LogId) -> bool {
         let Some(local) = self.context.peers().registry().get(group) else { return false };
-        if self.busy.lock().expect(POISONED).contains(&group) {
+        if self.busy.lock().contains(&group) {
             return true;
         }
         let status = local.endpoint.status();
@@ -76,10 +76,12 @@ impl Memberships {
         });
         let Some(wanted) = wanted else { return false };
         let Some(step) = next_change(&wanted, &status) else { return !is_settled(&wanted, &status) };
-        self.busy.lock().expect(POISONED).insert(group);
+        self.busy.lock().insert(group);
         let Self { context, reconcile_queue, checkpoints, busy, .. } = self;
-        let (context, reconcile_queue, checkpoints, busy) =
-            (context.clone(), reconcile_queue.clone(), checkpoints.clone(), busy.clone());
+        let context = context.clone();
+        let reconcile_queue = reconcile_queue.clone();
+        let checkpoints = checkpoints.clone();
+        let busy = busy.clone();
         self.context.spawn("membership-step", async move {
             let take = async {
                 let Ok(_lock) = checkpoints.admit_voters(group, &step).await else { return Ok(false) };
@@ -88,7 +90,7 @@ impl Memberships {
                 local.endpoint.change_membership(step).await.map(|()| true)
             };
             let taken = context.clock().timeout(STEP_TIMEOUT, take).await;
-            busy.lock().expect(POISONED).remove(&group);
+            busy.lock().remove(&group);
             match taken {
                 Ok(Ok(true)) => reconcile_queue.request_pass(),
                 // Retried with the next pass, not at once: the cause may still exist.

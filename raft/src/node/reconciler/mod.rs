@@ -15,6 +15,14 @@
 //!
 //! The reconciler has no state that it could not compute again. A pass may be repeated at any
 //! time, and errors are retried with the next one.
+//!
+//! Invariants:
+//! - Creating, changing or deleting a log does not cost more if there are more logs. The catalog lists the changed
+//!   ones, and nodes check only those.
+//! - A replica is removed (stopped, retired in the journal, its rows deleted) only after this node has stored a state
+//!   of the catalog that deletes its log, or that has a newer replica on the same disk. A log that is missing in this
+//!   node's catalog is not a deleted one: it may be new.
+//! - Only a group's leader changes its membership. The only exception is `quipu recover`.
 
 mod assignments;
 mod memberships;
@@ -24,7 +32,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::{LogId, NodeId, stored};
+use quipu_formats::stored;
+use quipu_protocol::{LogId, NodeId};
 
 use crate::catalog::{self, Catalog, CatalogNode};
 use crate::group::{Group, Role};
@@ -114,7 +123,8 @@ impl Reconciler {
 
     async fn pass(&mut self, catalog: &Group<Catalog>) {
         self.register_founders(catalog).await;
-        let (here, disk) = (self.context.config().node, self.context.disk_incarnation());
+        let here = self.context.config().node;
+        let disk = self.context.disk_incarnation();
         let (founded, counted) = catalog.view(|catalog| (catalog.cluster().is_some(), catalog.has_disk(here, disk)));
         if !founded {
             return;
@@ -195,9 +205,10 @@ impl Reconciler {
             }
         }
         self.report_unlisted(&nodes);
-        let known = nodes.iter().filter(|(_, node)| !node.address.is_empty());
-        let known = known.map(|(id, node)| stored::NodeAddress { node: id.get(), address: node.address.clone() });
-        if let Err(error) = self.context.remember_peers(known.collect()) {
+        let addresses = nodes.iter().filter(|(_, node)| !node.address.is_empty());
+        let addresses =
+            addresses.map(|(id, node)| stored::NodeAddress { node: id.get(), address: node.address.clone() });
+        if let Err(error) = self.context.remember_peers(addresses.collect()) {
             tracing::warn!(%error, "cannot save the addresses of the peers");
         }
         self.nodes = nodes;

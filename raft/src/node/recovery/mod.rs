@@ -30,6 +30,9 @@
 //!   recovery was interrupted. The recovery can be repeated.
 //! - No number is issued twice. Ids of logs, replicas, uploads and members, writer epochs, sessions,
 //!   holds and generations continue above [`Catalog::unissued_number`].
+//!
+//! Invariant: One cluster id names one history. A recovery gives a directory a new id before it writes an entry, and
+//! every counter continues above the numbers that the former cluster can have issued.
 
 mod survey;
 
@@ -38,8 +41,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
+use quipu_formats::stored;
 use quipu_protocol::environment::Environment;
-use quipu_protocol::{ClusterId, LogId, NodeAddress, NodeId, ReplicaId, Term, stored};
+use quipu_protocol::{ClusterId, LogId, NodeAddress, NodeId, ReplicaId, Term};
 use quipu_storage::journal::{EntryId, ReplicaKey, Vote};
 use quipu_storage::{Disk, Kv, KvError, identity};
 
@@ -188,7 +192,8 @@ impl Recovery {
     }
 
     async fn recover(&self, mode: RecoveryMode) -> Result<Recovered, RecoveryError> {
-        let (here, identity) = (self.context.config().node, self.context.identity());
+        let here = self.context.config().node;
+        let identity = self.context.identity();
         let key = ReplicaKey { group: LogId::CATALOG, replica: ReplicaId::new(identity.catalog_replica) };
         if !self.is_intact(key) {
             return Err(RecoveryError::NoCatalog);
@@ -212,7 +217,8 @@ impl Recovery {
         }
 
         let cluster = self.leave_cluster(&catalog)?;
-        let (now, random) = (self.context.clock().wall(), &*self.context.environment().random);
+        let now = self.context.clock().wall();
+        let random = &*self.context.environment().random;
         let origin = match catalog.origins().last() {
             Some(origin) if catalog.cluster() == Some(cluster) => origin.clone(),
             _ => {
@@ -294,15 +300,15 @@ impl Recovery {
 
     /// Makes `key` the only voter of its group. `command` follows, if there is one.
     async fn vote_alone(&self, key: ReplicaKey, command: Option<types::Command>) -> io::Result<()> {
-        let held = self.context.journal().replica(key).unwrap_or_default();
-        let mut last = held.last.unwrap_or_default();
+        let stored_log = self.context.journal().replica(key).unwrap_or_default();
+        let mut last = stored_log.last.unwrap_or_default();
         // The state was replaced, or a crash happened between a snapshot and its purge.
-        let is_ahead = |snapshot: &EntryId| held.last.is_none_or(|end| end.index < snapshot.index);
-        if let Some(snapshot) = held.snapshot.filter(is_ahead) {
+        let is_ahead = |snapshot: &EntryId| stored_log.last.is_none_or(|end| end.index < snapshot.index);
+        if let Some(snapshot) = stored_log.snapshot.filter(is_ahead) {
             log_store::purge(self.context.journal(), key, snapshot).await?;
             last = snapshot;
         }
-        let voted = held.vote.map(|vote| vote.term).unwrap_or_default();
+        let voted = stored_log.vote.map(|vote| vote.term).unwrap_or_default();
         let term = Term::new(voted.max(last.term).get() + SKIPPED_TERMS);
         let vote = Vote { term, voted_for: Some(key.replica), committed: true };
         log_store::save_vote(self.context.journal(), key, vote).await?;

@@ -4,8 +4,8 @@
 //! comparison with other directories shows them.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
-use std::{fmt, io};
 
 use quipu_protocol::{LogId, LogName, Offset, Writers};
 use quipu_storage::journal::{ReplicaKey, ReplicaState};
@@ -33,30 +33,23 @@ pub struct LogCopy {
 }
 
 /// State of a data directory's replica of a log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Completeness {
     /// It was a voter, and has the chunks of its checkpoints.
+    #[display("complete")]
     Complete,
     /// It had not finished copying the log from the others.
+    #[display("resync not finished")]
     Resyncing,
     /// It lacks chunks of a checkpoint.
+    #[display("checkpoint incomplete")]
     LacksChunks,
     /// It has damaged entries.
+    #[display("damaged")]
     Damaged,
     /// The log's replicas are on other nodes.
+    #[display("no replica")]
     NoReplica,
-}
-
-impl fmt::Display for Completeness {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Complete => "complete",
-            Self::Resyncing => "resync not finished",
-            Self::LacksChunks => "checkpoint incomplete",
-            Self::Damaged => "damaged",
-            Self::NoReplica => "no replica",
-        })
-    }
 }
 
 impl Recovery {
@@ -118,7 +111,7 @@ impl Recovery {
 
     /// True if the journal has entries of `key`, or a snapshot, and no damage of it is known.
     pub(super) fn is_intact(&self, key: ReplicaKey) -> bool {
-        let has_state = |held: ReplicaState| held.last.is_some() || held.snapshot.is_some();
+        let has_state = |stored_log: ReplicaState| stored_log.last.is_some() || stored_log.snapshot.is_some();
         self.context.journal().replica(key).is_some_and(has_state) && self.context.journal().damage(key).is_none()
     }
 }

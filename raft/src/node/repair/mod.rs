@@ -16,6 +16,9 @@
 //! - A damaged replica starts only after a complete survey has found no damage.
 //! - The catalog's replica is repaired before it starts. While it runs, it purges damaged
 //!   entries, because it may purge everything that it has applied.
+//!
+//! Invariant: A damaged replica does not run. It neither votes nor serves until it is repaired, or replaced under a new
+//! id.
 
 pub(crate) mod scrub;
 
@@ -24,8 +27,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::peer::FetchedEntry;
-use quipu_protocol::peer::catalog_reply::Outcome;
+use quipu_formats::peer::FetchedEntry;
+use quipu_formats::peer::catalog_reply::Outcome;
 use quipu_protocol::{Index, LogId, NodeId, point};
 use quipu_storage::journal::{CorruptRange, Damage, Entry, Journal, RepairError, ReplicaKey, Survey};
 use tokio::sync::{Notify, oneshot};
@@ -134,8 +137,8 @@ impl Repair {
         let Some(key) = self.context.journal().replicas_of(group).pop() else {
             return Ok(Vec::new());
         };
-        let held = self.context.journal().replica(key);
-        let purged = held.and_then(|held| held.purged);
+        let stored_log = self.context.journal().replica(key);
+        let purged = stored_log.and_then(|stored_log| stored_log.purged);
         if range.is_empty() || purged.is_some_and(|purged| range.start <= purged.index) {
             return Ok(Vec::new());
         }
@@ -365,7 +368,8 @@ pub(crate) async fn has_corrupt_entries(journal: &Journal, key: ReplicaKey) -> i
 
 /// All damaged ranges of a replica.
 async fn survey(journal: &Journal, key: ReplicaKey) -> Result<Vec<CorruptRange>, RepairFailure> {
-    let (mut corrupt_ranges, mut from) = (Vec::new(), Index::new(0));
+    let mut corrupt_ranges = Vec::new();
+    let mut from = Index::new(0);
     loop {
         let (done, survey) = oneshot::channel();
         journal.survey(key, from, Box::new(move |survey| drop(done.send(survey))));

@@ -1,12 +1,12 @@
 //! Reads stored data to find corruption early.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use quipu_protocol::environment::Clock;
 use quipu_storage::journal::{Journal, Scrubbed};
 use tokio::sync::oneshot;
 
+use crate::RateLimiter;
 use crate::node::config::{MIN_SCRUB_INTERVAL, NodeConfig};
 
 /// Approximate number of reads per second.
@@ -19,7 +19,8 @@ pub(crate) fn run(
     clock: Arc<dyn Clock>,
     config: &NodeConfig,
 ) -> impl Future<Output = ()> + Send + 'static {
-    let (rate, interval) = (config.storage.scrub_bytes_per_second, config.storage.scrub_interval);
+    let rate = config.storage.scrub_bytes_per_second;
+    let interval = config.storage.scrub_interval;
     async move {
         if rate == 0 {
             return;
@@ -37,6 +38,7 @@ pub(crate) fn run(
 async fn pass(journal: &Journal, clock: &dyn Clock, rate: u64) {
     let portion = (rate / PORTIONS_PER_SECOND).clamp(1, MAX_PORTION_BYTES);
     let mut from = None;
+    let mut limiter = RateLimiter::default();
     loop {
         let (done, scrubbed) = oneshot::channel();
         journal.scrub(from, portion, Box::new(move |scrubbed| drop(done.send(scrubbed))));
@@ -51,7 +53,6 @@ async fn pass(journal: &Journal, clock: &dyn Clock, rate: u64) {
         };
         let Some(next) = next else { return };
         from = Some(next);
-        let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(rate);
-        clock.sleep(Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))).await;
+        limiter.pace(clock, bytes, rate).await;
     }
 }

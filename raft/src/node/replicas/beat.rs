@@ -47,7 +47,8 @@ impl Replicas {
             (states.len().div_ceil(LOGS_PER_BEAT) as u64).clamp(1, self.context.config().group.max_heartbeat_stride());
         let mut overdue = Vec::new();
         for replica in states.iter().filter_map(LogState::log) {
-            let (group, standing) = (replica.group(), replica.group().count_beat());
+            let group = replica.group();
+            let standing = replica.group().count_beat();
             leaders.record(standing);
             match standing {
                 Standing::Leading if group.key().group.get() % stride == beat % stride => group.send_heartbeats(),

@@ -38,8 +38,8 @@ impl Replicas {
         if self.context.progress().ready().await.is_err() {
             return;
         }
-        let (permits, clock) =
-            (Arc::new(Semaphore::new(self.context.config().sleep.background_wake_ups)), self.context.clock());
+        let permits = Arc::new(Semaphore::new(self.context.config().sleep.background_wake_ups));
+        let clock = self.context.clock();
         // The semaphore is never closed.
         while let Ok(permit) = Arc::clone(&permits).acquire_owned().await
             && !self.leadership.is_leaving()
@@ -63,8 +63,8 @@ impl Replicas {
         let is_full = self.context.journal().low_space().is_some();
         let reports_cursors = self.catalog.last_leader(key, &log).is_some_and(|place| place.replica == key.replica)
             && view.as_ref().is_some_and(|view| view.local_cursors(|cursors| cursors.totals().count > 0));
-        let (lacks_majority, is_clock_untrusted) =
-            (self.comparisons.lacks_majority(key.group), self.context.peers().clock().is_untrusted());
+        let lacks_majority = self.comparisons.lacks_majority(key.group);
+        let is_clock_untrusted = self.context.peers().clock().is_untrusted();
         let last = self.context.last_entry(key);
         let is_applied = last.is_none() || view.as_ref().is_some_and(|view| view.applied() == last);
         let votes = view.is_some_and(|view| view.membership().is_settled_voter(key.replica));
@@ -122,7 +122,8 @@ impl Replicas {
     }
 
     fn work_of(&self, view: &LogView, log: &CatalogLog) -> Work {
-        let (key, membership) = (view.key(), view.membership());
+        let key = view.key();
+        let membership = view.membership();
         let last = self.context.last_entry(key);
         if last.is_none() && log.founders.iter().any(|place| place.replica == key.replica) {
             // The log has never been used.

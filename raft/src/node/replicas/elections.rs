@@ -141,7 +141,8 @@ mod tests {
 
     #[test]
     fn leaders_of_a_slow_node_get_more_time_than_those_of_a_silent_one() {
-        let (leader, mut leaders) = (Some(NodeId::new(2)), LeaderNodes::new(&GroupOptions::DEFAULT));
+        let leader = Some(NodeId::new(2));
+        let mut leaders = LeaderNodes::new(&GroupOptions::DEFAULT);
         let overdue = |missed| Standing::Overdue { leader, missed };
         (0..MIN_OVERDUE_OF_SLOW_NODE).for_each(|_| leaders.record(overdue(10)));
         leaders.record(Standing::Following { leader, missed: 7 });
@@ -152,7 +153,8 @@ mod tests {
 
     #[test]
     fn single_silent_leader_of_a_healthy_node_is_replaced_in_time() {
-        let (leader, mut leaders) = (Some(NodeId::new(2)), LeaderNodes::new(&GroupOptions::DEFAULT));
+        let leader = Some(NodeId::new(2));
+        let mut leaders = LeaderNodes::new(&GroupOptions::DEFAULT);
         leaders.record(Standing::Following { leader, missed: 0 });
         leaders.record(Standing::Overdue { leader, missed: 8 });
         assert!(leaders.needs_election(Standing::Overdue { leader, missed: 8 }));

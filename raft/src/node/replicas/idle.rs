@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use quipu_protocol::peer::{Sleep, request};
+use quipu_formats::peer::{Sleep, request};
 use quipu_protocol::{NodeId, ReplicaId, point};
 use quipu_storage::journal::{EntryId, ReplicaKey};
 use tokio::sync::OwnedSemaphorePermit;
@@ -64,7 +64,8 @@ impl Replicas {
         };
         let hold_until_elected = async {
             let Some(permit) = election_permit else { return };
-            let (clock, timing) = (self.context.clock(), &self.context.config().group);
+            let clock = self.context.clock();
+            let timing = &self.context.config().group;
             // A log without a majority must not keep the others asleep.
             let _ = clock.timeout(timing.election_max, replica.group().leader_known()).await;
             match clock.monotonic().saturating_sub(replica.activity().started()) < timing.election_min {
@@ -108,12 +109,16 @@ impl Replicas {
     }
 
     async fn wait_until_idle(self: &Arc<Self>, replica: &LogReplica, mut permit: Option<OwnedSemaphorePermit>) {
-        let (group, activity, clock) = (replica.group(), replica.activity(), self.context.clock());
+        let group = replica.group();
+        let activity = replica.activity();
+        let clock = self.context.clock();
         let interval = self.context.config().group.election_max;
         let mut roles = group.watch_roles();
-        let (mut last_led, mut retry_delay) = (None, FIRST_RETRY_DELAY);
+        let mut last_led = None;
+        let mut retry_delay = FIRST_RETRY_DELAY;
         loop {
-            let (now, role) = (clock.monotonic(), group.status().role);
+            let now = clock.monotonic();
+            let role = group.status().role;
             if role == Role::Leader && last_led.replace(now) < group.last_heartbeat() {
                 // The clients of the former leader are about to arrive.
                 activity.touch();
@@ -165,9 +170,11 @@ impl Replicas {
 
     /// Returns a decision if neither this leader nor a member that answers has work left.
     async fn ask_members(&self, replica: &LogReplica) -> Option<Decision> {
-        let (key, group) = (replica.key(), replica.group());
+        let key = replica.key();
+        let group = replica.group();
         let quiet = || {
-            let (last, status) = (group.quiet_at()?, group.status());
+            let last = group.quiet_at()?;
+            let status = group.status();
             if has_membership_change(self.catalog.log(key.group).as_ref(), &status) {
                 self.reconcile_queue.push(key.group);
                 return None;
@@ -258,18 +265,19 @@ impl Replicas {
         let key = replica.key();
         let mut reason = replica.group().stopped().await;
         // Entries may have arrived at the last moment. A start takes them for durable.
-        let held = self.context.journal().replica(key).unwrap_or_default();
-        if held.last != held.durable && !is_on_stable_storage(self.context.journal(), key).await {
+        let stored_log = self.context.journal().replica(key).unwrap_or_default();
+        if stored_log.last != stored_log.durable && !is_on_stable_storage(self.context.journal(), key).await {
             reason = StopReason::Storage("its last entries were not written".to_owned());
         }
         if reason != StopReason::Shutdown {
             let damaged = self.context.journal().damage(key).is_some();
             return self.table.lock().set(key, LogState::Failed { reason: reason.to_string(), damaged });
         }
-        let decision = decision.filter(|decision| held.last == Some(decision.last));
+        let decision = decision.filter(|decision| stored_log.last == Some(decision.last));
         // Without a leader, work may be left that cannot be done now.
         let pause = if decision.is_some() { Duration::ZERO } else { self.context.election_limit() };
-        let (votes, now) = (replica.membership().is_settled_voter(key.replica), self.context.clock().monotonic());
+        let votes = replica.membership().is_settled_voter(key.replica);
+        let now = self.context.clock().monotonic();
         let mut logs = self.table.lock();
         if votes {
             logs.joining.remove(&key.group);

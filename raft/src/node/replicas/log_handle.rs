@@ -8,7 +8,7 @@ use quipu_storage::journal::ReplicaKey;
 use super::{Replicas, START_TIMEOUT};
 use crate::catalog::CatalogLog;
 use crate::group::{BarrierError, Staleness, StopReason};
-use crate::log::{KeepAwake, LogReplica, LogView, ReadChunk, ReadError, SeekResult};
+use crate::log::{KeepAwake, LogReplica, LogView, ReadError, ReadResult, SeekResult};
 use crate::node::table::{LocalLog, LogState, SleepId};
 
 /// A local replica for a reader. It neither wakes its log nor keeps it awake, unless a method says
@@ -27,8 +27,9 @@ enum Source {
 impl Replicas {
     /// Loads the view of a sleeping replica; `None` if the replica has to run for that.
     pub(crate) async fn load_view(&self, key: ReplicaKey, log: &CatalogLog) -> Option<LogView> {
-        let (journal, kv, clock) =
-            (self.context.journal().clone(), Arc::clone(self.context.kv()), self.context.peers().clock().clone());
+        let journal = self.context.journal().clone();
+        let kv = Arc::clone(self.context.kv());
+        let clock = self.context.peers().clock().clone();
         let loaded = LogView::load(key, &log.config, journal, kv, clock).await;
         loaded.inspect_err(|error| tracing::debug!(%key, %error, "cannot load the state of a sleeping replica")).ok()
     }
@@ -138,7 +139,7 @@ impl LogHandle {
     ///
     /// # Errors
     /// If the offset is out of range, or the records cannot be read.
-    pub async fn read(&mut self, from: Offset, max_bytes: u64) -> Result<ReadChunk, ReadError> {
+    pub async fn read(&mut self, from: Offset, max_bytes: u64) -> Result<ReadResult, ReadError> {
         self.renew().await;
         if matches!(self.source, Source::Asleep(..)) {
             point!("read-while-asleep");
@@ -157,9 +158,9 @@ impl LogHandle {
     /// If the records cannot be read.
     pub async fn seek(&mut self, at: Timestamp, max_decompressed_bytes: usize) -> Result<SeekResult, ReadError> {
         loop {
-            let found = self.view().seek(at, max_decompressed_bytes).await;
-            if found.is_ok() || !self.renew().await {
-                return found;
+            let position = self.view().seek(at, max_decompressed_bytes).await;
+            if position.is_ok() || !self.renew().await {
+                return position;
             }
         }
     }
@@ -207,7 +208,8 @@ impl LogHandle {
         }
         let Some(replica) = self.wake().await else { return };
         self.awake = Some(replica.activity().keep_awake());
-        let (clock, timing) = (self.replicas.context.clock(), &self.replicas.context.config().group);
+        let clock = self.replicas.context.clock();
+        let timing = &self.replicas.context.config().group;
         let deadline = replica.activity().started() + timing.election_max;
         let _ = clock.timeout(deadline.saturating_sub(clock.monotonic()), replica.group().wait_for_age()).await;
     }

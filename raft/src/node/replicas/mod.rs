@@ -17,6 +17,12 @@
 //! A sleeping replica that lacks committed entries has a check scheduled, or a replica that has
 //! them is awake or will compare its last entry with it. Nothing is stored for this: a node
 //! checks and compares all replicas after its start.
+//!
+//! Invariants:
+//! - A sleep is a clean stop, and a wake-up is a restart. Nothing about a sleep is stored, and every leader after one
+//!   wins an election in a new term. Periodic work visits only the replicas that are awake.
+//! - Wake-ups, elections and rounds of messages in progress are bounded on each node. Each place expires, so that logs
+//!   without a majority block no others. The catalog and the coordinators need no place.
 
 mod admission;
 mod beat;
@@ -33,9 +39,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use quipu_formats::peer::Sleep;
 use quipu_protocol::Term;
 use quipu_protocol::environment::BoxFuture;
-use quipu_protocol::peer::Sleep;
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::OwnedSemaphorePermit;
 

@@ -123,8 +123,8 @@ async fn on_stable_storage(journal: &Journal, keys: Vec<ReplicaKey>) -> Vec<Repl
 /// Waits until everything that a stopped replica has staged is durable. A replica that starts
 /// treats all entries that it finds as durable, as after a crash.
 pub(super) async fn is_on_stable_storage(journal: &Journal, key: ReplicaKey) -> bool {
-    let Some(held) = journal.replica(key) else { return true };
-    let Some(vote) = held.vote else { return held.last == journal.durable(key) };
+    let Some(stored_log) = journal.replica(key) else { return true };
+    let Some(vote) = stored_log.vote else { return stored_log.last == journal.durable(key) };
     // The vote is written after everything else of the replica.
     let (done, saved) = oneshot::channel();
     journal.save_vote(key, vote, Box::new(move |saved| drop(done.send(saved))));
@@ -147,7 +147,8 @@ mod tests {
 
     #[test]
     fn restart_delay_grows_with_each_failure_and_resets_after_a_success() {
-        let (mut restarts, mut now) = (Restarts::default(), Duration::ZERO);
+        let mut restarts = Restarts::default();
+        let mut now = Duration::ZERO;
         for expected in [1, 2, 4, 8, 16, 32, 60, 60] {
             assert_eq!(restarts.due(&[KEY], now), []);
             now += Duration::from_secs(expected) - Duration::from_millis(1);

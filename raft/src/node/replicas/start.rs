@@ -25,9 +25,10 @@ impl Replicas {
     /// Adds a replica that the catalog assigns to this node. Most replicas begin asleep.
     pub(crate) fn add(self: &Arc<Self>, key: ReplicaKey) {
         let Some(log) = self.catalog.log(key.group) else { return };
-        let (held, damage) = (self.context.journal().replica(key), self.context.journal().damage(key));
+        let stored_log = self.context.journal().replica(key);
+        let damage = self.context.journal().damage(key);
         let founder = log.founders.iter().position(|place| place.replica == key.replica);
-        let is_new = founder == Some(0) && held.is_none() && self.context.progress().is_ready();
+        let is_new = founder == Some(0) && stored_log.is_none() && self.context.progress().is_ready();
         let may_have_missed = !self.context.progress().has_caught_up();
         let mut logs = self.table.lock();
         if logs.get(key.group).is_some() {
@@ -49,7 +50,7 @@ impl Replicas {
             Cause::Request { permit: None }
         } else {
             // Replicas that were interrupted in their work come first.
-            let was_busy = held.is_some_and(|held| held.committed != held.last);
+            let was_busy = stored_log.is_some_and(|stored_log| stored_log.committed != stored_log.last);
             logs.set_asleep(key, if was_busy { Duration::ZERO } else { self.context.clock().monotonic() });
             drop(logs);
             return self.comparisons.compare_later(key.group);
@@ -166,7 +167,8 @@ impl Replicas {
         let producers = catalog.clone();
         let issued_producers = IssuedProducers::new(move |now| {
             producers.view(|catalog| {
-                let (next, unissued) = (catalog.next_producer(), catalog.unissued_producer(now, skew));
+                let next = catalog.next_producer();
+                let unissued = catalog.unissued_producer(now, skew);
                 ProducerBounds { next, unissued }
             })
         });

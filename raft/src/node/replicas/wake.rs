@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use quipu_protocol::peer::{Wake, request};
+use quipu_formats::peer::{Wake, request};
 use quipu_protocol::{LogId, Term, point};
 use quipu_storage::journal::ReplicaKey;
 
@@ -69,9 +69,12 @@ impl Replicas {
 
     /// Asks one replica after the other to campaign, until an election begins or a leader appears.
     pub(super) async fn call_election(&self, replica: &LogReplica, should_lead: bool) {
-        let (key, group, clock) = (replica.key(), replica.group(), self.context.clock());
+        let key = replica.key();
+        let group = replica.group();
+        let clock = self.context.clock();
         let progress = || (group.status().term, group.last_heartbeat());
-        let (before, patience) = (progress(), self.context.config().group.election_min / 2);
+        let before = progress();
+        let patience = self.context.config().group.election_min / 2;
         let mut candidates = self.catalog.candidates(key);
         candidates.sort_by_key(|place| should_lead && place.replica != key.replica);
         for candidate in candidates {

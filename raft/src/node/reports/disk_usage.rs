@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::peer::DiskAccount;
+use quipu_protocol::v1::DiskAccount;
 use quipu_protocol::{DiskHold, DiskUsage, LogId, LogName};
 use quipu_storage::Disk;
 use quipu_storage::journal::{Journal, JournalBytes};
@@ -14,7 +14,6 @@ use quipu_storage::journal::{Journal, JournalBytes};
 use super::Reports;
 use crate::group::Role;
 use crate::log::LogReplica;
-use crate::node::POISONED;
 
 /// Number of logs that are reported.
 const REPORTED: usize = 3;
@@ -57,12 +56,12 @@ impl Reports {
     /// every refused append.
     pub fn largest_logs(&self) -> Vec<DiskUsage> {
         let now = self.context.clock().monotonic();
-        let mut known = self.largest_logs.lock().expect(POISONED);
-        match &*known {
+        let mut cached = self.largest_logs.lock();
+        match &*cached {
             Some((at, logs)) if now.saturating_sub(*at) < INTERVAL => logs.clone(),
             _ => {
                 let logs = self.find_largest_logs();
-                *known = Some((now, logs.clone()));
+                *cached = Some((now, logs.clone()));
                 logs
             }
         }
@@ -75,23 +74,24 @@ impl Reports {
             (logs.sleeping_record_bytes(), logs.active().clone())
         };
         let awake: u64 = active.values().filter_map(|here| here.state.log()).map(|log| log.record_bytes()).sum();
-        let known = DiskAccount {
+        let logs_only = DiskAccount {
             records: asleep + awake,
             checkpoints: self.chunks.sizes().values().sum(),
             needed_for_uploads: self.context.config().storage.journal.free_bytes_for_other_files(),
             ..DiskAccount::default()
         };
-        let (disk, journal, last) =
-            (Arc::clone(self.context.disk()), self.context.journal().clone(), Arc::clone(&self.disk_account));
+        let disk = Arc::clone(self.context.disk());
+        let journal = self.context.journal().clone();
+        let last = Arc::clone(&self.disk_account);
         let measured = self.chunks.on_disk(move |_| {
-            let account = measure(&*disk, &journal, known)?;
-            *last.lock().expect(POISONED) = Some(account);
+            let account = measure(&*disk, &journal, logs_only)?;
+            *last.lock() = Some(account);
             Ok(())
         });
         if let Ok(Err(error)) = self.context.clock().timeout(MEASURE_TIMEOUT, measured).await {
             tracing::warn!(%error, "the use of the disk cannot be determined");
         }
-        *self.disk_account.lock().expect(POISONED)
+        *self.disk_account.lock()
     }
 
     fn find_largest_logs(&self) -> Vec<DiskUsage> {
@@ -153,19 +153,20 @@ impl Reports {
 }
 
 /// Completes an account whose records and checkpoints are `known`.
-fn measure(disk: &dyn Disk, journal: &Journal, known: DiskAccount) -> io::Result<DiskAccount> {
+fn measure(disk: &dyn Disk, journal: &Journal, logs_only: DiskAccount) -> io::Result<DiskAccount> {
     let JournalBytes { written, reserved } = journal.bytes()?;
     // Includes a damaged store that was moved aside.
     let stores = disk.list("")?.into_iter().filter(|name| name.starts_with("metadata"));
     let metadata = stores.map(|name| disk.bytes_below(&name)).sum::<io::Result<u64>>()?;
-    let (total, free) = (disk.total_bytes()?, disk.free_bytes()?);
-    let own = written + reserved + metadata + known.checkpoints;
+    let total = disk.total_bytes()?;
+    let free = disk.free_bytes()?;
+    let own = written + reserved + metadata + logs_only.checkpoints;
     Ok(DiskAccount {
-        reclaimable: written.saturating_sub(known.records),
+        reclaimable: written.saturating_sub(logs_only.records),
         reserved,
         metadata,
         other_files: total.map_or(0, |total| total.saturating_sub(free).saturating_sub(own)),
         free: total.map(|_| free),
-        ..known
+        ..logs_only
     })
 }

@@ -2,34 +2,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quipu_protocol::peer::{GroupProblem, GroupProblems};
+use quipu_protocol::v1::node_status::State;
+use quipu_protocol::v1::{GroupProblem, GroupProblems, NodeStatus};
 use quipu_protocol::{LogId, NodeId};
 
 use super::Reports;
 use crate::catalog::Catalog;
 use crate::node::readiness::{MAX_NAMED, problem};
-use crate::node::status::NodeStatus;
 
 impl Reports {
-    /// Groups that one of the `nodes` reports as lost. Each node names only the first ones, so the
+    /// Groups that one of the nodes has `reported` as lost. Each node names only the first ones, so the
     /// count may be too low.
-    pub(crate) fn lost_groups(&self, nodes: &[NodeStatus]) -> GroupProblems {
-        let reported = || nodes.iter().filter_map(|node| node.report.as_ref()?.lost.as_ref());
+    pub(crate) fn lost_groups(&self, reported: &[GroupProblems]) -> GroupProblems {
         let internal = self.catalog.view(Catalog::internal_groups).unwrap_or_default();
         let order = |it: &GroupProblem| (!internal.contains(&LogId::new(it.group)), it.group);
-        let named: BTreeMap<_, _> = reported().flat_map(|lost| &lost.first).map(|it| (order(it), it)).collect();
-        let count = reported().map(|lost| lost.count).fold(named.len() as u64, u64::max);
+        let named: BTreeMap<_, _> = reported.iter().flat_map(|lost| &lost.first).map(|it| (order(it), it)).collect();
+        let count = reported.iter().map(|lost| lost.count).fold(named.len() as u64, u64::max);
         GroupProblems { count, first: named.into_values().take(MAX_NAMED).cloned().collect() }
     }
 
     /// Groups without a majority of replicas that vote on `nodes` that answer, apart from `lost` ones.
     /// Visits all logs only while a node is down.
     pub(super) fn groups_without_majority(&self, nodes: &[NodeStatus], lost: &GroupProblems) -> GroupProblems {
-        let down: BTreeSet<NodeId> = nodes.iter().filter(|it| it.report.is_none()).map(|it| it.node).collect();
+        let down: BTreeSet<NodeId> =
+            nodes.iter().filter(|it| it.state() == State::Down).map(|it| NodeId::new(it.id)).collect();
         let mut absent: BTreeMap<LogId, BTreeSet<NodeId>> = BTreeMap::new();
-        for NodeStatus { node, report, .. } in nodes {
-            for replica in report.iter().flat_map(|it| &it.absent).flat_map(|it| &it.first).filter(|it| !it.votes) {
-                absent.entry(LogId::new(replica.group)).or_default().insert(*node);
+        for NodeStatus { id, absent_replicas, .. } in nodes {
+            for replica in absent_replicas.iter().flat_map(|it| &it.first).filter(|it| !it.votes) {
+                absent.entry(LogId::new(replica.group)).or_default().insert(NodeId::new(*id));
             }
         }
         let lost: BTreeSet<LogId> = lost.first.iter().map(|it| LogId::new(it.group)).collect();

@@ -10,19 +10,20 @@ pub use cursor_lags::CursorLag;
 pub use observed_logs::ObservedLog;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
+use quipu_formats::peer::{Electorate, GroupVoters, NodeReport, ReplicaReport, Voter, VoterSet};
 use quipu_protocol::environment::BoxFuture;
-use quipu_protocol::peer::replica_report::{Role, State};
-use quipu_protocol::peer::{
-    DiskAccount, Electorate, GroupVoters, JournalCounters, LowSpace, NodeReport, ReplicaReport, Voter, VoterSet,
-};
-use quipu_protocol::{LogConfig, LogId, NodeAddress, NodeId, ReplicaId, RetentionDelay, Timestamp};
+use quipu_protocol::v1::node_status::State as NodeState;
+use quipu_protocol::v1::replica_description::{Role, State};
+use quipu_protocol::v1::{self, DiskAccount, JournalCounters};
+use quipu_protocol::{ClusterId, LogConfig, LogId, NodeAddress, NodeId, ReplicaId, RetentionDelay, Timestamp};
 use quipu_storage::journal::{EntryId, ReplicaKey};
 
-use crate::catalog::{Catalog, CatalogLog, GroupKind, Place};
+use crate::catalog::{Catalog, CatalogLog, GroupKind, Origin, Place, Survived};
 use crate::clocks::Skew;
 use crate::group::{self, GroupStatus};
 use crate::log::{HoldUsage, LogView};
@@ -31,8 +32,8 @@ use crate::node::checkpoints::Chunks;
 use crate::node::context::NodeContext;
 use crate::node::readiness::{Absences, Readiness};
 use crate::node::replicas::Replicas;
-use crate::node::status::{ClusterStatus, LogDescription, NodeStatus, ReplicaDescription, ReplicaState};
 use crate::node::table::{LogState, ReplicaTable};
+use crate::peers::convert;
 use disk_usage::LargestLogs;
 
 /// A node that does not answer within this time is reported as down.
@@ -80,49 +81,43 @@ impl Reports {
 
     /// Report of this node on itself and on its replicas of `groups`.
     pub(crate) async fn report(&self, groups: &[u64]) -> NodeReport {
-        let clock_ahead_ms = match self.context.peers().clock().skew() {
-            Skew::Ahead { ms, .. } => Some(ms),
-            Skew::Alone | Skew::Unmeasured => None,
-        };
-        let mut replicas = Vec::new();
-        for group in groups {
-            replicas.extend(self.replica_report(LogId::new(*group)).await);
+        let process = &self.context.config().process;
+        let journal = self.context.journal();
+        let clock = self.context.peers().clock();
+        let mut report = NodeReport::default();
+        for group in groups.iter().copied().map(LogId::new) {
+            report.replicas.extend(self.replica_report(group).await);
         }
-        // Requests for single replicas are frequent, and need nothing else. So no work is done
-        // for the other replicas.
-        let is_whole = groups.is_empty();
-        let disk = if is_whole { self.disk_account().await } else { None };
-        let Absences { absent, is_joining, has_failed, lost } =
-            if is_whole { self.readiness.absences() } else { Absences::default() };
-        NodeReport {
-            disk,
-            version: self.context.config().process.version.clone(),
+        report.voters = groups.iter().filter_map(|group| self.voters_of(LogId::new(*group))).collect();
+        let mut status = v1::NodeStatus {
+            version: process.version.clone(),
             journal: Some(self.journal_counters()),
-            cpu_micros: (self.context.config().process.cpu_micros)(),
-            resyncing: is_joining,
-            absent: is_whole.then_some(absent),
-            has_failed_replicas: has_failed,
-            lost: is_whole.then_some(lost),
-            replicas,
-            services: Some((self.context.config().process.services)()),
-            security: is_whole.then(|| (self.context.config().process.security)()).flatten(),
-            damaged_replicas: if is_whole { self.damaged_logs() } else { 0 },
-            refetched_entries: self.context.journal().counters().repaired_entries,
-            clock_ahead_ms,
-            age_retention_held: self.context.peers().clock().is_untrusted(),
-            disk_stalled_ms: self
-                .context
-                .journal()
-                .stalled()
-                .map_or(0, |stalled| u64::try_from(stalled.as_millis()).unwrap_or(u64::MAX)),
-            low_space: self
-                .context
-                .journal()
-                .low_space()
-                .map(|low| LowSpace { free_bytes: low.free, needed_bytes: low.bound }),
-            largest_logs: if is_whole { self.largest_logs().into_iter().map(Into::into).collect() } else { Vec::new() },
-            voters: groups.iter().filter_map(|group| self.voters_of(LogId::new(*group))).collect(),
+            cpu_micros: (process.cpu_micros)(),
+            services: Some((process.services)()),
+            refetched_entries: journal.counters().repaired_entries,
+            clock_ahead_ms: if let Skew::Ahead { ms, .. } = clock.skew() { Some(ms) } else { None },
+            age_retention_held: clock.is_untrusted(),
+            disk_stalled_ms: journal.stalled().map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
+            low_space: journal.low_space().map(convert::send_low_space),
+            ..v1::NodeStatus::default()
+        };
+        // Requests for single replicas are frequent, and need nothing else.
+        if groups.is_empty() {
+            status.disk = self.disk_account().await;
+            let Absences { absent, is_joining, has_failed, lost } = self.readiness.absences();
+            status.set_state(match absent.count {
+                _ if has_failed || status.disk_stalled_ms > 0 || status.low_space.is_some() => NodeState::Degraded,
+                0 => NodeState::Up,
+                _ => NodeState::Resyncing,
+            });
+            status.absent_replicas = Some(absent);
+            status.security = (process.security)();
+            status.damaged_replicas = self.damaged_logs();
+            status.largest_logs = self.largest_logs().into_iter().map(Into::into).collect();
+            report.resyncing = is_joining;
+            report.lost = Some(lost);
         }
+        NodeReport { status: Some(status), ..report }
     }
 
     /// Voters of a group that this node leads.
@@ -173,33 +168,60 @@ impl Reports {
         let settled =
             self.table.wait_for(group, |here| here.is_none_or(|here| !here.state.is_changing()).then_some(()));
         let _ = self.context.clock().timeout(self.context.config().group.heartbeat, settled).await;
-        let (observed, log) = (self.observe(group).await, self.catalog.log(group));
+        let observed = self.observe(group).await;
+        let log = self.catalog.log(group);
         let content = observed.as_ref().zip(log).map(|(observed, log)| content(&observed.view, &log.config));
-        let (replica, report) = match (self.context.peers().registry().get(group), observed) {
-            (Some(local), _) => (local.replica, running(&local.endpoint.status(), content.unwrap_or_default())),
-            (None, Some(observed)) => (observed.view.key().replica, self.asleep(&observed.view, content?)),
-            (None, None) => {
-                let here = self.table.lock().get(group)?;
-                let state = match here.state {
-                    LogState::Failed { damaged: true, .. } => State::Damaged,
-                    LogState::Failed { .. } => State::Failed,
-                    _ => State::Starting,
-                };
-                (here.replica, ReplicaReport { state: state.into(), ..ReplicaReport::default() })
-            }
-        };
+        let mut content = content.unwrap_or_default();
+        let (replica, state, role, [last, durable, applied]) =
+            match (self.context.peers().registry().get(group), observed) {
+                (Some(local), _) => {
+                    let GroupStatus { role, term, last, durable, applied, .. } = local.endpoint.status();
+                    content.term = term.get();
+                    let role = match role {
+                        group::Role::Leader => Role::Leader,
+                        group::Role::Follower => Role::Follower,
+                        group::Role::Learner => Role::Learner,
+                    };
+                    (local.replica, State::Running, role, [last, durable, applied])
+                }
+                (None, Some(ObservedLog { view, .. })) => {
+                    let replica = view.key().replica;
+                    let stored = self.context.journal().replica(view.key()).unwrap_or_default();
+                    content.term = stored.vote.map_or(0, |vote| vote.term.get());
+                    let votes = view.membership().is_settled_voter(replica) || !self.table.lock().is_joining(group);
+                    let role = if votes { Role::Follower } else { Role::Learner };
+                    (replica, State::Asleep, role, [stored.last, stored.durable, view.applied()])
+                }
+                (None, None) => {
+                    let here = self.table.lock().get(group)?;
+                    let state = match here.state {
+                        LogState::Failed { damaged: true, .. } => State::Damaged,
+                        LogState::Failed { .. } => State::Failed,
+                        _ => State::Starting,
+                    };
+                    (here.replica, state, Role::Unspecified, [None; 3])
+                }
+            };
         let key = ReplicaKey { group, replica };
-        let repair_status = self.table.repair_status(key);
-        let is_lost = self.table.lock().lost.contains_key(&group) && report.state() != State::Damaged;
-        Some(ReplicaReport {
-            state: if is_lost { State::Lost.into() } else { report.state },
-            electorate: Box::pin(self.electorate(key)).await,
-            beyond_repair: repair_status.is_beyond_repair,
-            group: group.get(),
+        let repair = self.table.repair_status(key);
+        let is_lost = self.table.lock().lost.contains_key(&group) && state != State::Damaged;
+        let replica = v1::ReplicaDescription {
             replica: replica.get(),
-            damaged_since: repair_status.since.map_or(0, Timestamp::get),
-            refetched_entries: repair_status.refetched,
-            ..report
+            role: role.into(),
+            state: if is_lost { State::Lost } else { state }.into(),
+            durable_index: index(durable),
+            applied_index: index(applied),
+            end: content.end,
+            damaged_since: repair.since.map_or(0, Timestamp::get),
+            refetched_entries: repair.refetched,
+            ..v1::ReplicaDescription::default()
+        };
+        Some(ReplicaReport {
+            replica: Some(replica),
+            log: Some(content),
+            last_index: index(last),
+            electorate: Box::pin(self.electorate(key)).await,
+            beyond_repair: repair.is_beyond_repair,
         })
     }
 
@@ -230,22 +252,6 @@ impl Reports {
         is_known.then(|| Electorate { sets: sets.into_iter().map(set).collect() })
     }
 
-    /// Completes the report of a sleeping replica.
-    fn asleep(&self, view: &LogView, content: ReplicaReport) -> ReplicaReport {
-        let key = view.key();
-        let held = self.context.journal().replica(key).unwrap_or_default();
-        let votes = view.membership().is_settled_voter(key.replica) || !self.table.lock().is_joining(key.group);
-        ReplicaReport {
-            state: State::Asleep.into(),
-            role: if votes { Role::Follower } else { Role::Learner }.into(),
-            term: held.vote.map_or(0, |vote| vote.term.get()),
-            last_index: index(held.last),
-            durable_index: index(held.durable),
-            applied_index: index(view.applied()),
-            ..content
-        }
-    }
-
     /// Report of `node`, if it answers.
     pub(crate) async fn report_of(&self, node: NodeId, groups: &[u64], deadline: Duration) -> Option<NodeReport> {
         if self.context.is_me(node) {
@@ -274,7 +280,7 @@ impl Reports {
     }
 
     /// Status of the cluster, as this node sees it, with a report from each node.
-    pub async fn cluster_status(&self) -> ClusterStatus {
+    pub async fn cluster_status(&self) -> v1::StatusResponse {
         let (mut nodes, logs) = self.catalog.view(|catalog| (catalog.peers(), catalog.count())).unwrap_or_default();
         if self.context.peers().cluster().is_some() && !nodes.iter().any(|it| self.context.is_me(it.node)) {
             // Its copy of the catalog is incomplete, and its own report says so.
@@ -282,60 +288,68 @@ impl Reports {
                 .push(NodeAddress { node: self.context.config().node, address: self.context.config().address.clone() });
         }
         let asked = self.context.located(nodes).into_iter().map(|NodeAddress { node, address }| async move {
-            let report = self.report_of(node, &[], REPORT_TIMEOUT).await;
-            NodeStatus { node, address, report }
+            let NodeReport { status, lost, .. } = self.report_of(node, &[], REPORT_TIMEOUT).await.unwrap_or_default();
+            let down = v1::NodeStatus { state: NodeState::Down.into(), ..v1::NodeStatus::default() };
+            (v1::NodeStatus { id: node.get(), address, ..status.unwrap_or(down) }, lost.unwrap_or_default())
         });
         let leader = self.catalog.replica().and_then(|catalog| catalog.status().leader);
-        let nodes = join_all(asked).await;
-        let lost = self.lost_groups(&nodes);
-        ClusterStatus {
-            cluster: self.context.peers().cluster(),
-            recovered: self
-                .catalog
-                .view(|catalog| catalog.origins().last().map(|it| (it.cluster, it.recovered_at)))
-                .flatten(),
-            without_majority: self.groups_without_majority(&nodes, &lost),
-            lost,
+        let (nodes, lost): (Vec<_>, Vec<_>) = join_all(asked).await.into_iter().unzip();
+        let lost = self.lost_groups(&lost);
+        let origin = |catalog: &Catalog| catalog.origins().last().map(|it| (it.cluster.get(), it.recovered_at.get()));
+        let (recovered_from, recovered_at) = self.catalog.view(origin).flatten().unwrap_or_default();
+        v1::StatusResponse {
+            cluster_id: self.context.peers().cluster().map_or(0, ClusterId::get),
+            recovered_from,
+            recovered_at,
+            without_majority: Some(self.groups_without_majority(&nodes, &lost)),
+            lost: Some(lost),
             nodes,
-            logs,
-            catalog_leader: leader.map(|(_, node)| node),
+            logs: logs as u64,
+            catalog_leader: leader.map_or(0, |(_, node)| node.get()),
         }
     }
 
     /// Describes a log, with the reports on its replicas.
-    pub(crate) async fn describe(&self, id: LogId, log: &CatalogLog, peers: &[NodeAddress]) -> LogDescription {
-        let asked = log.wanted.iter().map(|place| async move {
-            let report = self.report_of(place.node, &[id.get()], REPORT_TIMEOUT).await;
-            (place.node, report)
-        });
-        let reports: BTreeMap<NodeId, Option<NodeReport>> = join_all(asked).await.into_iter().collect();
-        let holding = reports.iter().filter(|(_, it)| it.as_ref().is_some_and(|it| it.age_retention_held));
-        let holding: BTreeSet<NodeId> = holding.map(|(node, _)| *node).collect();
-        let reports: BTreeMap<NodeId, ReplicaAnswer> =
-            reports.into_iter().map(|(node, it)| (node, ReplicaAnswer::of(it))).collect();
-        let replicas = || reports.iter().filter_map(|(node, answer)| Some((*node, answer.report()?)));
-        let leader = replicas().filter(|(_, it)| it.role() == Role::Leader).max_by_key(|(_, it)| it.term);
-        let foremost = leader.or_else(|| replicas().max_by_key(|(_, it)| (it.end, it.last_index)));
-        let foremost = foremost.map(|(_, it)| it.clone()).unwrap_or_default();
-        let address = |node: NodeId| peers.iter().find(|it| it.node == node).map(|it| it.address.clone());
-        let describe = |place: &Place| {
-            let (state, lag) = match &reports[&place.node] {
-                ReplicaAnswer::Silent => (ReplicaState::Unreachable, 0),
-                ReplicaAnswer::Replica(report) if report.replica == place.replica.get() => {
-                    (ReplicaState::Reported(report.clone()), foremost.last_index.saturating_sub(report.durable_index))
-                }
-                ReplicaAnswer::NoReplica | ReplicaAnswer::Replica(_) => (ReplicaState::NotStarted, foremost.last_index),
-            };
-            let address = address(place.node).unwrap_or_default();
-            ReplicaDescription { replica: place.replica, node: place.node, address, state, lag }
+    pub(crate) async fn describe(&self, id: LogId, log: &CatalogLog, peers: &[NodeAddress]) -> v1::DescribeLogResponse {
+        let groups = [id.get()];
+        let asked = log.wanted.iter().map(|place| self.report_of(place.node, &groups, REPORT_TIMEOUT));
+        let reports: BTreeMap<NodeId, Option<NodeReport>> =
+            log.wanted.iter().map(|place| place.node).zip(join_all(asked).await).collect();
+        let holds_retention = |node: &NodeId| {
+            reports[node].iter().flat_map(|report| &report.status).any(|status| status.age_retention_held)
         };
-        LogDescription {
-            log: self.catalog.view(|catalog: &Catalog| catalog.summary(id)).flatten(),
-            leader: leader.map(|(node, _)| node),
+        let replicas = || reports.iter().filter_map(|(node, report)| Some((*node, report.as_ref()?.replicas.first()?)));
+        let leaders = replicas().filter(|(_, it)| it.replica.as_ref().is_some_and(|it| it.role() == Role::Leader));
+        let leader = leaders.max_by_key(|(_, it)| it.log.as_ref().map(|log| log.term));
+        let foremost =
+            leader.or_else(|| replicas().max_by_key(|(_, it)| (it.log.as_ref().map(|log| log.end), it.last_index)));
+        let foremost = foremost.map(|(_, it)| it.clone()).unwrap_or_default();
+        let describe = |place: &Place| {
+            let unknown = |state: State, lag| v1::ReplicaDescription { state: state.into(), lag, ..Default::default() };
+            let reported = reports[&place.node].as_ref().map(|report| report.replicas.first()?.replica.clone());
+            let described = match reported {
+                None => unknown(State::Unreachable, 0),
+                Some(Some(it)) if it.replica == place.replica.get() => {
+                    v1::ReplicaDescription { lag: foremost.last_index.saturating_sub(it.durable_index), ..it }
+                }
+                Some(_) => unknown(State::Starting, foremost.last_index),
+            };
+            let address =
+                peers.iter().find(|it| it.node == place.node).map(|it| it.address.clone()).unwrap_or_default();
+            v1::ReplicaDescription { replica: place.replica.get(), node: place.node.get(), address, ..described }
+        };
+        let origin = |origin: &Origin| {
+            let Survived { committed_end, end } = origin.survived(id);
+            v1::LogOrigin { cluster_id: origin.cluster.get(), committed_end: committed_end.get(), end: end.get() }
+        };
+        v1::DescribeLogResponse {
+            log: self.catalog.view(|catalog| catalog.summary(id)).flatten(),
+            origins: self.catalog.view(|catalog| catalog.origins().iter().map(origin).collect()).unwrap_or_default(),
+            leader: leader.map_or(0, |(node, _)| node.get()),
             replicas: log.wanted.iter().map(describe).collect(),
-            foremost,
             age_retention_held: log.config.retention_ms.is_some()
-                && leader.map_or_else(|| reports.keys().eq(&holding), |(node, _)| holding.contains(&node)),
+                && leader.map_or_else(|| reports.keys().all(holds_retention), |(node, _)| holds_retention(&node)),
+            ..foremost.log.unwrap_or_default()
         }
     }
 
@@ -345,64 +359,23 @@ impl Reports {
     }
 }
 
-/// Report of a node on one replica.
-enum ReplicaAnswer {
-    Silent,
-    NoReplica,
-    Replica(Box<ReplicaReport>),
-}
-
-impl ReplicaAnswer {
-    fn report(&self) -> Option<&ReplicaReport> {
-        if let Self::Replica(report) = self { Some(report) } else { None }
-    }
-
-    fn of(report: Option<NodeReport>) -> Self {
-        match report {
-            None => Self::Silent,
-            Some(report) => report.replicas.into_iter().next().map(Box::new).map_or(Self::NoReplica, Self::Replica),
-        }
-    }
-}
-
 fn index(id: Option<EntryId>) -> u64 {
     id.map_or(0, |id| id.index.get())
 }
 
-/// Completes the report of a running replica.
-fn running(status: &GroupStatus, content: ReplicaReport) -> ReplicaReport {
-    let role = match status.role {
-        group::Role::Leader => Role::Leader,
-        group::Role::Follower => Role::Follower,
-        group::Role::Learner => Role::Learner,
-    };
-    ReplicaReport {
-        state: State::Running.into(),
-        role: role.into(),
-        leader: status.leader.map_or(0, |(replica, _)| replica.get()),
-        term: status.term.get(),
-        last_index: index(status.last),
-        durable_index: index(status.durable),
-        applied_index: index(status.applied),
-        ..content
-    }
-}
-
 /// The part of a report that describes records and cursors.
-fn content(log: &LogView, config: &LogConfig) -> ReplicaReport {
+fn content(log: &LogView, config: &LogConfig) -> v1::DescribeLogResponse {
     // Unreadable rows are restored soon. Until then the report is incomplete.
-    let (range, retained) = (log.range(), log.retained().unwrap_or_default());
+    let range = log.range();
+    let retained = log.retained().unwrap_or_default();
     let cursors = log.local_cursors(|cursors| cursors.totals());
-    let holds = log.hold_usages().unwrap_or_default().into_iter().map(|HoldUsage { hold, bytes, .. }| {
-        quipu_protocol::peer::HoldUsage {
-            cursor: hold.cursor,
-            offset: hold.offset.get(),
-            until: hold.until.get(),
-            bytes,
-        }
-    });
+    let holds = log
+        .hold_usages()
+        .unwrap_or_default()
+        .into_iter()
+        .map(|HoldUsage { hold, bytes, .. }| v1::HoldUsage { hold: Some(hold.into()), bytes });
     let (uncounted_ms, trimmed_at) = RetentionDelay::fields(log.retention_delay(config).ok().flatten());
-    ReplicaReport {
+    v1::DescribeLogResponse {
         start: range.start().get(),
         end: range.end().get(),
         bytes: retained.bytes,
@@ -413,6 +386,6 @@ fn content(log: &LogView, config: &LogConfig) -> ReplicaReport {
         holds: holds.collect(),
         uncounted_ms,
         trimmed_at,
-        ..ReplicaReport::default()
+        ..v1::DescribeLogResponse::default()
     }
 }

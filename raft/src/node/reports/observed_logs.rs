@@ -1,7 +1,6 @@
 //! The replicas of logs, for metrics. Wakes no log.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use quipu_protocol::{LogId, OffsetRange};
 use quipu_storage::journal::ReplicaKey;
@@ -12,7 +11,8 @@ use crate::log::{HoldUsage, LogView};
 use crate::node::table::LogState;
 
 /// A log's replica on a node, for metrics.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("ObservedLog {{ name: {:?}, range: {:?}, .. }}", self.name, self.range)]
 pub struct ObservedLog {
     /// Name of the log; its number while the local copy of the catalog lacks it.
     pub name: String,
@@ -25,12 +25,6 @@ pub struct ObservedLog {
     /// True if the replica leads, or did so before the log fell asleep.
     pub(super) is_last_leader: bool,
     pub(super) view: LogView,
-}
-
-impl fmt::Debug for ObservedLog {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ObservedLog").field("name", &self.name).field("range", &self.range).finish_non_exhaustive()
-    }
 }
 
 impl Reports {
@@ -69,7 +63,8 @@ impl Reports {
         };
         let is_leaderless = status.as_ref().is_some_and(|status| status.leader.is_none())
             && settled_at.is_some_and(|at| at <= self.context.clock().monotonic());
-        let (name, range) = (self.catalog.log_name(group), view.range());
+        let name = self.catalog.log_name(group);
+        let range = view.range();
         Some(ObservedLog { name, status, range, is_leaderless, is_last_leader, view })
     }
 
@@ -77,10 +72,10 @@ impl Reports {
     /// cannot be read are left out.
     pub fn held_records(&self, logs: &[ObservedLog]) -> Vec<(String, Vec<HoldUsage>)> {
         let led = logs.iter().filter(|log| log.is_last_leader);
-        let held = led.filter_map(|log| {
+        let usages = led.filter_map(|log| {
             let unreadable = |error| tracing::warn!(log = log.name, %error, "cannot read which records cursors hold");
             Some((log.name.clone(), log.view.hold_usages().map_err(unreadable).ok()?))
         });
-        held.collect()
+        usages.collect()
     }
 }

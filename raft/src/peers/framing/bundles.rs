@@ -9,7 +9,7 @@
 use std::task::Poll;
 
 use futures_util::{Stream, StreamExt as _, stream};
-use quipu_protocol::peer::{Frame, Piece, frame};
+use quipu_formats::peer::{Frame, Piece, frame};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 

@@ -13,12 +13,12 @@ use openraft::raft::{
 };
 use openraft::{Snapshot, SnapshotMeta};
 use prost::Message;
-use quipu_protocol::{Index, Term, peer, stored};
+use quipu_formats::{peer, stored};
+use quipu_protocol::{Index, Term, v1};
 use quipu_storage::journal::{EntryId, LowSpace, ReplicaKey};
 
-use crate::entry;
 use crate::group::{ElectionState, MAX_TERM_STEP};
-use crate::types::{self, RaftLogId, TypeConfig, Vote};
+use crate::types::{self, RaftLogId, TypeConfig, Vote, entry};
 
 /// Terms and indexes increase one by one and never reach this.
 const MAX_COUNTER: u64 = 1 << 62;
@@ -95,7 +95,7 @@ fn bounded(what: &str, number: u64) -> Result<(), Unreadable> {
     }
 }
 
-pub(crate) fn send_append(request: &AppendEntriesRequest<TypeConfig>, session: u64) -> peer::Append {
+pub(crate) fn send_append(request: &AppendEntriesRequest<TypeConfig>, pipeline: u64) -> peer::Append {
     let entries = request.entries.iter().map(|entry| {
         let stored = entry::to_stored(entry.clone());
         peer::Entry { term: stored.id.term.get(), index: stored.id.index.get(), payload: stored.payload }
@@ -105,7 +105,7 @@ pub(crate) fn send_append(request: &AppendEntriesRequest<TypeConfig>, session: u
         previous: request.prev_log_id.as_ref().map(sent_id),
         commit: request.leader_commit.as_ref().map(sent_id),
         entries: entries.collect(),
-        session,
+        pipeline,
         heartbeat: None,
         retained: None,
     }
@@ -175,11 +175,11 @@ fn committed(
     Ok(committed)
 }
 
-pub(crate) fn send_low_space(LowSpace { free, bound }: LowSpace) -> peer::LowSpace {
-    peer::LowSpace { free_bytes: free, needed_bytes: bound }
+pub(crate) fn send_low_space(LowSpace { free, bound }: LowSpace) -> v1::LowSpace {
+    v1::LowSpace { free_bytes: free, needed_bytes: bound }
 }
 
-pub(crate) fn receive_low_space(low: peer::LowSpace) -> LowSpace {
+pub(crate) fn receive_low_space(low: v1::LowSpace) -> LowSpace {
     LowSpace { free: low.free_bytes, bound: low.needed_bytes }
 }
 

@@ -1,8 +1,8 @@
 //! Messages between nodes: their types, their division into pieces, and the clock readings
 //! that go with them.
 
+pub(super) mod buffers;
 pub(crate) mod bundles;
-pub(super) mod chunks;
 pub(crate) mod convert;
 pub(super) mod pieces;
 pub(super) mod readings;

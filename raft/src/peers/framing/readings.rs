@@ -15,7 +15,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quipu_protocol::peer::{ClockReading, KnownClock};
+use quipu_formats::peer::{ClockReading, KnownClock};
 use quipu_protocol::{NodeId, Timestamp};
 
 use crate::clocks::ClockEstimate;

@@ -17,7 +17,7 @@ type Requests = BoxStream<'static, AppendEntriesRequest<TypeConfig>>;
 type Answers = BoxStream<'static, Result<AppendEntriesResponse<TypeConfig>, String>>;
 
 /// Handles `requests` in order. Ends when the space becomes low, or is no longer low. The sender
-/// then begins another session.
+/// then begins another stream.
 pub(super) fn handle<M: Machine>(group: &Group<M>, requests: Requests) -> Answers {
     match group.space_gate().journal().low_space() {
         Some(_) => one_at_a_time(group, requests),

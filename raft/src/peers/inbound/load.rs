@@ -6,14 +6,14 @@
 //! over dead connections do not accumulate.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use quipu_protocol::NodeId;
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::peers::POISONED;
 use crate::peers::framing::StreamKind;
 
 /// Largest number of streams of one kind that are served for a peer.
@@ -84,7 +84,7 @@ impl<'a> ServedStream<'a> {
         let (gone, replicas_gone) = mpsc::unbounded_channel();
         let load = Arc::new(Load::default());
         let holder = StreamEntry { load: Arc::clone(&load), gone, _replaced: sender };
-        let mut streams = all.lock().expect(POISONED);
+        let mut streams = all.lock();
         let streams = streams.entry((node, stream_kind)).or_default();
         streams.push_back(holder);
         if streams.len() > MAX_STREAMS {
@@ -102,7 +102,7 @@ impl<'a> ServedStream<'a> {
 
 impl Drop for ServedStream<'_> {
     fn drop(&mut self) {
-        let mut all = self.all.lock().expect(POISONED);
+        let mut all = self.all.lock();
         if let Some(streams) = all.get_mut(&self.owner) {
             streams.retain(|holder| !Arc::ptr_eq(&holder.load, &self.load));
             if streams.is_empty() {
@@ -114,13 +114,13 @@ impl Drop for ServedStream<'_> {
 
 /// Returns true if a stream of `node` is served.
 pub(in crate::peers) fn has_streams(all: &ServedStreams, node: NodeId) -> bool {
-    let all = all.lock().expect(POISONED);
+    let all = all.lock();
     [StreamKind::Control, StreamKind::Data].into_iter().any(|stream_kind| all.contains_key(&(node, stream_kind)))
 }
 
 /// Ends the streams of `node`.
 pub(in crate::peers) fn end(all: &ServedStreams, node: NodeId) {
-    let mut all = all.lock().expect(POISONED);
+    let mut all = all.lock();
     for (_, streams) in all.iter_mut().filter(|((owner, _), _)| *owner == node) {
         streams.clear();
     }
@@ -129,7 +129,7 @@ pub(in crate::peers) fn end(all: &ServedStreams, node: NodeId) {
 /// Reports to all data streams that the local replica `key` was removed permanently, so that
 /// they keep nothing for it.
 pub(in crate::peers) fn forget_replica(all: &ServedStreams, key: ReplicaKey) {
-    let all = all.lock().expect(POISONED);
+    let all = all.lock();
     let data = all.iter().filter(|((_, stream_kind), _)| *stream_kind == StreamKind::Data);
     for holder in data.flat_map(|(_, streams)| streams) {
         // A stream that has ended keeps nothing.
@@ -139,7 +139,7 @@ pub(in crate::peers) fn forget_replica(all: &ServedStreams, key: ReplicaKey) {
 
 /// Load of each stream that is served.
 pub(in crate::peers) fn loads(all: &ServedStreams) -> Vec<Arc<Load>> {
-    all.lock().expect(POISONED).values().flatten().map(|holder| Arc::clone(&holder.load)).collect()
+    all.lock().values().flatten().map(|holder| Arc::clone(&holder.load)).collect()
 }
 
 #[cfg(test)]

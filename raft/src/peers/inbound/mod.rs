@@ -3,4 +3,4 @@
 mod appends;
 pub(super) mod load;
 pub(super) mod registry;
-pub(crate) mod session;
+pub(crate) mod stream;

@@ -6,7 +6,7 @@
 //! node's. A message for a sleeping replica wakes it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -15,8 +15,9 @@ use openraft::ChangeMembers;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
+use parking_lot::Mutex;
+use quipu_formats::peer::{Heartbeat, Refusal, Retained, Sleep, refusal as refused};
 use quipu_protocol::environment::{BoxFuture, Clock};
-use quipu_protocol::peer::{Heartbeat, Refusal, Retained, Sleep, refusal as refused};
 use quipu_protocol::{LogId, ReplicaId, Term};
 use quipu_storage::journal::{LowSpace, ReplicaKey};
 use tokio::sync::watch;
@@ -26,7 +27,7 @@ use crate::group::{ElectionState, Group, GroupStatus, MembershipChange};
 use crate::machine::Machine;
 use crate::peers::bounds::UNKNOWN_GROUP_WAIT;
 use crate::peers::framing::convert::RaftSnapshot;
-use crate::peers::{POISONED, refusal};
+use crate::peers::refusal;
 use crate::types::{Member, TypeConfig, Vote};
 
 /// Interface of a local replica for its peers, whatever its state machine.
@@ -104,7 +105,7 @@ impl<M: Machine> Endpoint for Group<M> {
         requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
     ) -> BoxStream<'static, Result<AppendEntriesResponse<TypeConfig>, String>> {
         let admission = self.admission().clone();
-        // The stream ends here, and the sender begins another session.
+        // The stream ends here, and the sender begins another stream.
         let requests = requests.take_while(move |request| {
             let admitted = admission.check_append(request);
             if let Err(why) = &admitted {
@@ -294,13 +295,13 @@ impl Registry {
 
     /// Makes `replica` of `group` addressable for peers.
     pub(crate) fn insert(&self, group: LogId, replica: ReplicaId, endpoint: Arc<dyn Endpoint>) {
-        self.replicas.lock().expect(POISONED).insert(group, LocalReplica { replica, endpoint });
+        self.replicas.lock().insert(group, LocalReplica { replica, endpoint });
         self.changes.send_modify(|settled| settled.changes += 1);
     }
 
     /// Removes `replica` of `group`, unless another one has already taken its place.
     pub(crate) fn remove(&self, group: LogId, replica: ReplicaId) {
-        let mut replicas = self.replicas.lock().expect(POISONED);
+        let mut replicas = self.replicas.lock();
         if replicas.get(&group).is_some_and(|local| local.replica == replica) {
             replicas.remove(&group);
             self.changes.send_modify(|settled| settled.changes += 1);
@@ -323,17 +324,17 @@ impl Registry {
 
     /// Removes all replicas.
     pub(in crate::peers) fn close(&self) {
-        self.replicas.lock().expect(POISONED).clear();
+        self.replicas.lock().clear();
         self.changes.send_modify(|settled| settled.closed = true);
     }
 
     /// The replicas that run here.
     pub(crate) fn all(&self) -> Vec<(LogId, LocalReplica)> {
-        self.replicas.lock().expect(POISONED).iter().map(|(group, local)| (*group, local.clone())).collect()
+        self.replicas.lock().iter().map(|(group, local)| (*group, local.clone())).collect()
     }
 
     pub(crate) fn get(&self, group: LogId) -> Option<LocalReplica> {
-        self.replicas.lock().expect(POISONED).get(&group).cloned()
+        self.replicas.lock().get(&group).cloned()
     }
 
     /// Returns the replica `to` of `group`. Waits for it while this node may still learn of it

@@ -116,7 +116,7 @@ mod tests {
         assert!(matched.check(id(46), id(47), in_boot(7, AppendEntriesResponse::Success)).is_ok());
         let conflict = matched.check(id(47), id(48), in_boot(8, AppendEntriesResponse::Conflict));
         assert_eq!(conflict.unwrap_err(), Contradiction::Reverted { boot: 8 });
-        // A node of an older version does not report its start.
+        // 0 is an unknown start.
         let conflict = matched.check(id(47), id(48), in_boot(0, AppendEntriesResponse::Conflict));
         assert_eq!(conflict.unwrap_err(), Contradiction::Reordered);
     }

@@ -4,8 +4,8 @@
 //! Heartbeats and votes use the control stream. Appends and snapshots use the data stream, with
 //! several appends in flight, in order.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::stream::{self, FuturesOrdered};
@@ -17,8 +17,9 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use parking_lot::Mutex;
 use prost::Message;
-use quipu_protocol::peer::{self, Reply, Request, reply, request};
+use quipu_formats::peer::{self, Reply, Request, reply, request};
 use quipu_protocol::{LogId, NodeId, ReplicaId};
 
 use super::commit_notices::{Combined, CommitNotices};
@@ -29,14 +30,12 @@ use crate::peers::bounds::{
     FIRST_BACKOFF, MAX_APPEND_BYTES_IN_FLIGHT, MAX_APPENDS_IN_FLIGHT, MAX_BACKOFF, payload_bytes,
 };
 use crate::peers::framing::StreamKind;
-use crate::peers::framing::chunks::Chunks;
+use crate::peers::framing::buffers::Buffers;
 use crate::peers::framing::convert::{self, RaftSnapshot};
 use crate::peers::framing::pieces::Flow;
 use crate::types::{Member, TypeConfig, Vote};
 
 type RpcError = RPCError<TypeConfig>;
-
-const POISONED: &str = "a holder of this lock panicked";
 
 /// Connects one local replica to the others of its group.
 #[derive(Clone)]
@@ -131,7 +130,7 @@ impl ReplicaLink {
             catalog_version: self.peers.registry().settled(),
             kind: Some(kind),
         };
-        let body = Chunks::encode(request);
+        let body = Buffers::encode(request);
         // Replica ids are unique in the cluster, so the id and the kind identify the flow.
         let flow = Flow(self.to.get() << 2 | flow as u64);
         let reply = self.peers.link(self.node, stream_kind).call(flow, body, stream_kind);
@@ -150,10 +149,10 @@ impl ReplicaLink {
     fn append(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
-        session: u64,
+        pipeline: u64,
     ) -> impl Future<Output = Result<AppendReply, RpcError>> + Send + use<> {
         let heartbeat = self.heartbeat();
-        let append = peer::Append { heartbeat, retained: self.retained(), ..convert::send_append(request, session) };
+        let append = peer::Append { heartbeat, retained: self.retained(), ..convert::send_append(request, pipeline) };
         let reports_space = (self.stream_kind == StreamKind::Control).then(|| (self.peers.space().clone(), self.node));
         let echo = Arc::clone(&self.echo);
         let reply = self.send(self.stream_kind, FlowKind::Append, request::Kind::Append(append));
@@ -348,7 +347,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
 /// Appends to one replica: several in flight, answered in order.
 struct Appends<'s, S> {
     link: &'s ReplicaLink,
-    session: u64,
+    pipeline: u64,
     /// `None` once the input has ended.
     input: Option<S>,
     notices: CommitNotices,
@@ -373,9 +372,9 @@ where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
     fn new(link: &'s ReplicaLink, input: S) -> Self {
-        let session = link.peers.next_session.fetch_add(1, Ordering::Relaxed);
+        let pipeline = link.peers.next_pipeline.fetch_add(1, Ordering::Relaxed);
         let (notices, under_way) = (CommitNotices::default(), FuturesOrdered::new());
-        Self { link, session, input: Some(input), notices, under_way, bytes: 0, answered: None }
+        Self { link, pipeline, input: Some(input), notices, under_way, bytes: 0, answered: None }
     }
 
     /// Returns the next answer. A failure is the last one.
@@ -423,7 +422,7 @@ where
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         self.bytes += bytes;
-        let answer = self.link.append(&request, self.session);
+        let answer = self.link.append(&request, self.pipeline);
         self.under_way.push_back(answer.map(move |answer| Sent { previous, last, bytes, replaces, answer }).boxed());
     }
 
@@ -435,7 +434,7 @@ where
             self.answered = Some(Sent { replaces: sent.replaces - 1, ..sent });
             return (Ok(Ok(previous)), Some(self));
         }
-        let check = |answered| self.link.matched.lock().expect(POISONED).check(sent.previous, sent.last, answered);
+        let check = |answered| self.link.matched.lock().check(sent.previous, sent.last, answered);
         let answer = sent.answer.and_then(|answered| {
             check(answered).map_err(|error| {
                 if let Contradiction::Reverted { boot } = error {

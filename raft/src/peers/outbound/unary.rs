@@ -6,20 +6,20 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use quipu_protocol::peer::peers_client::PeersClient;
-use quipu_protocol::peer::refusal::Reason;
-use quipu_protocol::peer::{
+use quipu_formats::peer::peers_client::PeersClient;
+use quipu_formats::peer::refusal::Reason;
+use quipu_formats::peer::{
     CompareReply, CompareRequest, ConfirmDownRequest, ElectionState, FetchChunkRequest, FetchRequest, FetchedEntry,
     HelloRequest, Introduction, JoinReply, JoinRequest, LastEntry, NodeReport, ProposeReply, ProposeRequest, Refusal,
     SecureChunksRequest, StatusRequest, fetch_reply, propose_reply, secure_chunks_request, status_reply,
 };
 use quipu_protocol::transport::{self, ChannelOptions};
-use quipu_protocol::{ClusterId, Digest, Index, LogId, NodeId, Term};
+use quipu_protocol::{ClusterId, Digest, Index, LogId, NodeId, Term, v1};
 use quipu_storage::journal::{Entry, EntryId, ReplicaKey};
 use tonic::transport::Channel;
 
 use crate::peers::bounds::MAX_MESSAGE_BYTES;
-use crate::peers::{POISONED, Peers, StreamKind};
+use crate::peers::{Peers, StreamKind};
 
 /// A unary call to a peer failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -178,7 +178,7 @@ impl Peers {
         key: ReplicaKey,
         chunks: secure_chunks_request::Chunks,
         deadline: Duration,
-    ) -> Result<Result<bool, quipu_protocol::peer::LowSpace>, UnaryError> {
+    ) -> Result<Result<bool, v1::LowSpace>, UnaryError> {
         let address = self.address_of(node)?;
         let mut client = self.client(node, &address)?;
         let (group, replica) = (key.group.get(), key.replica.get());
@@ -193,7 +193,7 @@ impl Peers {
     /// may follow, and must not fail because `node` was down a moment ago.
     pub(crate) fn resume_links(&self, node: NodeId) {
         for stream_kind in [StreamKind::Control, StreamKind::Data] {
-            if let Some(link) = self.links.lock().expect(POISONED).get(&(node, stream_kind)) {
+            if let Some(link) = self.links.lock().get(&(node, stream_kind)) {
                 link.resume();
             }
         }
@@ -231,7 +231,7 @@ impl Peers {
     }
 
     fn discard_channel(&self, address: &str) {
-        self.channels.lock().expect(POISONED).remove(address);
+        self.channels.lock().remove(address);
     }
 
     fn address_of(&self, node: NodeId) -> Result<String, UnaryError> {
@@ -241,7 +241,7 @@ impl Peers {
 
     /// Client over the connection that is kept for `node` at `address`.
     fn client(&self, node: NodeId, address: &str) -> Result<PeersClient<Channel>, UnaryError> {
-        let mut channels = self.channels.lock().expect(POISONED);
+        let mut channels = self.channels.lock();
         if let Some((_, channel)) = channels.get(address).filter(|(kept_for, _)| *kept_for == node) {
             return Ok(PeersClient::new(channel.clone()));
         }

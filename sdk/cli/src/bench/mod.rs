@@ -1,11 +1,8 @@
-//! `quipu bench append`, `read`, `logs`, `replica` and `report`, and the calculations of all benchmarks.
+//! `quipu bench append` and `read`, and the calculations of all benchmarks.
 
 mod append;
 mod latency;
-mod logs;
 mod read;
-mod replica;
-mod report;
 mod values;
 
 use std::time::Duration;
@@ -16,10 +13,8 @@ use quipu_sdk::Environment;
 
 pub use self::append::{AppendArguments, Load, Run};
 pub use self::latency::Latencies;
-pub use self::logs::LogsArguments;
 pub use self::read::ReadArguments;
-pub use self::replica::ReplicaArguments;
-pub use self::report::ReportArguments;
+pub use self::values::Values;
 use crate::connection::ConnectionArguments;
 use crate::failure::Failure;
 
@@ -53,48 +48,6 @@ pub fn read<'a>(
     Box::pin(async move { read::run(&arguments, &connection.client(environment)?, environment).await })
 }
 
-/// Creates, uses and deletes many logs, measures, and prints the result.
-///
-/// Boxed for the reason that [`ClientCommand::run`](crate::ClientCommand::run) names.
-///
-/// # Errors
-/// [`Failure`] of the first request that fails.
-pub fn logs<'a>(
-    arguments: LogsArguments,
-    connection: &'a ConnectionArguments,
-    environment: &'a Environment,
-) -> LocalBoxFuture<'a, Result<(), Failure>> {
-    Box::pin(async move { logs::run(&arguments, &connection.client(environment)?, environment).await })
-}
-
-/// Compares the calls of a replicated map with plain ones, and prints the result.
-///
-/// Boxed for the reason that [`ClientCommand::run`](crate::ClientCommand::run) names.
-///
-/// # Errors
-/// [`Failure`] of the first request that fails.
-pub fn replica<'a>(
-    arguments: ReplicaArguments,
-    connection: &'a ConnectionArguments,
-    environment: &'a Environment,
-) -> LocalBoxFuture<'a, Result<(), Failure>> {
-    Box::pin(async move { replica::run(&arguments, connection, environment).await })
-}
-
-/// Measures appends under several loads, and writes a page with charts.
-///
-/// Boxed for the reason that [`ClientCommand::run`](crate::ClientCommand::run) names.
-///
-/// # Errors
-/// [`Failure`] of the first request that fails, or if the page cannot be written.
-pub fn report<'a>(
-    arguments: ReportArguments,
-    connection: &'a ConnectionArguments,
-    environment: &'a Environment,
-) -> LocalBoxFuture<'a, Result<(), Failure>> {
-    Box::pin(async move { report::run(&arguments, &connection.client(environment)?, environment).await })
-}
-
 /// Returns a rate per second.
 #[expect(clippy::cast_precision_loss, reason = "a rate of 2⁵³ needs no last digit")]
 pub fn per_second(count: u64, elapsed: Duration) -> f64 {
@@ -103,7 +56,7 @@ pub fn per_second(count: u64, elapsed: Duration) -> f64 {
 
 /// Returns `count / of`.
 #[expect(clippy::cast_precision_loss, reason = "a ratio of 2⁵³ needs no last digit")]
-fn per(count: u64, of: u64) -> f64 {
+pub fn per(count: u64, of: u64) -> f64 {
     count as f64 / of.max(1) as f64
 }
 

@@ -7,20 +7,22 @@ use quipu_sdk::Environment;
 const RANDOM_BYTES: usize = 1 << 20;
 
 /// Values of one size, cut from random bytes.
-pub(super) struct Values {
+pub struct Values {
     random: Bytes,
     size: usize,
     at: usize,
 }
 
 impl Values {
-    pub(super) fn new(size: usize, environment: &Environment) -> Self {
+    /// Creates a source of values of `size` bytes.
+    pub fn new(size: usize, environment: &Environment) -> Self {
         let words = (RANDOM_BYTES + size) / 8 + 1;
         let random = (0..words).flat_map(|_| environment.random.next().to_le_bytes()).collect::<Vec<_>>();
         Self { random: random.into(), size, at: 0 }
     }
 
-    pub(super) fn next(&mut self) -> Bytes {
+    /// Returns the next value.
+    pub fn next_value(&mut self) -> Bytes {
         let value = self.random.slice(self.at..self.at + self.size);
         self.at = (self.at + self.size.max(1)) % RANDOM_BYTES;
         value

@@ -3,12 +3,12 @@
 mod join;
 
 use std::io::Write as _;
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quipu_output::{self as output, Table, counted};
-use quipu_sdk::{Client, Environment, GroupDescription, GroupSummary, ReaderGroupName, UserName};
-use serde::Serialize;
+use quipu_output as output;
+use quipu_output::{Table, counted};
+use quipu_sdk::{Client, Environment, GroupDescription, GroupSummary, LogAssignment, ReaderGroupName, UserName};
+use serde_json::{Value, json};
 
 use super::failure::Failure;
 
@@ -74,7 +74,7 @@ impl GroupCommand {
 async fn describe(arguments: &DescribeArguments, client: &Client) -> Result<(), Failure> {
     let group = client.describe_reader_group(&group_name(&arguments.group)?).await?;
     if arguments.json {
-        output::print_json(&JsonGroup::from(&group))?;
+        output::print_json(&to_json(&group))?;
         return Ok(());
     }
     let mut output = output::for_people();
@@ -120,7 +120,7 @@ async fn delete(DeleteArguments { mut groups, owner }: DeleteArguments, client: 
     Ok(writeln!(std::io::stdout(), "deleted {}", counted(deleted, "reader group", "reader groups"))?)
 }
 
-fn described(assignment: &quipu_sdk::LogAssignment) -> String {
+fn described(assignment: &LogAssignment) -> String {
     if assignment.returning {
         format!("{} (moves to another member)", assignment.log)
     } else {
@@ -132,7 +132,7 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
     let groups = client.reader_groups().await?;
     if arguments.json {
         for group in &groups {
-            output::print_json(&JsonSummary::from(group))?;
+            output::print_json(&summary_to_json(group))?;
         }
         return Ok(());
     }
@@ -150,81 +150,38 @@ fn group_name(name: &str) -> Result<ReaderGroupName, Failure> {
     Ok(name.parse()?)
 }
 
-#[derive(Serialize)]
-struct JsonGroup<'a> {
-    group: &'a str,
-    pattern: &'a str,
-    generation: u64,
-    logs: u64,
-    left_out: u64,
-    members: Vec<JsonMember<'a>>,
+fn to_json(group: &GroupDescription) -> Value {
+    let members = group.members.iter().map(|member| {
+        json!({
+            "member": member.member.get(),
+            "client": member.client,
+            "session_ms": member.session.as_millis(),
+            "silent_ms": member.silent_for.as_millis(),
+            "joined": member.joined.get(),
+            "logs": Value::from_iter(member.assignments.iter().map(assignment_to_json)),
+        })
+    });
+    json!({
+        "group": group.name.as_str(),
+        "pattern": group.pattern,
+        "generation": group.generation.get(),
+        "logs": group.logs,
+        "left_out": group.left_out,
+        "members": Value::from_iter(members),
+    })
 }
 
-#[derive(Serialize)]
-struct JsonMember<'a> {
-    member: u64,
-    client: &'a str,
-    session_ms: u64,
-    silent_ms: u64,
-    joined: u64,
-    logs: Vec<JsonAssignment<'a>>,
+fn assignment_to_json(LogAssignment { log, log_id, generation, returning, .. }: &LogAssignment) -> Value {
+    json!({ "log": log.as_str(), "log_id": log_id.get(), "generation": generation.get(), "returning": returning })
 }
 
-#[derive(Serialize)]
-struct JsonAssignment<'a> {
-    log: &'a str,
-    log_id: u64,
-    generation: u64,
-    returning: bool,
-}
-
-#[derive(Serialize)]
-struct JsonSummary<'a> {
-    group: &'a str,
-    pattern: &'a str,
-    members: u64,
-    logs: u64,
-    generation: u64,
-    owner: Option<&'a str>,
-}
-
-impl<'a> From<&'a GroupDescription> for JsonGroup<'a> {
-    fn from(group: &'a GroupDescription) -> Self {
-        let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-        let assignment = |assignment: &'a quipu_sdk::LogAssignment| JsonAssignment {
-            log: assignment.log.as_str(),
-            log_id: assignment.log_id.get(),
-            generation: assignment.generation.get(),
-            returning: assignment.returning,
-        };
-        let members = group.members.iter().map(|member| JsonMember {
-            member: member.member.get(),
-            client: &member.client,
-            session_ms: millis(member.session),
-            silent_ms: millis(member.silent_for),
-            joined: member.joined.get(),
-            logs: member.assignments.iter().map(assignment).collect(),
-        });
-        Self {
-            group: group.name.as_str(),
-            pattern: &group.pattern,
-            generation: group.generation.get(),
-            logs: group.logs,
-            left_out: group.left_out,
-            members: members.collect(),
-        }
-    }
-}
-
-impl<'a> From<&'a GroupSummary> for JsonSummary<'a> {
-    fn from(group: &'a GroupSummary) -> Self {
-        Self {
-            group: group.name.as_str(),
-            pattern: &group.pattern,
-            members: group.members,
-            logs: group.logs,
-            generation: group.generation.get(),
-            owner: group.owner.as_deref(),
-        }
-    }
+fn summary_to_json(group: &GroupSummary) -> Value {
+    json!({
+        "group": group.name.as_str(),
+        "pattern": group.pattern,
+        "members": group.members,
+        "logs": group.logs,
+        "generation": group.generation.get(),
+        "owner": group.owner,
+    })
 }

@@ -6,7 +6,7 @@ use clap::Args;
 use quipu_output::{self as output, counted};
 use quipu_sdk::{Client, LogId, LogRef};
 
-use super::json::JsonLog;
+use super::json;
 use crate::failure::Failure;
 use crate::log_argument::{self, LogArgument};
 
@@ -44,7 +44,7 @@ pub(super) async fn run(arguments: DeleteArguments, client: &Client) -> Result<(
     };
     let deleted = client.delete_log(meant).await?;
     if arguments.json {
-        output::print_json(&JsonLog::new(&deleted))?;
+        output::print_json(&json::log(&deleted, None))?;
         return Ok(());
     }
     writeln!(std::io::stdout(), "deleted {} (id {})", deleted.name, deleted.id)?;

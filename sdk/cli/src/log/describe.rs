@@ -4,13 +4,15 @@ use std::io::Write as _;
 
 use clap::Args;
 use owo_colors::OwoColorize as _;
-use quipu_output::{self as output, Table, counted};
-use quipu_sdk::{Client, Hold, HoldUsage, LogDescription, NodeId, ReplicaRole, ReplicaState, Timestamp};
-use serde::Serialize;
+use quipu_output as output;
+use quipu_output::{Table, counted};
+use quipu_sdk::{
+    Client, Hold, HoldUsage, LogDescription, NodeId, ReplicaDescription, ReplicaRole, ReplicaState, Timestamp,
+};
+use serde_json::{Value, json};
 
-use super::json::JsonConfig;
 use crate::failure::Failure;
-use crate::hold::{JsonHoldUsage, until_text};
+use crate::hold::{until_text, usage_to_json};
 use crate::log_argument::{self, LogArgument};
 
 /// Show a log's configuration, offsets, size and replicas.
@@ -35,7 +37,7 @@ pub(crate) struct DescribeArguments {
 pub(super) async fn run(arguments: DescribeArguments, client: &Client) -> Result<(), Failure> {
     let described = client.describe_log(&arguments.name.parse::<LogArgument>()?).await?;
     if arguments.json {
-        output::print_json(&JsonDescription::from(&described))?;
+        output::print_json(&to_json(&described))?;
         return Ok(());
     }
     let mut output = output::for_people();
@@ -97,81 +99,6 @@ pub(super) async fn run(arguments: DescribeArguments, client: &Client) -> Result
     Ok(())
 }
 
-#[derive(Serialize)]
-struct JsonDescription<'a> {
-    name: &'a str,
-    id: u64,
-    config: JsonConfig,
-    start: u64,
-    end: u64,
-    records: u64,
-    bytes: u64,
-    entries: u64,
-    age_retention_held: bool,
-    /// Time when the oldest records are trimmed, if a jump of a clock delays that.
-    retention_delayed_until_ms: Option<i64>,
-    cursors: u64,
-    cursor_bytes: u64,
-    cursor_entry_bytes: u64,
-    holds: Vec<JsonHoldUsage<'a>>,
-    leader: Option<u64>,
-    term: u64,
-    replicas: Vec<JsonReplica<'a>>,
-}
-
-#[derive(Serialize)]
-struct JsonReplica<'a> {
-    node: u64,
-    replica: u64,
-    role: Option<&'static str>,
-    durable_index: u64,
-    applied_index: u64,
-    lag: u64,
-    end: u64,
-    state: &'static str,
-    /// Milliseconds since 1970.
-    damaged_since: Option<i64>,
-    refetched: u64,
-    address: &'a str,
-}
-
-impl<'a> From<&'a LogDescription> for JsonDescription<'a> {
-    fn from(described: &'a LogDescription) -> Self {
-        let replicas = described.replicas.iter().map(|replica| JsonReplica {
-            node: replica.node.get(),
-            replica: replica.replica.get(),
-            role: role_name(replica.role),
-            durable_index: replica.durable_index,
-            applied_index: replica.applied_index,
-            lag: replica.lag,
-            end: replica.end.get(),
-            state: state_name(replica.state),
-            damaged_since: replica.damaged_since.map(Timestamp::get),
-            refetched: replica.refetched_entries,
-            address: &replica.address,
-        });
-        Self {
-            name: described.log.name.as_str(),
-            id: described.log.id.get(),
-            config: JsonConfig(described.log.config),
-            start: described.range.start().get(),
-            end: described.range.end().get(),
-            records: described.range.count(),
-            bytes: described.bytes,
-            entries: described.entries,
-            age_retention_held: described.age_retention_held,
-            retention_delayed_until_ms: described.retention_delay.map(|delay| delay.until.get()),
-            cursors: described.cursors,
-            cursor_bytes: described.cursor_bytes,
-            cursor_entry_bytes: described.cursor_entry_bytes,
-            holds: described.holds.iter().map(Into::into).collect(),
-            leader: described.leader.map(NodeId::get),
-            term: described.term.get(),
-            replicas: replicas.collect(),
-        }
-    }
-}
-
 /// `None` if the replica did not report its role.
 const fn role_name(role: Option<ReplicaRole>) -> Option<&'static str> {
     match role {
@@ -193,4 +120,42 @@ const fn state_name(state: ReplicaState) -> &'static str {
         ReplicaState::Damaged => "damaged",
         ReplicaState::Unknown => "unknown",
     }
+}
+
+fn to_json(described: &LogDescription) -> Value {
+    json!({
+        "name": described.log.name.as_str(),
+        "id": described.log.id.get(),
+        "config": super::json::config(described.log.config),
+        "start": described.range.start().get(),
+        "end": described.range.end().get(),
+        "records": described.range.count(),
+        "bytes": described.bytes,
+        "entries": described.entries,
+        "age_retention_held": described.age_retention_held,
+        "retention_delayed_until_ms": described.retention_delay.map(|delay| delay.until.get()),
+        "cursors": described.cursors,
+        "cursor_bytes": described.cursor_bytes,
+        "cursor_entry_bytes": described.cursor_entry_bytes,
+        "holds": Value::from_iter(described.holds.iter().map(usage_to_json)),
+        "leader": described.leader.map(NodeId::get),
+        "term": described.term.get(),
+        "replicas": Value::from_iter(described.replicas.iter().map(replica_to_json)),
+    })
+}
+
+fn replica_to_json(replica: &ReplicaDescription) -> Value {
+    json!({
+        "node": replica.node.get(),
+        "replica": replica.replica.get(),
+        "role": role_name(replica.role),
+        "durable_index": replica.durable_index,
+        "applied_index": replica.applied_index,
+        "lag": replica.lag,
+        "end": replica.end.get(),
+        "state": state_name(replica.state),
+        "damaged_since": replica.damaged_since.map(Timestamp::get),
+        "refetched": replica.refetched_entries,
+        "address": replica.address,
+    })
 }

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use clap::Args;
 use quipu_output as output;
 use quipu_sdk::{Client, LocalOffsets, NodeId};
-use serde::Serialize;
+use serde_json::json;
 
 use crate::failure::Failure;
 use crate::log_argument::{self, LogArgument};
@@ -47,7 +47,7 @@ pub(super) async fn run(arguments: EndArguments, client: &Client) -> Result<(), 
     }
     let end = client.barrier(&log).await?.end.get();
     if arguments.json {
-        output::print_json(&JsonEnd { name: log.name.as_str(), end, leader_end: None, age_ms: None })?;
+        output::print_json(&json!({ "name": log.name.as_str(), "end": end }))?;
     } else {
         writeln!(std::io::stdout(), "{end}")?;
     }
@@ -60,20 +60,11 @@ fn print_local(arguments: &EndArguments, log: &LogArgument, local: LocalOffsets)
     let age_ms = staleness.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
     if arguments.json {
         let leader_end = Some(leader_end);
-        output::print_json(&JsonEnd { name: log.name.as_str(), end, leader_end, age_ms })?;
+        let json = json!({ "name": log.name.as_str(), "end": end, "leader_end": leader_end, "age_ms": age_ms });
+        output::print_json(&output::without_nulls(json, &["leader_end", "age_ms"]))?;
         return Ok(());
     }
     let age = age_ms.map_or("of unknown age".to_owned(), |age| format!("at most {age} ms old"));
     writeln!(std::io::stdout(), "{end}, {age}; last end reported by the leader: {leader_end}")?;
     Ok(())
-}
-
-#[derive(Serialize)]
-struct JsonEnd<'a> {
-    name: &'a str,
-    end: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    leader_end: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    age_ms: Option<u64>,
 }

@@ -11,12 +11,10 @@ use std::io::{BufWriter, Write as _};
 use clap::{Args, Subcommand};
 use quipu_output::{self as output, counted};
 use quipu_sdk::{Client, Hold, Offset};
-use serde::Serialize;
 
 use self::delete::DeleteArguments;
 use self::describe::DescribeArguments;
 use self::end::EndArguments;
-use self::json::JsonLog;
 use self::settings::{AlterArguments, CreateArguments};
 use super::failure::Failure;
 use crate::log_argument::{self, LogArgument};
@@ -101,7 +99,10 @@ async fn trim(arguments: TrimArguments, client: &Client) -> Result<(), Failure> 
     if arguments.json {
         let (start, end) = (range.start().get(), range.end().get());
         let ended_holds = ended_holds.iter().map(|hold| hold.cursor.as_str()).collect();
-        output::print_json(&JsonTrimmed { name: log.name.as_str(), start, end, ended_holds })?;
+        let ended_holds: Option<Vec<&str>> = Some(ended_holds).filter(|holds: &Vec<_>| !holds.is_empty());
+        let json =
+            serde_json::json!({ "name": log.name.as_str(), "start": start, "end": end, "ended_holds": ended_holds });
+        output::print_json(&output::without_nulls(json, &["ended_holds"]))?;
         return Ok(());
     }
     let records = counted(range.count(), "record", "records");
@@ -115,7 +116,7 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
     let mut logs = client.logs(pattern);
     while let Some(log) = logs.next().await? {
         if arguments.json {
-            serde_json::to_writer(&mut output, &JsonLog::new(&log)).map_err(std::io::Error::from)?;
+            serde_json::to_writer(&mut output, &json::log(&log, None)).map_err(std::io::Error::from)?;
             writeln!(output)?;
         } else {
             writeln!(output, "{}", log.name)?;
@@ -123,13 +124,4 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
     }
     output.flush()?;
     Ok(())
-}
-
-#[derive(Serialize)]
-struct JsonTrimmed<'a> {
-    name: &'a str,
-    start: u64,
-    end: u64,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    ended_holds: Vec<&'a str>,
 }

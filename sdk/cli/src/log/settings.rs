@@ -6,7 +6,7 @@ use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use quipu_output::{self as output, counted};
 use quipu_sdk::{Client, LOG_SETTINGS, LogAlteration, LogConfig, LogSetting, LogUnit};
 
-use super::json::JsonLog;
+use super::json;
 use crate::failure::Failure;
 use crate::log_argument::{self, LogArgument};
 
@@ -143,7 +143,7 @@ fn flag(setting: &'static LogSetting) -> Arg {
 pub(super) async fn create(arguments: CreateArguments, client: &Client) -> Result<(), Failure> {
     let created = client.create_log(&arguments.name.parse()?, arguments.config.0).await?;
     if arguments.json {
-        output::print_json(&JsonLog::created(&created.log, created.created))?;
+        output::print_json(&json::log(&created.log, Some(("created", created.created))))?;
         return Ok(());
     }
     let what = if created.created { "created" } else { "exists already:" };
@@ -159,7 +159,7 @@ pub(super) async fn alter(arguments: AlterArguments, client: &Client) -> Result<
     }
     let altered = client.alter_log(&arguments.name.parse::<LogArgument>()?, change).await?;
     if arguments.json {
-        output::print_json(&JsonLog::changed(&altered.log, altered.changed))?;
+        output::print_json(&json::log(&altered.log, Some(("changed", altered.changed))))?;
         return Ok(());
     }
     let what = if altered.changed { "changed" } else { "no change to" };

@@ -1,7 +1,7 @@
 //! The part of `quipu status` that shows what takes the space on a node's disk.
 
 use quipu_sdk::{ByteCount, DiskAccount, LowSpace, NodeStatus};
-use serde::Serialize;
+use serde_json::{Value, json};
 
 /// Returns a line if the node's disk is too full for appends or for checkpoints.
 pub(super) fn shortage(node: &NodeStatus) -> Option<String> {
@@ -32,32 +32,16 @@ pub(super) fn account(node: &NodeStatus) -> Vec<String> {
     std::iter::once(format!("the disk of node {}:", node.id)).chain(details(node)).collect()
 }
 
-/// All numbers are bytes.
-#[derive(Serialize)]
-pub(super) struct JsonDisk {
-    records: u64,
-    checkpoints: u64,
-    reclaimable: u64,
-    reserved: u64,
-    metadata: u64,
-    other_files: u64,
-    /// Null if the file system reports no size.
-    free: Option<u64>,
-    needed_for_uploads: u64,
-}
-
-impl From<DiskAccount> for JsonDisk {
-    fn from(account: DiskAccount) -> Self {
-        let DiskAccount {
-            records,
-            checkpoints,
-            reclaimable,
-            reserved,
-            metadata,
-            other_files,
-            free,
-            needed_for_uploads,
-        } = account;
-        Self { records, checkpoints, reclaimable, reserved, metadata, other_files, free, needed_for_uploads }
-    }
+/// All numbers are bytes. `free` is null if the file system reports no size.
+pub(super) fn to_json(account: DiskAccount) -> Value {
+    json!({
+        "records": account.records,
+        "checkpoints": account.checkpoints,
+        "reclaimable": account.reclaimable,
+        "reserved": account.reserved,
+        "metadata": account.metadata,
+        "other_files": account.other_files,
+        "free": account.free,
+        "needed_for_uploads": account.needed_for_uploads,
+    })
 }

@@ -2,7 +2,7 @@
 
 use quipu_output::counted;
 use quipu_sdk::{ClusterStatus, GroupProblem, GroupProblems, NodeState};
-use serde::Serialize;
+use serde_json::{Value, json};
 
 /// Largest number of names below one heading.
 const MAX_NAMED: usize = 20;
@@ -45,7 +45,7 @@ fn listed(heading: String, problems: &GroupProblems) -> Vec<String> {
     }
     let named = &problems.first[..problems.first.len().min(MAX_NAMED)];
     let mut reasons: Vec<(&str, Vec<&str>)> = Vec::new();
-    for GroupProblem { name, reason } in named {
+    for GroupProblem { name, reason, .. } in named {
         match reasons.iter_mut().find(|(other, _)| *other == reason.as_str()) {
             Some((_, names)) => names.push(name),
             None => reasons.push((reason, vec![name])),
@@ -56,22 +56,7 @@ fn listed(heading: String, problems: &GroupProblems) -> Vec<String> {
     [heading].into_iter().chain(lines).chain((more > 0).then(|| format!("  and {more} more"))).collect()
 }
 
-#[derive(Serialize)]
-pub(super) struct JsonProblems<'a> {
-    count: u64,
-    /// At most 100.
-    first: Vec<JsonProblem<'a>>,
-}
-
-#[derive(Serialize)]
-struct JsonProblem<'a> {
-    name: &'a str,
-    reason: &'a str,
-}
-
-impl<'a> From<&'a GroupProblems> for JsonProblems<'a> {
-    fn from(problems: &'a GroupProblems) -> Self {
-        let first = problems.first.iter().map(|GroupProblem { name, reason }| JsonProblem { name, reason });
-        Self { count: problems.count, first: first.collect() }
-    }
+pub(super) fn to_json(problems: &GroupProblems) -> Value {
+    let first = problems.first.iter().map(|problem| json!({ "name": problem.name, "reason": problem.reason }));
+    json!({ "count": problems.count, "first": Value::from_iter(first) })
 }

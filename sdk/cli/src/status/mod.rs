@@ -3,6 +3,53 @@
 mod disks;
 mod groups;
 mod security;
+
+/// Cluster ids are text, because a number in JSON may not hold 64 bits.
+fn to_json(status: &ClusterStatus) -> Value {
+    let json = json!({
+        "nodes": Value::from_iter(status.nodes.iter().map(node_to_json)),
+        "logs": status.logs,
+        "catalog_leader": status.catalog_leader.map(NodeId::get),
+        "cluster": status.cluster.to_string(),
+        "without_majority": groups::to_json(&status.without_majority),
+        "lost": groups::to_json(&status.lost),
+        "recovered_from": status.recovered.map(|(from, _)| from.to_string()),
+    });
+    output::without_nulls(json, &["recovered_from"])
+}
+
+/// A node that is down has no `disk` and no `security`.
+fn node_to_json(node: &NodeStatus) -> Value {
+    let json = json!({
+        "id": node.id.get(),
+        "address": node.address,
+        "state": state_name(node.state),
+        "absent_replicas": groups::to_json(&node.absent_replicas),
+        "version": node.version,
+        "damaged": node.damaged_replicas,
+        "refetched": node.refetched_entries,
+        "clock_ahead_ms": node.clock_ahead_ms,
+        "age_retention_held": node.age_retention_held,
+        "disk_stalled_ms": node.disk_stalled.map(|stalled| stalled.as_millis()),
+        "low_space": node.low_space.map(|low| json!({ "free_bytes": low.free_bytes, "needed_bytes": low.needed_bytes })),
+        "largest_logs": Value::from_iter(node.largest_logs.iter().map(usage_to_json)),
+        "disk": node.disk.map(disks::to_json),
+        "security": node.security.map(security::to_json),
+    });
+    output::without_nulls(json, &["disk", "security"])
+}
+
+fn usage_to_json(usage: &DiskUsage) -> Value {
+    json!({
+        "log": usage.log,
+        "bytes": usage.bytes,
+        "checkpoint_bytes": usage.checkpoint_bytes,
+        "hold_cursor": usage.hold.as_ref().map(|hold| &hold.cursor),
+        "hold_until_ms": usage.hold.as_ref().map(|hold| hold.until.get()),
+        "retention_delayed_until_ms": usage.delay.map(|delay| delay.until.get()),
+    })
+}
+
 #[cfg(test)]
 mod tests;
 
@@ -12,13 +59,11 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use clap::Args;
-use quipu_output::{self as output, Table, counted};
-use quipu_sdk::{Client, ClusterStatus, DiskUsage, Environment, LowSpace, NodeId, NodeState, NodeStatus, TimeSpan};
-use serde::Serialize;
+use quipu_output as output;
+use quipu_output::{Table, counted};
+use quipu_sdk::{Client, ClusterStatus, DiskUsage, Environment, NodeId, NodeState, NodeStatus, TimeSpan};
+use serde_json::{Value, json};
 
-use self::disks::JsonDisk;
-use self::groups::JsonProblems;
-use self::security::JsonSecurity;
 use super::failure::Failure;
 
 /// Holds that keep at least this many bytes are reported before the disk is full.
@@ -64,7 +109,7 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     let status = client.status().await?;
     if arguments.json {
-        output::print_json(&JsonStatus::from(&status))?;
+        output::print_json(&to_json(&status))?;
     } else {
         print(arguments, &status, environment)?;
     }
@@ -172,107 +217,6 @@ fn problems(status: &ClusterStatus) -> Vec<String> {
     let logs = status.nodes.iter().flat_map(|node| &node.largest_logs);
     problems.extend(logs.filter_map(|usage| Some(format!("{}: {}", usage.log, usage.delay?))));
     problems
-}
-
-#[derive(Serialize)]
-struct JsonStatus<'a> {
-    nodes: Vec<JsonNode<'a>>,
-    logs: u64,
-    catalog_leader: Option<u64>,
-    /// Text, because a number in JSON may not hold 64 bits.
-    cluster: String,
-    without_majority: JsonProblems<'a>,
-    lost: JsonProblems<'a>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    recovered_from: Option<String>,
-}
-
-#[derive(Serialize)]
-struct JsonNode<'a> {
-    id: u64,
-    address: &'a str,
-    state: &'static str,
-    absent_replicas: JsonProblems<'a>,
-    version: &'a str,
-    damaged: u64,
-    refetched: u64,
-    clock_ahead_ms: Option<i64>,
-    age_retention_held: bool,
-    /// Null unless the node leads no log because its disk completes no write.
-    disk_stalled_ms: Option<u64>,
-    /// Null unless the node's disk is too full for appends.
-    low_space: Option<JsonLowSpace>,
-    largest_logs: Vec<JsonUsage<'a>>,
-    /// Absent if the node is down.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    disk: Option<JsonDisk>,
-    /// Absent if the node uses no TLS, or is down.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    security: Option<JsonSecurity>,
-}
-
-#[derive(Serialize)]
-struct JsonLowSpace {
-    free_bytes: u64,
-    needed_bytes: u64,
-}
-
-#[derive(Serialize)]
-struct JsonUsage<'a> {
-    log: &'a str,
-    bytes: u64,
-    checkpoint_bytes: u64,
-    hold_cursor: Option<&'a str>,
-    hold_until_ms: Option<i64>,
-    /// Time when the oldest records are trimmed, if a jump of a clock delays that.
-    retention_delayed_until_ms: Option<i64>,
-}
-
-impl<'a> From<&'a DiskUsage> for JsonUsage<'a> {
-    fn from(usage: &'a DiskUsage) -> Self {
-        let DiskUsage { log, bytes, checkpoint_bytes, hold, delay } = usage;
-        let hold = hold.as_ref();
-        Self {
-            log,
-            bytes: *bytes,
-            checkpoint_bytes: *checkpoint_bytes,
-            hold_cursor: hold.map(|hold| hold.cursor.as_str()),
-            hold_until_ms: hold.map(|hold| hold.until.get()),
-            retention_delayed_until_ms: delay.map(|delay| delay.until.get()),
-        }
-    }
-}
-
-impl<'a> From<&'a ClusterStatus> for JsonStatus<'a> {
-    fn from(status: &'a ClusterStatus) -> Self {
-        let nodes = status.nodes.iter().map(|node| JsonNode {
-            id: node.id.get(),
-            address: &node.address,
-            state: state_name(node.state),
-            absent_replicas: (&node.absent_replicas).into(),
-            version: &node.version,
-            damaged: node.damaged_replicas,
-            refetched: node.refetched_entries,
-            clock_ahead_ms: node.clock_ahead_ms,
-            age_retention_held: node.age_retention_held,
-            disk_stalled_ms: node.disk_stalled.map(|stalled| u64::try_from(stalled.as_millis()).unwrap_or(u64::MAX)),
-            low_space: node
-                .low_space
-                .map(|LowSpace { free_bytes, needed_bytes }| JsonLowSpace { free_bytes, needed_bytes }),
-            largest_logs: node.largest_logs.iter().map(Into::into).collect(),
-            disk: node.disk.map(Into::into),
-            security: node.security.map(Into::into),
-        });
-        Self {
-            nodes: nodes.collect(),
-            logs: status.logs,
-            catalog_leader: status.catalog_leader.map(NodeId::get),
-            cluster: status.cluster.to_string(),
-            without_majority: (&status.without_majority).into(),
-            lost: (&status.lost).into(),
-            recovered_from: status.recovered.map(|(from, _)| from.to_string()),
-        }
-    }
 }
 
 const fn state_name(state: NodeState) -> &'static str {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quipu_output::counted;
 use quipu_sdk::{NodeSecurity, NodeStatus, TimeSpan, Timestamp};
-use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::hold;
 
@@ -45,23 +45,12 @@ fn near_end(end: Timestamp, now: Timestamp) -> Option<String> {
     }
 }
 
-#[derive(Serialize)]
-pub(super) struct JsonSecurity {
-    certificate_expires_at_ms: i64,
-    ca_expires_at_ms: i64,
-    key_id: Option<String>,
-    allows_plaintext: bool,
-    plaintext_connections: u64,
-}
-
-impl From<NodeSecurity> for JsonSecurity {
-    fn from(security: NodeSecurity) -> Self {
-        Self {
-            certificate_expires_at_ms: security.certificate_expires_at.get(),
-            ca_expires_at_ms: security.authority_expires_at.get(),
-            key_id: security.key.map(|key| key.to_string()),
-            allows_plaintext: security.allows_plaintext,
-            plaintext_connections: security.plaintext_connections,
-        }
-    }
+pub(super) fn to_json(security: NodeSecurity) -> Value {
+    json!({
+        "certificate_expires_at_ms": security.certificate_expires_at.get(),
+        "ca_expires_at_ms": security.authority_expires_at.get(),
+        "key_id": security.key.map(|key| key.to_string()),
+        "allows_plaintext": security.allows_plaintext,
+        "plaintext_connections": security.plaintext_connections,
+    })
 }

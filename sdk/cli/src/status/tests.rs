@@ -1,6 +1,6 @@
 //! Tests of the table, the JSON and the warnings of `quipu status`.
 
-use quipu_sdk::{DiskHold, GroupProblem, GroupProblems, KeyId, NodeSecurity, RetentionDelay, Timestamp};
+use quipu_sdk::{DiskHold, GroupProblem, GroupProblems, KeyId, LowSpace, NodeSecurity, RetentionDelay, Timestamp};
 
 use super::*;
 
@@ -54,7 +54,11 @@ fn problems_of(nodes: impl IntoIterator<Item = NodeStatus>) -> Vec<String> {
 
 #[test]
 fn absent_replicas_are_named_by_reason_and_only_they_fail_the_check() {
-    let problem = |(name, reason): &(&str, &str)| GroupProblem { name: (*name).into(), reason: (*reason).into() };
+    let problem = |(name, reason): &(&str, &str)| GroupProblem {
+        name: (*name).into(),
+        reason: (*reason).into(),
+        ..GroupProblem::default()
+    };
     let of = |count, first: &[(&str, &str)]| GroupProblems { count, first: first.iter().map(problem).collect() };
     let absent_replicas = of(5, &[("(catalog)", "new"), ("large", "failed"), ("orders", "new")]);
     let degraded = NodeStatus { state: NodeState::Degraded, absent_replicas, ..node(2) };
@@ -101,7 +105,7 @@ fn ends_of_certificates_are_shown_only_with_tls() {
     assert!(mixed.contains("-3 ms  1970-04-11    1971-01-01\n") && mixed.ends_with(" -\n"), "{mixed}");
 
     let status = status_of([secured(Some(2)), node(2)]);
-    let json = serde_json::to_value(JsonStatus::from(&status)).expect("JSON");
+    let json = to_json(&status);
     let expected = serde_json::json!({
         "certificate_expires_at_ms": 100 * DAY_MS,
         "ca_expires_at_ms": 365 * DAY_MS,

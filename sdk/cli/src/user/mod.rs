@@ -8,13 +8,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quipu_output::{self as output, Table, grouped};
+use quipu_output as output;
+use quipu_output::{Table, grouped};
 use quipu_sdk::{Access, Client, Quotas, TimeSpan, Timestamp, UserDescription, UserName};
-use serde::Serialize;
+use serde_json::{Value, json};
 
 use self::new_secret::NewSecret;
 use self::quota::QuotaFlags;
-use crate::access::JsonPermission;
 use crate::failure::Failure;
 use crate::{hold, report};
 
@@ -180,7 +180,7 @@ async fn quotas(arguments: &QuotaArguments, access: &Access) -> Result<(), Failu
 async fn list(arguments: &ListArguments, access: &Access) -> Result<(), Failure> {
     let users = access.users().await.map_err(Failure::from_access_query)?;
     if arguments.json {
-        return Ok(users.iter().try_for_each(|user| output::print_json(&JsonUser::from(user)))?);
+        return Ok(users.iter().try_for_each(|user| output::print_json(&to_json(user)))?);
     }
     Ok(table(&users).write(&mut output::for_people(), "")?)
 }
@@ -201,30 +201,19 @@ fn table(users: &[UserDescription]) -> Table<6> {
     table
 }
 
-#[derive(Serialize)]
-struct JsonUser<'a> {
-    name: &'a str,
-    created_at_ms: i64,
-    /// Null if the user logs in with a certificate only.
-    secret_set_at_ms: Option<i64>,
-    old_secret_ends_at_ms: Option<i64>,
-    permissions: Vec<JsonPermission<'a>>,
-    quotas: serde_json::Map<String, serde_json::Value>,
-    logs: u64,
-}
-
-impl<'a> From<&'a UserDescription> for JsonUser<'a> {
-    fn from(user: &'a UserDescription) -> Self {
-        Self {
-            name: user.name.as_str(),
-            created_at_ms: user.created_at.get(),
-            secret_set_at_ms: user.secret_set_at.map(Timestamp::get),
-            old_secret_ends_at_ms: user.old_secret_ends_at.map(Timestamp::get),
-            permissions: user.permissions.iter().map(Into::into).collect(),
-            quotas: quota::json(user.quotas),
-            logs: user.logs,
-        }
-    }
+/// `secret_set_at_ms` is null if the user logs in with a certificate only.
+fn to_json(user: &UserDescription) -> Value {
+    let permissions = user.permissions.iter();
+    let permissions = permissions.map(|it| json!({ "action": it.action.name(), "pattern": it.pattern.as_str() }));
+    json!({
+        "name": user.name.as_str(),
+        "created_at_ms": user.created_at.get(),
+        "secret_set_at_ms": user.secret_set_at.map(Timestamp::get),
+        "old_secret_ends_at_ms": user.old_secret_ends_at.map(Timestamp::get),
+        "permissions": Value::from_iter(permissions),
+        "quotas": quota::json(user.quotas),
+        "logs": user.logs,
+    })
 }
 
 #[cfg(test)]
@@ -258,7 +247,7 @@ mod tests {
             },
             "logs": 1_200,
         });
-        assert_eq!(serde_json::to_value(JsonUser::from(&user)).expect("JSON"), expected);
+        assert_eq!(serde_json::to_value(to_json(&user)).expect("JSON"), expected);
         let row = "| ann | 1970-01-01T00:00:00Z | 1970-01-01T00:01:00Z | - | 1 | 1,200 |";
         assert_eq!(table(&[user]).to_markdown().lines().last(), Some(row));
     }

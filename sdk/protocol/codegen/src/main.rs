@@ -5,7 +5,7 @@
 //!   cargo run -p quipu-codegen --features generate -- --check   compare them; exit status 1 if one differs
 //! ```
 //!
-//! The output is committed under `sdk/protocol/src/generated`: a build of Quipu, or of a
+//! The output is committed under `src/generated` of quipu-protocol and quipu-formats: a build of Quipu, or of a
 //! program that uses its SDK, then needs neither `protoc` nor a code generator.
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stderr, reason = "a command line program")]
@@ -19,7 +19,7 @@ use anyhow::{Context as _, bail};
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
 
-const PROTOS: [&str; 14] = [
+const API: [&str; 12] = [
     "quipu/v1/log_config.proto",
     "quipu/v1/error.proto",
     "quipu/v1/users.proto",
@@ -32,9 +32,8 @@ const PROTOS: [&str; 14] = [
     "quipu/v1/cluster.proto",
     "quipu/v1/operator.proto",
     "quipu/v1/reader_groups.proto",
-    "quipu/peer/v1/peer.proto",
-    "quipu/stored/v1/stored.proto",
 ];
+const FORMATS: [&str; 2] = ["quipu/peer/v1/peer.proto", "quipu/stored/v1/stored.proto"];
 
 /// Content of each generated file, by name.
 type Files = BTreeMap<PathBuf, Vec<u8>>;
@@ -47,35 +46,52 @@ fn main() -> anyhow::Result<ExitCode> {
         _ => bail!("unknown arguments {arguments:?}: expected none, or --check"),
     };
     let protocol = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("no parent directory")?;
-    let committed = protocol.join("src/generated");
-    let generated = generate(&protocol.join("proto"))?;
+    let formats = protocol.join("../../storage/formats");
+    let includes = [protocol.join("proto"), formats.join("proto")];
+    let api = generate(protox::compile(API, &includes)?, "quipu.v1", api_builder())?;
+    let builder = tonic_prost_build::configure().extern_path(".quipu.v1", "::quipu_protocol::v1");
+    let between_nodes = generate(protox::compile(FORMATS, &includes)?, "quipu.peer.v1", builder)?;
+    let is_equal = update(protocol, &api, check)? & update(&formats, &between_nodes, check)?;
+    Ok(if is_equal { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Writes the generated files of the crate in `directory`, or only compares them. Returns false if one differs.
+fn update(directory: &Path, generated: &Files, check: bool) -> anyhow::Result<bool> {
+    let committed = directory.join("src/generated");
     if !check {
         let _ = fs::remove_dir_all(&committed);
         fs::create_dir_all(&committed)?;
-        for (name, content) in &generated {
+        for (name, content) in generated {
             fs::write(committed.join(name), content)?;
         }
-        return Ok(ExitCode::SUCCESS);
+        return Ok(true);
     }
-    let found = read(&committed)?;
-    let names = generated.keys().chain(found.keys());
-    let different: Vec<&PathBuf> = names.filter(|name| generated.get(*name) != found.get(*name)).collect();
+    let on_disk = read(&committed)?;
+    let names = generated.keys().chain(on_disk.keys());
+    let different: Vec<&PathBuf> = names.filter(|name| generated.get(*name) != on_disk.get(*name)).collect();
     if different.is_empty() {
-        return Ok(ExitCode::SUCCESS);
+        return Ok(true);
     }
     eprintln!("{} differs from the .proto files: {different:?}", committed.display());
     eprintln!("run: cargo run -p quipu-codegen --features generate");
-    Ok(ExitCode::FAILURE)
+    Ok(false)
 }
 
-fn generate(protos: &Path) -> anyhow::Result<Files> {
-    let files = protox::compile(PROTOS, [protos])?;
+/// Generates the code of `files`, and the descriptors of `package`. A node serves those of the API by reflection.
+fn generate(files: FileDescriptorSet, package: &str, builder: tonic_prost_build::Builder) -> anyhow::Result<Files> {
     let directory = tempfile::tempdir()?;
-    write_descriptors(&files, directory.path())?;
+    let set = FileDescriptorSet { file: files.file.iter().filter(|file| file.package() == package).cloned().collect() };
+    fs::write(directory.path().join(format!("{package}.descriptors")), set.encode_to_vec())?;
+    // Payloads are slices of the received message, not copies.
+    builder.out_dir(directory.path()).bytes(".").compile_fds(files)?;
+    let mut generated = read(directory.path())?;
+    // The clients and servers of the API are generated for every package that imports it.
+    generated.retain(|name, _| package == "quipu.v1" || name != Path::new("quipu.v1.rs"));
+    Ok(generated)
+}
+
+fn api_builder() -> tonic_prost_build::Builder {
     tonic_prost_build::configure()
-        .out_dir(directory.path())
-        // Payloads are slices of the received message, not copies.
-        .bytes(".")
         // Written without a copy of its batches.
         .extern_path(".quipu.v1.ReadResponse", "crate::read_response::ReadResponse")
         // Derived from the table of settings.
@@ -84,21 +100,10 @@ fn generate(protos: &Path) -> anyhow::Result<Files> {
         .extern_path(".quipu.v1.Writers", "crate::Writers")
         // The largest kind by far: it would determine the size of every error.
         .boxed(".quipu.v1.Error.kind.log_exists")
+        // Part of types of the SDK.
+        .message_attribute(".quipu.v1.GroupProblems", "#[derive(Eq)]")
         // Secrets and their verifiers must not reach a log.
         .skip_debug([".quipu.v1.ScramCredentials", ".quipu.v1.RedeemJoinTokenRequest"])
-        .compile_fds(files)?;
-    read(directory.path())
-}
-
-/// Writes the descriptions of the public API, which a node serves by reflection, and of the protocol
-/// between nodes.
-fn write_descriptors(files: &FileDescriptorSet, directory: &Path) -> anyhow::Result<()> {
-    for package in ["quipu.v1", "quipu.peer.v1"] {
-        let set =
-            FileDescriptorSet { file: files.file.iter().filter(|file| file.package() == package).cloned().collect() };
-        fs::write(directory.join(format!("{package}.descriptors")), set.encode_to_vec())?;
-    }
-    Ok(())
 }
 
 fn read(directory: &Path) -> anyhow::Result<Files> {

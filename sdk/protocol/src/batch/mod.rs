@@ -12,6 +12,9 @@
 //!
 //! Lengths and counts are compared with the available bytes before memory is allocated.
 //! Decompression stops at [`BatchLimits::max_decompressed_bytes`].
+//!
+//! Invariant: Any input bytes result in a batch or an error, without a panic and without an allocation larger than the
+//! input justifies.
 
 mod builder;
 mod codecs;

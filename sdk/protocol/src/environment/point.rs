@@ -19,7 +19,8 @@ pub use tracing::trace;
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use parking_lot::Mutex;
+    use std::sync::Arc;
 
     use tracing::field::{Field, Visit};
     use tracing::span::{Attributes, Id, Record};
@@ -36,7 +37,7 @@ mod tests {
 
         fn record_str(&mut self, field: &Field, value: &str) {
             assert_eq!(field.name(), "point");
-            self.0.lock().expect("not poisoned").push(value.to_owned());
+            self.0.lock().push(value.to_owned());
         }
     }
 
@@ -69,6 +70,6 @@ mod tests {
             crate::point!("half-way");
             tracing::info!("something else");
         });
-        assert_eq!(*reached.0.lock().expect("not poisoned"), ["half-way"]);
+        assert_eq!(*reached.0.lock(), ["half-way"]);
     }
 }

@@ -7079,6 +7079,7 @@ pub struct StatusResponse {
     pub lost: ::core::option::Option<GroupProblems>,
 }
 /// Logs and internal groups that have a problem.
+#[derive(Eq)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GroupProblems {
     #[prost(uint64, tag = "1")]
@@ -7095,6 +7096,12 @@ pub struct GroupProblem {
     /// Text for operators.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
+    /// Id of the log or of the internal group.
+    #[prost(uint64, tag = "3")]
+    pub group: u64,
+    /// Of an absent replica: true if it only has to catch up, and counts for a majority.
+    #[prost(bool, tag = "4")]
+    pub votes: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeStatus {

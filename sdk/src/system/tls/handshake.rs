@@ -3,9 +3,10 @@
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_protocol::NodeId;
 use quipu_protocol::access::{Certificate, Subject};
 use quipu_protocol::environment::{
@@ -74,18 +75,14 @@ impl SystemTls {
         Ok(Self { directory: None, clock, state: Mutex::new(state) })
     }
 
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn loaded(&self) -> Arc<Loaded> {
-        Arc::clone(&self.state().loaded)
+        Arc::clone(&self.state.lock().loaded)
     }
 
     fn read_again(&self) -> Result<(), TlsError> {
         let Some(directory) = &self.directory else { return Ok(()) };
         // Locked throughout, so that older contents never replace newer ones.
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let pem = Pem::read(directory)?;
         if pem == state.loaded.pem {
             state.is_failing = false;
@@ -116,7 +113,7 @@ impl Tls for SystemTls {
         Box::pin(async move {
             // The former certificate may be revoked already.
             if let Err(error) = self.read_again()
-                && !std::mem::replace(&mut self.state().is_failing, true)
+                && !std::mem::replace(&mut self.state.lock().is_failing, true)
             {
                 tracing::warn!(%error, "cannot reload the certificates: the former ones stay in use");
             }
@@ -152,7 +149,7 @@ impl Tls for SystemTls {
     }
 
     fn trust_version(&self) -> u64 {
-        self.state().trust_version
+        self.state.lock().trust_version
     }
 
     fn trusts(&self, certificate: &Certificate) -> bool {

@@ -10,10 +10,11 @@ mod groups;
 mod records;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quipu_protocol::batch::{BatchHeader, records};
 use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::transport::incoming;
@@ -343,7 +344,7 @@ struct Node {
 
 impl World {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no test panics while holding it")
+        self.state.lock()
     }
 
     /// Returns the error that the script has for an attempted change.

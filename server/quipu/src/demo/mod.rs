@@ -27,7 +27,7 @@ use quipu_sdk::Environment;
 use self::input::Input;
 use self::report::Report;
 use self::scenario::Scenario;
-use crate::local_cluster::Directory;
+use quipu::local_cluster::Directory;
 
 /// Show how three nodes survive a killed leader and a deleted disk.
 ///

@@ -12,7 +12,7 @@ use super::comparing::compare;
 use super::input::Input;
 use super::report::{Report, megabytes, seconds};
 use super::watching::{Resync, Watcher};
-use crate::local_cluster::{LocalCluster, LocalClusterConfig, Transport, free_ports};
+use quipu::local_cluster::{LocalCluster, LocalClusterConfig, Transport, free_ports};
 
 const NODES: u16 = 3;
 const LOG: &str = "demo";

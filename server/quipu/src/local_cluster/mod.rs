@@ -1,7 +1,7 @@
 //! A cluster of real node processes on this machine.
 //!
 //! Starts, kills, awaits and stops `quipu serve` processes, for `quipu up`, `quipu demo`,
-//! `quipu bench failover`, `takeover` and `tls`. Does not restart nodes: the caller decides that.
+//! `quipu-bench failover`, `takeover` and `tls`. Does not restart nodes: the caller decides that.
 //!
 //! ```text
 //!   DIRECTORY/node-1      data of node 1, on 127.0.0.1:BASE_PORT; HTTP, if
@@ -33,30 +33,30 @@ use quipu_server::config::MAX_NODES;
 use rustix::process::Signal;
 
 use self::process::NodeProcess;
-pub(crate) use self::security::Transport;
-pub(crate) use self::temporary::{Directory, free_ports};
+pub use self::security::Transport;
+pub use self::temporary::{Directory, free_ports};
 
 /// Configuration of a local cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct LocalClusterConfig {
+pub struct LocalClusterConfig {
     /// The `quipu` binary; `std::env::current_exe()` inside the binary itself.
-    pub(crate) program: PathBuf,
+    pub program: PathBuf,
     /// Number of nodes. Their ids are numbers from 1.
-    pub(crate) nodes: u16,
+    pub nodes: u16,
     /// Directory with the data of node i in `node-i`, and its log in `node-i.log`.
-    pub(crate) data_directory: PathBuf,
+    pub data_directory: PathBuf,
     /// Port of node 1. Node i listens on 127.0.0.1, this port + i − 1.
-    pub(crate) base_port: u16,
+    pub base_port: u16,
     /// HTTP port of node 1, if HTTP is served. Node i uses this port + i − 1.
-    pub(crate) base_http_port: Option<u16>,
+    pub base_http_port: Option<u16>,
     /// Plaintext or TLS.
-    pub(crate) transport: Transport,
+    pub transport: Transport,
     /// More arguments for every `quipu serve`, such as `--set KEY=VALUE`.
-    pub(crate) arguments: Vec<String>,
+    pub arguments: Vec<String>,
 }
 
 /// The node processes of a local cluster. Dropping it kills those that run.
-pub(crate) struct LocalCluster {
+pub struct LocalCluster {
     config: LocalClusterConfig,
     /// With TLS, it has the administrator's certificate.
     environment: Environment,
@@ -68,7 +68,7 @@ pub(crate) struct LocalCluster {
 
 /// Error of a local cluster.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum LocalClusterError {
+pub enum LocalClusterError {
     /// The configuration is invalid.
     #[error("{reason}")]
     Config {
@@ -123,7 +123,7 @@ impl From<LocalClusterError> for Failure {
 
 impl LocalCluster {
     /// Prepares the directory and the certificates; starts nothing.
-    pub(crate) fn new(mut config: LocalClusterConfig, environment: Environment) -> Result<Self, LocalClusterError> {
+    pub fn new(mut config: LocalClusterConfig, environment: Environment) -> Result<Self, LocalClusterError> {
         let (nodes, first) = (config.nodes, config.base_port);
         let refused = |reason| Err(LocalClusterError::Config { reason });
         if nodes == 0 || usize::from(nodes) > MAX_NODES {
@@ -152,42 +152,42 @@ impl LocalCluster {
     }
 
     /// Returns the ids of the nodes.
-    pub(crate) fn nodes(&self) -> Vec<NodeId> {
+    pub fn nodes(&self) -> Vec<NodeId> {
         (1..=u64::from(self.config.nodes)).map(NodeId::new).collect()
     }
 
     /// Returns the address of a node, `127.0.0.1:port`.
-    pub(crate) fn address(&self, node: NodeId) -> String {
+    pub fn address(&self, node: NodeId) -> String {
         format!("127.0.0.1:{}", u64::from(self.config.base_port) + node.get() - 1)
     }
 
     /// Returns the addresses of all nodes, for a client's bootstrap list.
-    pub(crate) fn addresses(&self) -> Vec<String> {
+    pub fn addresses(&self) -> Vec<String> {
         self.nodes().into_iter().map(|node| self.address(node)).collect()
     }
 
     /// Returns the HTTP address of a node, `127.0.0.1:port`, if it has one.
-    pub(crate) fn http_address(&self, node: NodeId) -> Option<String> {
+    pub fn http_address(&self, node: NodeId) -> Option<String> {
         self.config.base_http_port.map(|first| format!("127.0.0.1:{}", u64::from(first) + node.get() - 1))
     }
 
     /// Returns the data directory of a node.
-    pub(crate) fn data_directory(&self, node: NodeId) -> PathBuf {
+    pub fn data_directory(&self, node: NodeId) -> PathBuf {
         self.config.data_directory.join(format!("node-{node}"))
     }
 
     /// Returns the log file of a node.
-    pub(crate) fn log_file(&self, node: NodeId) -> PathBuf {
+    pub fn log_file(&self, node: NodeId) -> PathBuf {
         self.config.data_directory.join(format!("node-{node}.log"))
     }
 
     /// Returns the process id of a node while it runs.
-    pub(crate) fn pid(&self, node: NodeId) -> Option<u32> {
+    pub fn pid(&self, node: NodeId) -> Option<u32> {
         self.running.get(&node).and_then(NodeProcess::pid)
     }
 
     /// Checks that no other process uses the nodes' addresses: it would respond in their place.
-    pub(crate) async fn addresses_are_free(&self) -> Result<(), LocalClusterError> {
+    pub async fn addresses_are_free(&self) -> Result<(), LocalClusterError> {
         let http = self.nodes().into_iter().filter_map(|node| self.http_address(node));
         for address in self.addresses().into_iter().chain(http) {
             let listened = self.environment.network.listen(&address).await;
@@ -197,12 +197,12 @@ impl LocalCluster {
     }
 
     /// Returns true if the process of any node runs.
-    pub(crate) fn is_running(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         !self.running.is_empty()
     }
 
     /// Starts a node's process and returns its process id at once.
-    pub(crate) fn start(&mut self, node: NodeId) -> Result<u32, LocalClusterError> {
+    pub fn start(&mut self, node: NodeId) -> Result<u32, LocalClusterError> {
         if !self.nodes().contains(&node) {
             return Err(LocalClusterError::State { node, state: "is not in this cluster" });
         }
@@ -238,7 +238,7 @@ impl LocalCluster {
 
     /// Waits until a node's health is SERVING, for at most `limit`. If the node ends meanwhile, the
     /// error contains the end of its log.
-    pub(crate) async fn wait_until_serving(&mut self, node: NodeId, limit: Duration) -> Result<(), LocalClusterError> {
+    pub async fn wait_until_serving(&mut self, node: NodeId, limit: Duration) -> Result<(), LocalClusterError> {
         let (address, log) = (self.address(node), self.log_file(node));
         let environment = self.environment.clone();
         let Some(process) = self.running.get_mut(&node) else {
@@ -263,7 +263,7 @@ impl LocalCluster {
 
     /// Completes once a node's health is SERVING. Has no time limit, and does not check that the
     /// process runs.
-    pub(crate) fn serving(&self, node: NodeId) -> impl Future<Output = Result<(), LocalClusterError>> + use<> {
+    pub fn serving(&self, node: NodeId) -> impl Future<Output = Result<(), LocalClusterError>> + use<> {
         let (environment, address) = (self.environment.clone(), self.address(node));
         async move {
             let serving = health::serving(&environment, &address).await;
@@ -273,21 +273,21 @@ impl LocalCluster {
 
     /// Returns the error of a node that ended with `status` before it served, with the end of its
     /// log.
-    pub(crate) fn ended_before_serving(&self, node: NodeId, status: ExitStatus) -> LocalClusterError {
+    pub fn ended_before_serving(&self, node: NodeId, status: ExitStatus) -> LocalClusterError {
         let log = self.log_file(node);
         let log_tail = process::tail(&log);
         LocalClusterError::Ended { node, status, log, log_tail }
     }
 
     /// Sends a signal to the process of a node.
-    pub(crate) fn signal(&self, node: NodeId, signal: Signal) -> Result<(), LocalClusterError> {
+    pub fn signal(&self, node: NodeId, signal: Signal) -> Result<(), LocalClusterError> {
         let process = self.running.get(&node).ok_or(LocalClusterError::State { node, state: "does not run" })?;
         process.signal(signal).map_err(|source| system(format!("signal node {node}"), source))
     }
 
     /// Ends a node with SIGKILL, as a crash of its process does, and waits
     /// until it is gone.
-    pub(crate) async fn kill(&mut self, node: NodeId) -> Result<(), LocalClusterError> {
+    pub async fn kill(&mut self, node: NodeId) -> Result<(), LocalClusterError> {
         let Some(mut process) = self.running.remove(&node) else {
             return Err(LocalClusterError::State { node, state: "does not run" });
         };
@@ -295,7 +295,7 @@ impl LocalCluster {
     }
 
     /// Waits until the process of any node has ended by itself; for ever if none runs. Cancel safe.
-    pub(crate) async fn ended(&mut self) -> Result<(NodeId, ExitStatus), LocalClusterError> {
+    pub async fn ended(&mut self) -> Result<(NodeId, ExitStatus), LocalClusterError> {
         if self.running.is_empty() {
             return future::pending().await;
         }
@@ -307,7 +307,7 @@ impl LocalCluster {
     }
 
     /// Sends SIGTERM to every node, waits for at most `grace`, and kills those that still run.
-    pub(crate) async fn stop(&mut self, grace: Duration) -> Result<(), LocalClusterError> {
+    pub async fn stop(&mut self, grace: Duration) -> Result<(), LocalClusterError> {
         let mut failed = None;
         for (node, process) in &self.running {
             if let Err(source) = process.signal(Signal::TERM) {

@@ -8,7 +8,7 @@ use super::{LocalCluster, LocalClusterError};
 
 /// Protection of a local cluster's connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Transport {
+pub enum Transport {
     /// No TLS, and no users.
     Plaintext,
     /// TLS with a CA of its own, users and permissions.
@@ -17,12 +17,12 @@ pub(crate) enum Transport {
 
 impl LocalCluster {
     /// Returns the certificates; `None` without TLS.
-    pub(crate) fn certificates(&self) -> Option<&LocalCertificates> {
+    pub fn certificates(&self) -> Option<&LocalCertificates> {
         self.certificates.as_ref()
     }
 
     /// Returns the environment for a client that may do everything.
-    pub(crate) fn environment(&self) -> &Environment {
+    pub fn environment(&self) -> &Environment {
         &self.environment
     }
 

@@ -6,14 +6,16 @@ use quipu_cli::failure::Failure;
 use quipu_sdk::Environment;
 
 /// Directory of the nodes' data. A temporary one is removed at the end.
-pub(crate) struct Directory {
-    pub(crate) path: PathBuf,
-    pub(crate) temporary: bool,
+pub struct Directory {
+    /// Contains one directory for each node.
+    pub path: PathBuf,
+    /// Whether it is removed at the end.
+    pub temporary: bool,
 }
 
 impl Directory {
     /// Uses the `given` directory, which must be empty or missing, or a temporary one for `command`.
-    pub(crate) fn new(given: Option<PathBuf>, command: &str) -> Result<Self, Failure> {
+    pub fn new(given: Option<PathBuf>, command: &str) -> Result<Self, Failure> {
         let temporary = given.is_none();
         let path =
             given.unwrap_or_else(|| std::env::temp_dir().join(format!("quipu-{command}-{}", std::process::id())));
@@ -37,7 +39,7 @@ impl Drop for Directory {
 }
 
 /// Returns the first of `count` consecutive free ports.
-pub(crate) async fn free_ports(count: u16, environment: &Environment) -> Result<u16, Failure> {
+pub async fn free_ports(count: u16, environment: &Environment) -> Result<u16, Failure> {
     for first in (7101..8000).step_by(10) {
         let mut listeners = Vec::new();
         for port in first..first + count {

@@ -151,9 +151,6 @@ async fn serve(draft: Draft, source: Certificates, log_filter: LogFilter) -> Res
 /// Logs former settings, and unknown variables that look like settings. Those that Kubernetes sets
 /// are not the operator's mistake: they are logged at a lower level.
 fn report_ignored(draft: &Draft) {
-    for setting in draft.ignored_settings() {
-        tracing::warn!("{setting} is no longer a setting and is ignored");
-    }
     let (of_kubernetes, unknown): (Vec<_>, Vec<_>) =
         draft.ignored_variables().iter().partition(|variable| variable.is_of_kubernetes);
     for variable in unknown {

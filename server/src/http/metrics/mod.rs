@@ -20,13 +20,13 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use quipu_protocol::LogId;
 use quipu_protocol::v1::session::Phase;
-use quipu_raft::group::{GroupStatus, Role};
-use quipu_raft::node::{Absences, ChunkCounters, CursorLag, FailedReplica, Gauge, ObservedLog};
-use quipu_raft::{HoldUsage, Skew};
+use quipu_raft::{
+    Absences, ChunkCounters, CursorLag, FailedReplica, Gauge, GroupStatus, HoldUsage, ObservedLog, Role, Skew,
+};
 use quipu_storage::journal::{Counters, EntryId};
 
 use super::HttpState;
-use crate::services::sessions::Session;
+use quipu_protocol::v1::{Session, SessionReport};
 
 pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -134,7 +134,7 @@ impl Snapshot {
             cursors_left_out,
             holds,
             chunks: node.checkpoints().counters(),
-            sessions: shared.sessions.list(shared.environment.clock.monotonic()).into_iter().map(|it| it.0).collect(),
+            sessions: shared.resync_sessions.list(shared.environment.clock.monotonic()),
             failed_replicas: node.failed_replicas(),
             absences: node.readiness().absences(),
             leaderless_internal_groups: node.readiness().leaderless_internal_groups(),
@@ -316,26 +316,26 @@ impl Snapshot {
         page.counter("quipu_chunks_removed", "Chunks removed because no checkpoint names them", removed)?;
         page.gauge("quipu_chunks_missing", "Chunks of checkpoints that are missing or damaged here", missing)?;
         let phases = [("checkpoint", Phase::Checkpoint), ("records", Phase::Records), ("live", Phase::Live)];
-        let count = |phase| self.sessions.iter().filter(|session| session.phase == phase).count() as u64;
+        let count = |phase| self.sessions.iter().filter(|session| session.phase() == phase).count() as u64;
         let counts = phases.map(|(name, phase)| ([("phase", name)], count(phase)));
         page.gauges("quipu_resync_sessions", "Resync sessions that read from this node", counts)?;
         // Sessions of one name and log share a series, which shows the one that is furthest behind.
-        let of = |value: fn(&Session) -> u64| {
+        let of = |value: fn(&Session, &SessionReport) -> u64| {
             let mut series = BTreeMap::new();
             for session in &self.sessions {
-                let most = series
-                    .entry([("log", session.log.as_str()), ("session", session.report.name.as_str())])
-                    .or_insert(0);
-                *most = value(session).max(*most);
+                let Some(report) = &session.report else { continue };
+                let most =
+                    series.entry([("log", session.log.as_str()), ("session", report.name.as_str())]).or_insert(0);
+                *most = value(session, report).max(*most);
             }
             series
         };
         let left = "Bytes that a resync session has to receive before it follows its log";
-        page.gauges("quipu_resync_remaining_bytes", left, of(|it| it.report.total_bytes - it.report.done_bytes))?;
+        page.gauges("quipu_resync_remaining_bytes", left, of(|_, report| report.total_bytes - report.done_bytes))?;
         page.gauges(
             "quipu_resync_lag_records",
             "Records from a session's next one to the log's end",
-            of(|it| it.behind.count()),
+            of(|session, _| session.end - session.next),
         )
     }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quipu_protocol::peer::SecurityReport;
+use quipu_protocol::v1::NodeSecurity;
 
 use super::Page;
 use crate::security::Security;
@@ -11,7 +11,7 @@ use crate::security::Security;
 /// The default is for a node without TLS.
 #[derive(Debug, Default)]
 pub(super) struct SecurityMetrics {
-    report: Option<SecurityReport>,
+    report: Option<NodeSecurity>,
     reload_fails: bool,
     rules_age_seconds: Option<f64>,
     failed_logins: u64,

@@ -14,10 +14,11 @@ mod queue;
 mod record;
 mod spool;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_protocol::environment::{Clock, Environment};
 use quipu_protocol::{LogAlteration, LogConfig, LogName, NodeId, UserName, v1};
 use quipu_raft::RaftNode;
@@ -26,9 +27,9 @@ use quipu_storage::Disk;
 use tokio::sync::watch;
 
 use self::queue::Queue;
-pub(super) use self::record::{Event, Outcome};
 use self::spool::Spool;
-use super::lock;
+
+pub(super) use self::record::{Event, Outcome};
 
 /// Longest wait of a change for its first record. Once any record has waited so long, changes are
 /// refused at once.
@@ -65,7 +66,7 @@ impl Audit {
     /// Adds a record. Returns its size in bytes; 0 if a limit has dropped it.
     pub(super) fn record(&self, event: &Event<'_>, outcome: Outcome, message: &str) -> u64 {
         let record = record::encode(self.node, self.clock.wall(), Some(event), outcome, message);
-        let is_queued = lock(&self.queue).push(event, outcome, record.clone(), self.clock.monotonic());
+        let is_queued = self.queue.lock().push(event, outcome, record.clone(), self.clock.monotonic());
         if matches!(outcome, Outcome::Ok | Outcome::Unknown) || (is_queued && outcome == Outcome::Failed) {
             // A second copy, which needs no space in the data directory.
             tracing::info!(record = %String::from_utf8_lossy(&record), "audit");
@@ -74,23 +75,23 @@ impl Audit {
         if is_queued { record.len() as u64 } else { 0 }
     }
 
-    /// Records a successful login, unless the same user has a recent record with the same `credential`.
-    pub(super) fn record_login(&self, event: &Event<'_>, credential: Bytes) {
-        let Some(login) = event.user().map(|user| (user.clone(), credential)) else { return };
+    /// Adds a record, unless the same user has one with the same `key` from the last hour.
+    pub(super) fn record_hourly(&self, event: &Event<'_>, key: Bytes, outcome: Outcome, message: &str) {
+        let Some(repeated) = event.user().map(|user| (user.clone(), key)) else { return };
         let now = self.clock.monotonic();
-        if !lock(&self.queue).knows_login(&login, now) && self.record(event, Outcome::Login, "") > 0 {
-            lock(&self.queue).remember_login(login, now);
+        if !self.queue.lock().is_recent(&repeated, now) && self.record(event, outcome, message) > 0 {
+            self.queue.lock().remember(repeated, now);
         }
     }
 
     /// Counts an administrative call of `user` until [`release`](Self::release), so that its records
     /// have room.
     pub(super) fn reserve(&self, user: &UserName) -> Result<(), v1::Error> {
-        lock(&self.queue).reserve(user)
+        self.queue.lock().reserve(user)
     }
 
     pub(super) fn release(&self, user: &UserName) {
-        lock(&self.queue).release(user, 1);
+        self.queue.lock().release(user, 1);
     }
 
     /// Checks that records reach the log.
@@ -100,19 +101,19 @@ impl Audit {
 
     /// Time for which the oldest record has waited.
     pub(crate) fn delay(&self) -> Duration {
-        lock(&self.queue).waiting_since().map_or(Duration::ZERO, |since| self.clock.monotonic().saturating_sub(since))
+        self.queue.lock().waiting_since().map_or(Duration::ZERO, |since| self.clock.monotonic().saturating_sub(since))
     }
 
     /// Waits for a short time until all records so far are appended.
     pub(super) async fn confirm(&self) -> Result<(), v1::Error> {
-        let pushed = lock(&self.queue).progress().1;
+        let pushed = self.queue.lock().progress().1;
         let appended = self.clock.timeout(PATIENCE, self.until(|queue| queue.progress().0 >= pushed));
         appended.await.map_err(|_| self.refusal())
     }
 
     /// The answer to a change that cannot be recorded.
     pub(super) fn refusal(&self) -> v1::Error {
-        let why = lock(&self.failure).clone().unwrap_or_else(|| "it may lack a majority, or disk space".to_owned());
+        let why = self.failure.lock().clone().unwrap_or_else(|| "it may lack a majority, or disk space".to_owned());
         v1::Error::unavailable(format!(
             "the change cannot be audited, because _audit accepts no records ({why}): see `quipu status`. Trims, \
              deletions and revocations still work"
@@ -121,12 +122,12 @@ impl Audit {
 
     /// Size of the waiting records, each in whole KiB, and its limit.
     pub(crate) fn waiting(&self) -> (u64, u64) {
-        (lock(&self.queue).units(), queue::MAX_UNITS)
+        (self.queue.lock().units(), queue::MAX_UNITS)
     }
 
     /// Number of records that were dropped since the node started.
     pub(crate) fn dropped(&self) -> u64 {
-        lock(&self.queue).dropped()
+        self.queue.lock().dropped()
     }
 
     /// Waits up to `limit` until all records so far are appended, and as long to save the others.
@@ -140,7 +141,7 @@ impl Audit {
 
     async fn until(&self, holds: impl Fn(&Queue) -> bool) {
         // The sender lives as long as `self`.
-        let _ = self.changed.subscribe().wait_for(|()| holds(&lock(&self.queue))).await;
+        let _ = self.changed.subscribe().wait_for(|()| holds(&self.queue.lock())).await;
     }
 
     /// Appends the records through the nodes at `addresses`, and saves those that wait. Never returns.
@@ -155,10 +156,10 @@ impl Audit {
             // Otherwise, a flood would add a record of dropped ones as fast as appends complete.
             let pause = next_report.saturating_sub(self.clock.monotonic());
             let _ = self.clock.timeout(pause, self.until(|queue| queue.waiting_since().is_some())).await;
-            let (mut records, unreported) = lock(&self.queue).next_batch();
+            let (mut records, unreported) = self.queue.lock().next_batch();
             let (count, reported) = (records.len(), if self.clock.monotonic() >= next_report { unreported } else { 0 });
             if reported > 0 {
-                let message = format!("{reported} records were dropped{}", lock(&self.queue).take_dropped_users());
+                let message = format!("{reported} records were dropped{}", self.queue.lock().take_dropped_users());
                 records.push(record::encode(self.node, self.clock.wall(), None, Outcome::Dropped, &message));
                 next_report = self.clock.monotonic() + RETRY_DELAY;
             }
@@ -173,13 +174,13 @@ impl Audit {
                 append(node, producer, &records).await
             };
             let failure = Box::pin(appended).await.err().map(|error| error.to_string());
-            lock(&self.failure).clone_from(&failure);
+            self.failure.lock().clone_from(&failure);
             if let Some(error) = failure {
                 tracing::warn!(error, "cannot append to the audit log: trying again");
                 producer = None;
                 self.clock.sleep(RETRY_DELAY).await;
             } else {
-                lock(&self.queue).on_appended(count, reported);
+                self.queue.lock().on_appended(count, reported);
                 self.changed.send_replace(());
             }
         }
@@ -201,7 +202,7 @@ impl Audit {
     async fn save(&self) {
         let mut spool = self.spool.lock().await;
         let (progress, records) = {
-            let queue = lock(&self.queue);
+            let queue = self.queue.lock();
             (queue.progress(), queue.records().collect())
         };
         spool.replace(progress, records).await;

@@ -3,7 +3,7 @@
 //! | record of | is accepted |
 //! |---|---|
 //! | a denial, a failed call, a failed login | within a rate for each user, and up to half of the queue |
-//! | a login | up to seven eighths |
+//! | a login, a refusal by a quota | up to seven eighths |
 //! | a call that has or may have an effect | always, unless the queue is full. The call itself needs room in its user's share |
 //!
 //! Sizes are counted in units of 1 KiB, at least one for each record.
@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_protocol::{UserName, v1};
+use quipu_raft::RateLimiter;
 
 use super::record::{Event, Outcome};
-use crate::security::quotas::Bucket;
 
 /// Size of the queue.
 pub(super) const MAX_UNITS: u64 = 8_192;
@@ -26,10 +26,10 @@ const ALL_USERS_UNITS: u64 = MAX_UNITS / 8 * 7;
 const BATCH_UNITS: u64 = 512;
 /// A node records one unit of rejections per second and user, after a burst of the seconds in this time.
 const REJECTION_BURST: Duration = Duration::from_secs(600);
-/// Time in which further logins of the same user with the same key or secret get no record.
-const LOGIN_INTERVAL: Duration = Duration::from_secs(3_600);
-/// Number of logins that are remembered for that.
-const REMEMBERED_LOGINS: usize = 16_384;
+/// Time in which a [`Repeated`] event gets no further record.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(3_600);
+/// Number of such events that are remembered for that.
+const REMEMBERED_EVENTS: usize = 16_384;
 
 /// See the module.
 #[derive(Default)]
@@ -40,18 +40,18 @@ pub(super) struct Queue {
     shares: BTreeMap<UserName, u64>,
     /// Number of records that were appended.
     appended: u64,
-    /// Keyed by the user; `None` for other principals, and for all failed logins.
-    rejections: BTreeMap<Option<UserName>, Bucket>,
-    /// Time of the last record of each login.
-    logins: BTreeMap<Login, Duration>,
+    /// Keyed by the user; `None` for other principals, and for all failed recent.
+    rejections: BTreeMap<Option<UserName>, RateLimiter>,
+    /// Time of the last record of each repeated event.
+    recent: BTreeMap<Repeated, Duration>,
     dropped_by_user: BTreeMap<UserName, u64>,
     /// Records that were dropped since the node started, and how many of them the log reports.
     dropped: u64,
     reported: u64,
 }
 
-/// A user, and the id of its key or of its secret.
-type Login = (UserName, Bytes);
+/// A user, and the id of its key or secret for a login, or the name of a call that a quota has refused.
+type Repeated = (UserName, Bytes);
 
 struct Waiting {
     record: Bytes,
@@ -72,7 +72,7 @@ impl Queue {
         let (has_room, share) = match outcome {
             Outcome::LoginFailed => (self.admits_rejection(None, units, now), None),
             Outcome::Denied | Outcome::Failed => (self.admits_rejection(user, units, now), None),
-            Outcome::Login => (self.units < ALL_USERS_UNITS, None),
+            Outcome::Login | Outcome::OverQuota => (self.units < ALL_USERS_UNITS, None),
             Outcome::Begun | Outcome::Ok | Outcome::Unknown | Outcome::Dropped => {
                 (self.units + units <= MAX_UNITS, user)
             }
@@ -106,16 +106,16 @@ impl Queue {
         admits
     }
 
-    /// Returns true if `login` has a recent record.
-    pub(super) fn knows_login(&self, login: &Login, now: Duration) -> bool {
-        self.logins.get(login).is_some_and(|at| now < *at + LOGIN_INTERVAL)
+    /// Returns true if `event` has a recent record.
+    pub(super) fn is_recent(&self, event: &Repeated, now: Duration) -> bool {
+        self.recent.get(event).is_some_and(|at| now < *at + REPEAT_INTERVAL)
     }
 
-    pub(super) fn remember_login(&mut self, login: Login, now: Duration) {
-        if self.logins.len() >= REMEMBERED_LOGINS {
-            self.logins.clear();
+    pub(super) fn remember(&mut self, event: Repeated, now: Duration) {
+        if self.recent.len() >= REMEMBERED_EVENTS {
+            self.recent.clear();
         }
-        self.logins.insert(login, now);
+        self.recent.insert(event, now);
     }
 
     /// Names the users whose records were dropped since the last call, for the end of a sentence.

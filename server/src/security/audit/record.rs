@@ -40,6 +40,8 @@ pub(in crate::security) enum Outcome {
     /// The call may have taken effect.
     Unknown,
     Denied,
+    /// A quota has refused the call.
+    OverQuota,
     Login,
     LoginFailed,
     /// No call: the number of dropped records.

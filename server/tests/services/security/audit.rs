@@ -28,7 +28,7 @@ async fn records(cluster: &Cluster) -> Option<Vec<Value>> {
 }
 
 /// Waits for the first record of `call` with this `result`.
-async fn record(cluster: &Cluster, call: &str, result: &str) -> Value {
+pub(super) async fn record(cluster: &Cluster, call: &str, result: &str) -> Value {
     eventually(async || records(cluster).await?.into_iter().find(|it| it["call"] == call && it["result"] == result))
         .await
 }

@@ -82,8 +82,8 @@ async fn allowed_plaintext_client_uses_logs_but_manages_no_users() {
 #[tokio::test]
 async fn allowed_plaintext_client_cannot_plant_a_user_by_posing_as_a_node() {
     use prost::Message as _;
-    use quipu_protocol::peer::{self, peers_client::PeersClient, propose_reply::Outcome};
-    use quipu_protocol::stored::{self, catalog_command::Command, change_access::Change};
+    use quipu_formats::peer::{self, peers_client::PeersClient, propose_reply::Outcome};
+    use quipu_formats::stored::{self, catalog_command::Command, change_access::Change};
 
     let cluster = Cluster::start_with(&[1], &[("security.allow_plaintext", 1)]).await;
     let mut peers = PeersClient::new(cluster.plaintext().link());

@@ -6,6 +6,7 @@
 mod audit;
 mod cluster;
 mod descriptors;
+mod direct;
 mod endpoints;
 mod every_call;
 mod identity;

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use prost::Message as _;
+use quipu_formats::peer::{Frame, frame};
 use quipu_protocol::access::Subject;
 use quipu_protocol::environment::{HttpVersion, Listener};
-use quipu_protocol::peer::{Frame, frame};
 use quipu_protocol::v1::access_client::AccessClient;
 use quipu_protocol::v1::cluster_client::ClusterClient;
 use quipu_protocol::v1::node_status::State;

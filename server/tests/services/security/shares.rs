@@ -216,10 +216,10 @@ async fn user_with_default_quotas_takes_all_it_can_and_another_one_still_succeed
         .await;
     filled.insert(fill(2, async || greedy.append(batch_of(1_000_000)).await).await);
     let _http = join_all((0..64).map(|_| greedy.identity.try_connect("http:1"))).await;
-    let links = std::sync::Mutex::new(Vec::new());
+    let links = parking_lot::Mutex::new(Vec::new());
     let connect = async || {
         let link = greedy.identity.link();
-        links.lock().expect("no panic").push(link.clone());
+        links.lock().push(link.clone());
         answer(ClusterClient::new(link).status(v1::StatusRequest { addresses_only: true })).await.map(drop)
     };
     filled.insert(fill(1, connect).await);

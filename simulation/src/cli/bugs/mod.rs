@@ -31,7 +31,7 @@ use super::pool::{self, Pool, PoolArguments, Task};
 use super::run::minutes;
 
 /// File that has the table.
-const DOCUMENT: &str = "docs/simulation.md";
+const DOCUMENT: &str = "simulation/bugs/README.md";
 const BEGIN: &str = "<!-- bugs -->";
 const END: &str = "<!-- /bugs -->";
 
@@ -59,7 +59,7 @@ pub(crate) struct BugsArguments {
     /// Only list the bugs.
     #[arg(long, conflicts_with = "write")]
     list: bool,
-    /// Update the rows of these bugs in the table of docs/simulation.md.
+    /// Update the rows of these bugs in the table of simulation/bugs/README.md.
     #[arg(long)]
     write: bool,
     #[command(flatten)]

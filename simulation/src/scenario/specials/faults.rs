@@ -5,7 +5,7 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::{OF_BRANCHES, OF_COPIES, OF_LONE_FAULTS, OF_METADATA, OF_PASSED, OF_ROT, OF_SUSPENSIONS, QUIET_MS, SPARE};
-use crate::faults::Kind;
+use crate::fault_kind::Kind;
 use crate::scenario::{FaultPlan, Job, LogPlan, Scenario};
 
 /// One run in this many has bit rot.

@@ -8,7 +8,7 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use super::{FaultPlan, Job, Scenario};
-use crate::faults::Kind;
+use crate::fault_kind::Kind;
 
 /// Time without other faults after it, in which it is judged, in milliseconds.
 const QUIET_MS: u64 = 3_500;

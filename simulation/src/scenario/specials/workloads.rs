@@ -8,11 +8,9 @@ use super::{
     OF_BARRIERS, OF_CHECKPOINTS, OF_CURSORS, OF_HOLDS, OF_LATE_APPENDS, OF_PRIMARIES, OF_READER_GROUPS,
     OF_RECREATED_LOGS, OF_REPLICAS, OF_RETENTION, OF_SLEEP, OF_TRIMS, QUIET_MS, SPARE,
 };
-use crate::faults::Kind;
+use crate::fault_kind::Kind;
+use crate::scenario::names::{GROUPS, OUTPUT, REPLICATED, SHARED};
 use crate::scenario::{Breaks, ClientPlan, FaultPlan, Job, LogPlan, ReplicaPlan, Scenario, replicas};
-use crate::workloads::groups::{GROUPS, SHARED};
-use crate::workloads::pipeline::OUTPUT;
-use crate::workloads::replica::REPLICATED;
 
 /// One run in this many has logs with retention.
 const ONE_IN_WITH_RETENTION: u32 = 4;

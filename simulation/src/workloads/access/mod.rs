@@ -8,9 +8,9 @@
 //! One user has a secret, and one a certificate. Each is replaced by a new one after its end. Strangers
 //! try the same calls. [`AccessHistory`] judges the answers.
 
-mod session;
+mod login;
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join3;
@@ -22,7 +22,7 @@ use super::Context;
 use crate::checkers::access::{AccessHistory, Administered, Change, Fact};
 use crate::environment::clock::{now, wall_at};
 use crate::environment::tls::{Certificates, Holder};
-use session::{Credential, Running};
+use login::{Credential, Running};
 
 /// Maximum number of changes between a user's first grants and its end.
 const MAX_CHANGES: u64 = 6;
@@ -39,7 +39,7 @@ const CLOCK_MARGIN: Duration = Duration::from_millis(20);
 
 impl Context {
     fn access(&self, change: impl FnOnce(&mut AccessHistory)) {
-        change(&mut self.shared.access.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.shared.access.lock());
     }
 
     fn tick_ends(&self) -> Duration {

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::io::Read;
-use std::sync::{MutexGuard, PoisonError};
 
+use parking_lot::MutexGuard;
 use quipu_sdk::{BoxError, Image, ReadRecord, ResyncPosition, StateMachine, View};
 
 use crate::checkers::replicas::{Placed, State};
@@ -40,7 +40,7 @@ impl Machine {
 }
 
 fn disks(context: &Context) -> MutexGuard<'_, Disks> {
-    context.shared.disks.lock().unwrap_or_else(PoisonError::into_inner)
+    context.shared.disks.lock()
 }
 
 impl StateMachine for Machine {

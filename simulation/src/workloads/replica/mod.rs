@@ -12,7 +12,7 @@ mod machine;
 
 use std::future::pending;
 use std::ops::ControlFlow;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -27,11 +27,9 @@ use crate::checkers::replicas::{Leader, Proposed, Replicas};
 use crate::environment::clock::{DriftingClock, now};
 use crate::scenario::ReplicaPlan;
 use crate::violation::Violation;
-pub(crate) use machine::Disks;
 use machine::Machine;
 
-/// Name of the log.
-pub(crate) const REPLICATED: &str = "replicated";
+pub(crate) use machine::Disks;
 
 /// Average number of reads and proposals after which a replica ends.
 const STEPS_OF_A_REPLICA: u64 = 80;
@@ -55,7 +53,7 @@ impl Context {
     }
 
     fn replicas<T>(&self, change: impl FnOnce(&mut Replicas) -> T) -> T {
-        change(&mut self.shared.replicas.lock().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.shared.replicas.lock())
     }
 
     fn check_replicas(&self, check: impl FnOnce(&mut Replicas) -> Result<(), Violation>) {

@@ -1,7 +1,6 @@
 //! State of the scripted primaries, which all hosts share.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 
 use quipu_postgres::wal::{Lsn, Position, TimelineId};
 
@@ -43,7 +42,7 @@ impl Database {
 
 impl Context {
     pub(super) fn database<T>(&self, change: impl FnOnce(&mut Database) -> T) -> T {
-        change(&mut self.shared.database.lock().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.shared.database.lock())
     }
 
     /// Returns true once in `times`, and never after the database has become calm.

@@ -28,12 +28,11 @@ use super::{Context, Stage};
 use crate::checkers::wal::{FIRST_LSN, StoredWal, check_committed};
 use crate::environment::clock::now;
 use crate::scenario::WalPlan;
+use crate::scenario::names::WAL;
 use crate::violation::Violation;
-pub(crate) use database::Database;
 use walsender::Walsender;
 
-/// Name of the log.
-pub(crate) const WAL: &str = "wal";
+pub(crate) use database::Database;
 
 /// Longest time between the end of a receiver and the start of the next one, in milliseconds.
 const DOWNTIME_MS: u64 = 500;

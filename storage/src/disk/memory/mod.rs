@@ -17,8 +17,8 @@ mod image;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -95,19 +95,19 @@ impl MemoryDisk {
     /// Number of operations so far that change anything (all but reads, lists and opens).
     /// [`Self::cut_power_at`] counts in these.
     pub fn changes(&self) -> u64 {
-        self.state().changes
+        self.state.lock().changes
     }
 
     /// Cuts the power during the `count`-th change from now (1 is the next one). That
     /// change fails, but may have taken effect. Every later operation fails.
     pub fn cut_power_at(&self, count: u64) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.faults.cut_power_at = Some(state.changes + count);
     }
 
     /// Cuts the power now: every later operation fails.
     pub fn cut_power(&self) {
-        self.state().powered = false;
+        self.state.lock().powered = false;
     }
 
     /// The disk after the power returns: all synced data, and a part of the rest that
@@ -134,7 +134,7 @@ impl MemoryDisk {
     /// usable.
     #[must_use]
     pub fn copy(&self, seed: u64) -> Self {
-        let mut image = self.state().image.clone();
+        let mut image = self.state.lock().image.clone();
         image.drop_unnamed(&BTreeSet::new());
         Self::of(image, seed)
     }
@@ -142,7 +142,7 @@ impl MemoryDisk {
     /// Makes every later operation fail, and drops queued ones without a completion: the
     /// process that waits for them is gone.
     fn end(&self) -> Image {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.powered = false;
         let dropped: Vec<_> = state.waiting.values_mut().map(std::mem::take).collect();
         let image = state.image.clone();
@@ -155,18 +155,18 @@ impl MemoryDisk {
     /// still return that data, unless the file has direct access: then they return the
     /// medium's content, mostly the old data.
     pub fn fail_next_sync(&self) {
-        self.state().faults.fail_next_sync = true;
+        self.state.lock().faults.fail_next_sync = true;
     }
 
     /// Removes all faults that have not occurred yet. Data that is already corrupt stays
     /// corrupt.
     pub fn disarm(&self) {
-        self.state().faults = Faults::default();
+        self.state.lock().faults = Faults::default();
     }
 
     /// Limits the total size of all files to `bytes`; `None` removes the limit.
     pub fn limit_bytes(&self, bytes: Option<u64>) {
-        self.state().faults.limit_bytes = bytes;
+        self.state.lock().faults.limit_bytes = bytes;
     }
 
     /// Makes reads fail that touch the sectors of `length` bytes at `offset`, until these
@@ -182,7 +182,7 @@ impl MemoryDisk {
     /// Makes the next read of the byte at `offset` of `path` return a wrong value. The
     /// medium does not change.
     pub fn misread_once(&self, path: &str, offset: u64) {
-        self.state().faults.misread = Some((path.to_owned(), position(offset)));
+        self.state.lock().faults.misread = Some((path.to_owned(), position(offset)));
     }
 
     /// Flips bit `bit` (0 to 7) of the byte at `offset`, on the medium too.
@@ -216,60 +216,60 @@ impl MemoryDisk {
 
     /// The paths of all files, sorted.
     pub fn list_files(&self) -> Vec<String> {
-        self.state().image.list_files()
+        self.state.lock().image.list_files()
     }
 
     /// Total size of all files, in bytes.
     pub fn size(&self) -> u64 {
-        self.state().image.size() as u64
+        self.state.lock().image.size() as u64
     }
 
     /// Content of a file, as reads return it; `None` if there is no such file.
     pub fn content(&self, path: &str) -> Option<Vec<u8>> {
-        let state = self.state();
+        let state = self.state.lock();
         let inode = state.image.find(path).ok()?;
         Some(state.image.file(inode).bytes().to_vec())
     }
 
     /// Refuses `O_DIRECT`: files opened from now on are buffered.
     pub fn refuse_direct(&self) {
-        self.state().faults.refuse_direct = true;
+        self.state.lock().faults.refuse_direct = true;
     }
 
     /// Refuses [`Disk::allocate`], as a file system without `fallocate` does.
     pub fn refuse_allocation(&self) {
-        self.state().faults.refuse_allocation = true;
+        self.state.lock().faults.refuse_allocation = true;
     }
 
     /// Queues submitted operations until [`step`](Self::step) or
     /// [`release`](Self::release) runs them.
     pub fn hold(&self) {
-        self.state().held = true;
+        self.state.lock().held = true;
     }
 
     /// Number of operations that wait in `lane`.
     pub fn waiting(&self, lane: Lane) -> usize {
-        self.state().waiting[&lane].len()
+        self.state.lock().waiting[&lane].len()
     }
 
     /// Runs and completes the oldest operation that waits in `lane`; false if
     /// there is none.
     pub fn step(&self, lane: Lane) -> bool {
-        let next = self.state().waiting.get_mut(&lane).and_then(VecDeque::pop_front);
+        let next = self.state.lock().waiting.get_mut(&lane).and_then(VecDeque::pop_front);
         next.map(|waiting| self.run(waiting)).is_some()
     }
 
     /// Runs all waiting operations, oldest first, and from now on every submitted one at
     /// once.
     pub fn release(&self) {
-        self.state().held = false;
+        self.state.lock().held = false;
         self.run_all();
     }
 
     /// Runs operations until none waits. If a completion submits another operation, this
     /// loop runs it: a chain of completions of any length does not deepen the stack.
     fn run_all(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.held || state.running {
             return;
         }
@@ -278,7 +278,7 @@ impl MemoryDisk {
         while let Some(next) = (!state.held).then(|| state.oldest()).flatten() {
             drop(state);
             self.run(next);
-            state = self.state();
+            state = self.state.lock();
         }
         // Under the same lock as the check that none waits: later operations start their
         // own loop.
@@ -304,7 +304,7 @@ impl MemoryDisk {
                 Ok(Outcome::Read(buffer))
             }
             Operation::Task(task) => {
-                self.state().check_power()?;
+                self.state.lock().check_power()?;
                 task();
                 Ok(Outcome::Ran)
             }
@@ -312,14 +312,9 @@ impl MemoryDisk {
     }
 
     fn with_file(&self, path: &str, change: impl FnOnce(&mut file::File)) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let inode = state.image.find(path).unwrap_or_else(|error| panic!("{path}: {error}"));
         change(state.image.file_mut(inode));
-    }
-
-    /// Ignores a poisoned lock, so that the original panic of a test is reported.
-    fn state(&self) -> MutexGuard<'_, DiskState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -329,7 +324,7 @@ struct Running<'a>(&'a MemoryDisk);
 impl Drop for Running<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.0.state().running = false;
+            self.0.state.lock().running = false;
         }
     }
 }
@@ -404,7 +399,7 @@ impl DiskState {
 impl Disk for MemoryDisk {
     fn open(&self, path: &str, access: Access) -> io::Result<FileId> {
         check_file_path(path)?;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.check_power()?;
         let inode = state.image.find(path).map_err(|error| failed("open", path, error))?;
         Ok(state.open_file(path, inode, access))
@@ -412,30 +407,30 @@ impl Disk for MemoryDisk {
 
     fn create(&self, path: &str, access: Access) -> io::Result<FileId> {
         check_file_path(path)?;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let inode = state.change(|image| image.create(path)).map_err(|error| failed("create", path, error))?;
         Ok(state.open_file(path, inode, access))
     }
 
     fn close(&self, file: FileId) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.open.remove(&file);
         state.drop_unnamed();
     }
 
     fn access(&self, file: FileId) -> io::Result<Access> {
-        Ok(self.state().handle(file)?.access)
+        Ok(self.state.lock().handle(file)?.access)
     }
 
     fn length(&self, file: FileId) -> io::Result<u64> {
-        let state = self.state();
+        let state = self.state.lock();
         state.check_power()?;
         Ok(state.image.file(state.handle(file)?.inode).bytes().len() as u64)
     }
 
     fn read_at(&self, file: FileId, offset: u64, buffer: &mut AlignedBuffer) -> io::Result<usize> {
         check_position(offset, buffer.len())?;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.check_power()?;
         let open = state.handle(file)?;
         let wrong = state.faults.misread.as_ref().filter(|(path, _)| *path == open.path).map(|(_, at)| *at);
@@ -455,7 +450,7 @@ impl Disk for MemoryDisk {
 
     fn write_at(&self, file: FileId, offset: u64, buffer: &AlignedBuffer) -> io::Result<()> {
         check_position(offset, buffer.len())?;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let power = state.begin()?;
         let open = state.handle(file)?;
         let (inode, path) = (open.inode, open.path.clone());
@@ -470,7 +465,7 @@ impl Disk for MemoryDisk {
 
     fn allocate(&self, file: FileId, length: u64) -> io::Result<()> {
         check_position(length, 0)?;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let open = state.handle(file)?;
         let (inode, path) = (open.inode, open.path.clone());
         if state.faults.refuse_allocation {
@@ -482,7 +477,7 @@ impl Disk for MemoryDisk {
     }
 
     fn sync(&self, file: FileId) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let open = state.handle(file)?;
         let (inode, path, access) = (open.inode, open.path.clone(), open.access);
         let fails = std::mem::take(&mut state.faults.fail_next_sync);
@@ -504,26 +499,26 @@ impl Disk for MemoryDisk {
 
     fn list(&self, directory: &str) -> io::Result<Vec<String>> {
         check_path(directory)?;
-        let state = self.state();
+        let state = self.state.lock();
         state.check_power()?;
         state.image.list(directory).map_err(|error| failed("list", directory, error))
     }
 
     fn create_directory(&self, path: &str) -> io::Result<()> {
         check_path(path)?;
-        let created = self.state().change(|image| image.create_directory(path));
+        let created = self.state.lock().change(|image| image.create_directory(path));
         created.map_err(|error| failed("create the directory", path, error))
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
         check_file_path(path)?;
-        let removed = self.state().change(|image| image.remove(path));
+        let removed = self.state.lock().change(|image| image.remove(path));
         removed.map_err(|error| failed("remove", path, error))
     }
 
     fn remove_directory(&self, path: &str) -> io::Result<()> {
         check_file_path(path)?;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let removed = state.change(|image| image.remove_directory(path));
         state.drop_unnamed();
         removed.map_err(|error| failed("remove the directory", path, error))
@@ -531,26 +526,26 @@ impl Disk for MemoryDisk {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         check_rename(from, to)?;
-        let renamed = self.state().change(|image| image.rename(from, to));
+        let renamed = self.state.lock().change(|image| image.rename(from, to));
         renamed.map_err(|error| failed("rename", from, error))
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        let state = self.state();
+        let state = self.state.lock();
         state.check_power()?;
         let size = state.image.size() as u64;
         Ok(state.faults.limit_bytes.map_or(u64::MAX, |limit| limit.saturating_sub(size)))
     }
 
     fn total_bytes(&self) -> io::Result<Option<u64>> {
-        let state = self.state();
+        let state = self.state.lock();
         state.check_power()?;
         Ok(state.faults.limit_bytes)
     }
 
     fn bytes_below(&self, path: &str) -> io::Result<u64> {
         check_path(path)?;
-        let state = self.state();
+        let state = self.state.lock();
         state.check_power()?;
         let is_below = |file: &String| path.is_empty() || file == path || file.starts_with(&format!("{path}/"));
         let length = |file: String| Ok(state.image.file(state.image.find(&file)?).bytes().len() as u64);
@@ -559,14 +554,14 @@ impl Disk for MemoryDisk {
 
     fn sync_directory(&self, path: &str) -> io::Result<()> {
         check_path(path)?;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let synced = state.change(|image| image.sync_directory(path));
         state.drop_unnamed();
         synced.map_err(|error| failed("sync the directory", path, error))
     }
 
     fn submit(&self, lane: Lane, operation: Operation, done: Completion) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let order = state.submitted;
         let queue = state.waiting.get_mut(&lane).expect("every lane has a queue");
         if queue.len() >= lane.queue_bound() {

@@ -1,7 +1,9 @@
 //! Effects of power cuts, kills and injected faults.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::super::conformance;
 use super::*;
@@ -249,15 +251,15 @@ fn held_operations_run_step_by_step_in_the_order_of_their_lane() {
     disk.hold();
     for (lane, name) in [(Lane::Commit, "c1"), (Lane::Background, "b1"), (Lane::Commit, "c2"), (Lane::Read, "r1")] {
         let completed = Arc::clone(&completed);
-        let done = Box::new(move |_| completed.lock().unwrap().push(name));
+        let done = Box::new(move |_| completed.lock().push(name));
         disk.submit(lane, Operation::Task(Box::new(|| ())), done);
     }
-    assert!(completed.lock().unwrap().is_empty());
+    assert!(completed.lock().is_empty());
     assert!(disk.step(Lane::Background) && !disk.step(Lane::Background));
     assert!(disk.step(Lane::Commit));
     assert_eq!((disk.waiting(Lane::Commit), disk.waiting(Lane::Read)), (1, 1));
     disk.release();
-    assert_eq!(*completed.lock().unwrap(), ["b1", "c1", "c2", "r1"]);
+    assert_eq!(*completed.lock(), ["b1", "c1", "c2", "r1"]);
 }
 
 #[test]
@@ -267,10 +269,10 @@ fn full_queue_refuses_operations_at_once() {
     let refused = Arc::new(Mutex::new(Vec::new()));
     for _ in 0..=Lane::Commit.queue_bound() {
         let refused = Arc::clone(&refused);
-        let done = Box::new(move |result: io::Result<Outcome>| refused.lock().unwrap().push(result.err()));
+        let done = Box::new(move |result: io::Result<Outcome>| refused.lock().push(result.err()));
         disk.submit(Lane::Commit, Operation::Task(Box::new(|| ())), done);
     }
-    let refused = std::mem::take(&mut *refused.lock().unwrap());
+    let refused = std::mem::take(&mut *refused.lock());
     assert_eq!(refused.len(), 1);
     assert_eq!(refused[0].as_ref().expect("an error").kind(), io::ErrorKind::WouldBlock);
 }

@@ -14,8 +14,10 @@
 use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
+
+use parking_lot::{Condvar, Mutex};
 
 use super::super::request::queue_is_full;
 use super::super::{AlignedBuffer, Completion, Lane, Outcome};
@@ -155,14 +157,15 @@ impl Queue {
     }
 
     fn submit(&self, job: Job) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let refused = match state.end {
             Some(end) => self.ended(end),
             None if state.waiting.len() >= self.lane.queue_bound() => queue_is_full(self.lane),
             None => {
                 state.waiting.push_back(job);
                 drop(state);
-                return self.ready.notify_one();
+                self.ready.notify_one();
+                return;
             }
         };
         drop(state);
@@ -181,7 +184,7 @@ impl Queue {
     }
 
     fn next(&self) -> Option<Job> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         loop {
             if state.end.is_some() {
                 return None;
@@ -189,13 +192,13 @@ impl Queue {
             if let Some(job) = state.waiting.pop_front() {
                 return Some(job);
             }
-            state = self.ready.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.ready.wait(&mut state);
         }
     }
 
     /// Refuses new operations and fails waiting ones.
     fn end(&self, end: End) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.end.get_or_insert(end);
         let waiting = std::mem::take(&mut state.waiting);
         drop(state);
@@ -214,10 +217,5 @@ impl Queue {
             End::Closed => io::Error::new(io::ErrorKind::BrokenPipe, format!("the disk's {lane} lane is closed")),
             End::Broken => io::Error::other(format!("the disk's {lane} lane broke: a completion panicked")),
         }
-    }
-
-    /// No code that may panic runs under the lock.
-    fn state(&self) -> MutexGuard<'_, QueueState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

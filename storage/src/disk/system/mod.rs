@@ -18,7 +18,9 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Read, Seek, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, RwLock};
 
 use self::file::{DirectIoWarning, OpenFile};
 use self::lanes::{Lanes, Work};
@@ -106,7 +108,7 @@ impl SystemDisk {
     }
 
     fn keep(&self, file: OpenFile) -> FileId {
-        let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.write();
         let id = FileId(open.next);
         open.next += 1;
         open.files.insert(id, Arc::new(file));
@@ -114,7 +116,7 @@ impl SystemDisk {
     }
 
     fn file(&self, id: FileId) -> io::Result<Arc<OpenFile>> {
-        let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
+        let open = self.open.read();
         open.files.get(&id).cloned().ok_or_else(|| invalid(format!("file {} is not open", id.0)))
     }
 
@@ -176,7 +178,7 @@ impl Disk for SystemDisk {
     }
 
     fn close(&self, file: FileId) {
-        self.open.write().unwrap_or_else(PoisonError::into_inner).files.remove(&file);
+        self.open.write().files.remove(&file);
     }
 
     fn access(&self, file: FileId) -> io::Result<Access> {
@@ -213,7 +215,7 @@ impl Disk for SystemDisk {
 
     fn create_directory(&self, path: &str) -> io::Result<()> {
         check_path(path)?;
-        let _one_at_a_time = self.making_directories.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.making_directories.lock();
         let ends = path.match_indices('/').map(|(end, _)| end).chain([path.len()]);
         for level in ends.map(|end| &path[..end]).filter(|level| !level.is_empty()) {
             create_directory(&self.absolute(level)).map_err(|error| failed("create the directory", path, error))?;

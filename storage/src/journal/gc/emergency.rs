@@ -19,18 +19,17 @@
 //!   room that it had planned with, it reclaims the segments that it has emptied so far.
 //! - Each round is a step towards a segment up to which at least a quarter of a segment is
 //!   freed, and either 1/16 of the reclaimed bytes or all the missing space.
-//! - A reclaimed segment holds nothing that recovery needs after a crash: all its live
+//! - A reclaimed segment holds nothing that replay needs after a crash: all its live
 //!   data is in a later segment, followed by a mark.
 
 use std::sync::Arc;
 
 use quipu_protocol::point;
 
-use crate::journal::Shared;
-use crate::journal::index;
 use crate::journal::manifest::Segment;
 use crate::journal::write::committer::Event;
 use crate::journal::write::packing::Packing;
+use crate::journal::{Shared, index};
 use crate::kv::KvError;
 
 /// Bytes of frames that are examined in one step.

@@ -20,11 +20,9 @@ use std::sync::Arc;
 
 use quipu_protocol::point;
 
-use crate::journal::Background;
-use crate::journal::Shared;
-use crate::journal::index;
 use crate::journal::manifest::{DIRECTORY, Segment};
 use crate::journal::segment::{self, SegmentFile};
+use crate::journal::{Background, Shared, index};
 
 /// Files are kept for reuse only while the journal takes at most this percentage of the
 /// live bytes in sealed segments, plus [`SPACE_SEGMENTS`]. Logs that are purged at

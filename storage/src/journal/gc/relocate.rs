@@ -29,8 +29,6 @@ use quipu_protocol::{Index, point};
 
 use super::emergency::Round;
 use crate::disk::AlignedBuffer;
-use crate::journal::Done;
-use crate::journal::Shared;
 use crate::journal::entry::{Entry, ReplicaKey};
 use crate::journal::error::{DamagedPart, ReadError};
 use crate::journal::frame::{self, Frame};
@@ -38,6 +36,7 @@ use crate::journal::index::{self, FrameRef, LiveBytes, StateBytes};
 use crate::journal::manifest::{Manifest, Segment};
 use crate::journal::segment::path;
 use crate::journal::write::space::Need;
+use crate::journal::{Done, Shared};
 
 /// Number of index rows, or of replicas, that are processed at once.
 const ROWS: usize = 1024;

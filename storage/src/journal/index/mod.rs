@@ -23,13 +23,16 @@
 //! | `j` | version, and the last indexed segment: number, nonce, end, sequence of its last commit |
 //!
 //! `r` rows and `j` are written in one batch, after all `e` rows. If there are `e` rows
-//! of a segment beyond `j`, recovery replays that segment and writes the same rows again.
+//! of a segment beyond `j`, replay replays that segment and writes the same rows again.
 //!
 //! **A frame is live as long as it has a row.** The row is removed when its last entry is
 //! purged or truncated. After a relocation the same key has the new location. Until then
 //! reads use the old location. In an emergency ([`super::gc::emergency`]) the old
 //! location may be reclaimed earlier: then the new one is kept in memory, and the row, if
 //! there is one, is outdated.
+//!
+//! Invariant: Only sealed segments are indexed. A row may name a freed segment if its entries are purged or known to
+//! have moved.
 
 mod keys;
 mod live_bytes;
@@ -123,7 +126,7 @@ pub(super) struct FileReplica {
     pub(super) committed: Option<EntryId>,
     pub(super) last: Option<EntryId>,
     pub(super) damage: Option<Damage>,
-    /// True if recovery found damage that cannot be repaired.
+    /// True if replay found damage that cannot be repaired.
     has_unrepairable: bool,
     pub(super) retired: bool,
     pub(super) snapshot: Option<SnapshotRef>,
@@ -245,7 +248,7 @@ impl FileReplica {
         &self.relocated
     }
 
-    /// Records damage that recovery found. Damage other than that of a payload is
+    /// Records damage that replay found. Damage other than that of a payload is
     /// unrepairable: the lost data is unknown and may have been a vote, so a later repair
     /// does not undo it. Unrepairable damage replaces the other kind; of equals the first
     /// is kept.

@@ -4,9 +4,10 @@
 //! which costs as much CPU time as the copy.
 
 use std::mem;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::SPAN_BYTES;
 use crate::disk::{ALIGNMENT, AlignedBuffer};
@@ -33,16 +34,12 @@ impl SpanBuffers {
     /// if its entries would keep more than twice their size in memory.
     pub(super) fn for_span(&self, length: u64, useful: u64) -> Option<SpanBuffer> {
         (length <= SPAN_BYTES && useful >= SPAN_BYTES / 2).then(|| {
-            let unused = self.unused().pop();
+            let unused = self.0.lock().pop();
             SpanBuffer {
                 buffer: unused.unwrap_or_else(|| AlignedBuffer::with_capacity(BUFFER_BYTES)),
                 pool: self.clone(),
             }
         })
-    }
-
-    fn unused(&self) -> MutexGuard<'_, Vec<AlignedBuffer>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -60,7 +57,7 @@ impl AsRef<[u8]> for SpanBuffer {
 
 impl Drop for SpanBuffer {
     fn drop(&mut self) {
-        let mut unused = self.pool.unused();
+        let mut unused = self.pool.0.lock();
         if unused.len() < MAX_UNUSED {
             unused.push(mem::take(&mut self.buffer));
         }
@@ -77,7 +74,7 @@ mod tests {
         let mut first = pool.for_span(SPAN_BYTES, SPAN_BYTES).expect("a full span");
         first.buffer.extend_from_slice(b"entries");
         let slice = first.into_bytes().slice(2..);
-        assert_eq!(pool.unused().len(), 0);
+        assert_eq!(pool.0.lock().len(), 0);
         drop(slice);
         assert_eq!(pool.for_span(SPAN_BYTES, SPAN_BYTES).expect("a full span").as_ref(), b"entries");
     }
@@ -88,6 +85,6 @@ mod tests {
         assert!(pool.for_span(SPAN_BYTES, SPAN_BYTES / 2 - 1).is_none(), "mostly other logs' frames");
         assert!(pool.for_span(SPAN_BYTES + 1, SPAN_BYTES + 1).is_none(), "one frame with a large entry");
         drop((0..10).map(|_| pool.for_span(SPAN_BYTES, SPAN_BYTES)).collect::<Vec<_>>());
-        assert_eq!(pool.unused().len(), MAX_UNUSED);
+        assert_eq!(pool.0.lock().len(), MAX_UNUSED);
     }
 }

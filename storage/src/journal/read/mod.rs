@@ -9,6 +9,8 @@
 //!
 //! A damaged frame is never returned (see [`super::repair::corruption`]). Entries before
 //! it are; the next read then starts with the damage.
+//!
+//! Invariant: Reads of the node itself never fail because other reads wait. Only clients are rejected, beyond a limit.
 
 pub(super) mod buffers;
 pub(super) mod queue;
@@ -20,14 +22,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quipu_protocol::Index;
 
-use super::Shared;
 use super::entry::{Entry, ReplicaKey};
 use super::error::{Damage, DamagedPart, ReadError};
 use super::format::{FrameHeader, Kind, Position};
-use super::frame;
 use super::index::{self, FrameRef, SnapshotRef};
 use super::write::state::JournalState;
-use super::{ReadDone, SnapshotDone};
+use super::{ReadDone, Shared, SnapshotDone, frame};
 use crate::disk::AlignedBuffer;
 use buffers::SpanBuffer;
 use queue::{ReadClass, ReadTicket};
@@ -68,14 +68,14 @@ impl Shared {
         done: ReadDone,
     ) -> Option<ReadTicket> {
         let from_memory = read_memory(&self.lock(), key, range.clone(), max_bytes);
-        if let Err(result) = from_memory {
+        if let Some(result) = from_memory.map(Source::into_memory).transpose() {
             done(result);
             return None;
         }
         // Planned when the read begins, so that a waiting read holds no entries.
-        let read = move |shared: &Arc<Self>| match shared.plan(class, key, range, max_bytes) {
-            Ok(plan) => shared.execute_read(plan),
-            Err(result) => result,
+        let read = move |shared: &Arc<Self>| match shared.plan(class, key, range, max_bytes)? {
+            Source::Memory(entries) => Ok(entries),
+            Source::Disk(plan) => shared.execute_read(plan),
         };
         self.queue_read(class, read, |_, result| done(result))
     }
@@ -87,10 +87,13 @@ impl Shared {
         key: ReplicaKey,
         range: Range<Index>,
         max_bytes: u64,
-    ) -> Result<Plan, Result<Vec<Entry>, ReadError>> {
+    ) -> Result<Source<Plan>, ReadError> {
         let state = self.lock();
-        let range = read_memory(&state, key, range, max_bytes)?;
-        let replica = state.replicas.get(&key).ok_or(Err(ReadError::UnknownReplica { key }))?;
+        let range = match read_memory(&state, key, range, max_bytes)? {
+            Source::Memory(entries) => return Ok(Source::Memory(entries)),
+            Source::Disk(range) => range,
+        };
+        let replica = state.replicas.get(&key).ok_or(ReadError::UnknownReplica { key })?;
         let tail_start = replica.tail.start().unwrap_or(range.end);
         let mut recent = Vec::new();
         replica.tail.read(&(tail_start..range.end), max_bytes, &mut recent);
@@ -111,7 +114,7 @@ impl Shared {
         }
         let from = replica.moved.range(..=range.start).next_back().map_or(range.start, |(first, _)| *first);
         let moved = replica.moved.range(from..range.end).map(|(first, frame)| (*first, frame.clone())).collect();
-        Ok(Plan { class, key, range, disk_end, max_bytes, memory, recent, moved })
+        Ok(Source::Disk(Plan { class, key, range, disk_end, max_bytes, memory, recent, moved }))
     }
 
     /// See [`Journal::read_snapshot`](super::Journal::read_snapshot).
@@ -290,29 +293,42 @@ impl Shared {
     }
 }
 
-/// Returns, as an error, the result of a read that needs no disk; otherwise the part of
-/// `range` that exists.
+/// Where the entries of a read come from.
+enum Source<D> {
+    /// All of them were in memory.
+    Memory(Vec<Entry>),
+    /// Some have to be read from disk.
+    Disk(D),
+}
+
+impl<D> Source<D> {
+    fn into_memory(self) -> Option<Vec<Entry>> {
+        if let Self::Memory(entries) = self { Some(entries) } else { None }
+    }
+}
+
+/// Returns the entries if the read needs no disk; otherwise the part of `range` that exists.
 fn read_memory(
     state: &JournalState,
     key: ReplicaKey,
     range: Range<Index>,
     max_bytes: u64,
-) -> Result<Range<Index>, Result<Vec<Entry>, ReadError>> {
-    let replica = state.replicas.get(&key).ok_or(Err(ReadError::UnknownReplica { key }))?;
-    let Some(last) = replica.tail.last() else { return Err(Ok(Vec::new())) };
+) -> Result<Source<Range<Index>>, ReadError> {
+    let replica = state.replicas.get(&key).ok_or(ReadError::UnknownReplica { key })?;
+    let Some(last) = replica.tail.last() else { return Ok(Source::Memory(Vec::new())) };
     let range = range.start..range.end.min(last.index.next());
     if range.is_empty() {
-        return Err(Ok(Vec::new()));
+        return Ok(Source::Memory(Vec::new()));
     }
     if let Some(purged) = replica.purged().filter(|purged| range.start <= purged.index) {
-        return Err(Err(ReadError::Purged { purged: purged.index }));
+        return Err(ReadError::Purged { purged: purged.index });
     }
     if replica.tail.start().is_some_and(|start| start <= range.start) {
         let mut recent = Vec::new();
         replica.tail.read(&range, max_bytes, &mut recent);
-        return Err(Ok(recent));
+        return Ok(Source::Memory(recent));
     }
-    Ok(range)
+    Ok(Source::Disk(range))
 }
 
 /// Progress of a read.

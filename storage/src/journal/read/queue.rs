@@ -18,8 +18,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::disk::{Lane, Operation, Outcome};
 use crate::journal::Shared;
@@ -110,7 +112,7 @@ impl Reads {
 impl ReadQueue {
     /// No code that may panic runs under the lock.
     fn lock(&self) -> MutexGuard<'_, Reads> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(in crate::journal) fn waiting(&self) -> WaitingReads {

@@ -10,6 +10,9 @@
 //!
 //! Of two frames with the same entries the later one counts. Until the index covers it,
 //! reads are redirected to it.
+//!
+//! Invariant: Repaired entries match the ids, lengths and checksum in the header of the damaged frame. A replica counts
+//! as damaged until a check of all its entries has found nothing.
 
 pub(super) mod corruption;
 pub(super) mod scrub;
@@ -104,7 +107,7 @@ impl Shared {
 
     fn survey_portion(&self, key: ReplicaKey, from: Index) -> Result<Survey, ReadError> {
         let mut survey = Survey::default();
-        // Recovery may have found damage to other data than entries, which reading the
+        // Replay may have found damage to other data than entries, which reading the
         // entries does not show.
         let unrepairable = self.lock().replicas.get(&key).and_then(|replica| replica.unrepairable());
         if let Some(damage) = unrepairable.filter(|_| from == Index::new(0)) {

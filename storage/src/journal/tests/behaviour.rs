@@ -1,9 +1,10 @@
 //! Behaviour of a journal, over every disk and store.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_protocol::{Index, ReplicaId};
 
 use super::rig::{Memory, TestJournal, entries, entry, id, key, tiny, vote};
@@ -186,7 +187,7 @@ fn entries_are_readable_after_their_segment_is_sealed(storage: &dyn Storage) {
     let journal = storage.open(tiny(64 * 1024));
     let seals = Arc::new(Mutex::new(0));
     let counted = seals.clone();
-    journal.0.set_seal_hook(Box::new(move || *counted.lock().unwrap() += 1));
+    journal.0.set_seal_hook(Box::new(move || *counted.lock() += 1));
     for index in 0..60 {
         journal.append(one, vec![entry(1, index, 4 * KIB)]);
         journal.append(other, vec![entry(1, index, 100)]).wait().unwrap();
@@ -198,7 +199,7 @@ fn entries_are_readable_after_their_segment_is_sealed(storage: &dyn Storage) {
     assert_eq!(journal.read_all(one).unwrap(), expected);
     assert_eq!(journal.read_all(other).unwrap(), entries(1, 11..60, 100));
     journal.close().unwrap();
-    assert!(*seals.lock().unwrap() >= 4, "only {} segments were sealed", seals.lock().unwrap());
+    assert!(*seals.lock() >= 4, "only {} segments were sealed", seals.lock());
     let journal = storage.open(tiny(64 * 1024));
     assert_eq!(journal.read_all(one).unwrap(), expected);
     assert_eq!(journal.read_all(other).unwrap(), entries(1, 11..60, 100));
@@ -298,18 +299,18 @@ fn completions_follow_the_sync_in_order() {
     let order = Arc::new(Mutex::new(Vec::new()));
     for index in 0..6 {
         let order = order.clone();
-        journal.0.append(key(1), vec![entry(1, index, 10)], Box::new(move |_| order.lock().unwrap().push(index)));
+        journal.0.append(key(1), vec![entry(1, index, 10)], Box::new(move |_| order.lock().push(index)));
     }
     assert_eq!(journal.read_all(key(1)).unwrap().len(), 6, "staged entries are readable");
     assert_eq!(journal.0.durable(key(1)), None);
     assert!(journal.0.staged_bytes() > 0);
     assert!(memory.disk.step(Lane::Commit));
-    assert_eq!(*order.lock().unwrap(), []);
+    assert_eq!(*order.lock(), []);
     assert!(memory.disk.step(Lane::Commit));
     // The first one did not wait for others.
-    assert_eq!(*order.lock().unwrap(), [0]);
+    assert_eq!(*order.lock(), [0]);
     memory.disk.release();
-    assert_eq!(*order.lock().unwrap(), [0, 1, 2, 3, 4, 5]);
+    assert_eq!(*order.lock(), [0, 1, 2, 3, 4, 5]);
     assert_eq!(journal.0.staged_bytes(), 0);
 }
 
@@ -319,7 +320,7 @@ fn completion_callback_may_append_again() {
         let next = journal.clone();
         let done = Box::new(move |result: Result<(), JournalError>| {
             result.unwrap();
-            *finished.lock().unwrap() += 1;
+            *finished.lock() += 1;
             if index < 5000 {
                 again(&next, index + 1, finished);
             }
@@ -330,7 +331,7 @@ fn completion_callback_may_append_again() {
     let (journal, _) = memory.open(tiny(1024 * 1024));
     let finished = Arc::new(Mutex::new(0));
     again(&journal.0, 0, finished.clone());
-    assert_eq!(*finished.lock().unwrap(), 5001);
+    assert_eq!(*finished.lock(), 5001);
 }
 
 #[test]
@@ -339,7 +340,7 @@ fn every_call_fails_after_a_failed_sync() {
     let (journal, _) = memory.open(tiny(64 * 1024));
     let reasons = Arc::new(Mutex::new(Vec::new()));
     let reported = reasons.clone();
-    journal.0.set_failed_hook(Box::new(move |reason| reported.lock().unwrap().push(reason.to_owned())));
+    journal.0.set_failed_hook(Box::new(move |reason| reported.lock().push(reason.to_owned())));
     journal.append(key(1), vec![entry(1, 0, 10)]).wait().unwrap();
     memory.disk.hold();
     let in_flight = journal.append(key(1), vec![entry(1, 1, 10)]);
@@ -355,7 +356,7 @@ fn every_call_fails_after_a_failed_sync() {
     journal.0.mark_idle();
     assert!(matches!(journal.close(), Err(JournalError::Stopped { .. })));
     assert_eq!(memory.disk.changes(), changes, "nothing is tried again");
-    let reasons = reasons.lock().unwrap();
+    let reasons = reasons.lock();
     assert!(reasons.len() == 1 && reasons[0].contains("cannot sync journal/00000001.segment"), "{reasons:?}");
     // Unacknowledged entries may be there or not; acknowledged ones must be.
     let (journal, _) = memory.restore(5).open(tiny(64 * 1024));
@@ -473,13 +474,13 @@ fn idle_journal_writes_one_durable_mark() {
     let (journal, _) = memory.open(tiny(64 * 1024));
     let activity = Arc::new(Mutex::new(0));
     let counted = activity.clone();
-    journal.0.set_activity_hook(Box::new(move || *counted.lock().unwrap() += 1));
+    journal.0.set_activity_hook(Box::new(move || *counted.lock() += 1));
     journal.append(key(1), entries(1, 0..5, 10)).wait().unwrap();
-    assert_eq!(*activity.lock().unwrap(), 1);
+    assert_eq!(*activity.lock(), 1);
     let commits = journal.0.counters().commits;
     for _ in 0..3 {
         journal.0.mark_idle();
     }
     assert_eq!(journal.0.counters().commits, commits + 1);
-    assert_eq!(*activity.lock().unwrap(), 1, "a mark wants no mark");
+    assert_eq!(*activity.lock(), 1, "a mark wants no mark");
 }

@@ -12,7 +12,7 @@ use crate::journal::{JournalConfig, OpenError};
 /// Number of operations in a recorded run.
 const STEPS: usize = 70;
 
-/// Number of operations between a recovery and the next crash.
+/// Number of operations between a replay and the next crash.
 const MORE: usize = 12;
 
 const SEGMENT_BYTES: u64 = 32 * 1024;

@@ -1,11 +1,12 @@
 //! Storage for the tests of the journal, and a synchronous interface to the journal.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_protocol::environment::Random;
 use quipu_protocol::{ClusterId, Incarnation, Index, LogId, NodeId, ReplicaId, Term};
 use rand::rngs::StdRng;
@@ -13,8 +14,8 @@ use rand::{RngExt, SeedableRng};
 
 use crate::disk::{Disk, MemoryDisk};
 use crate::journal::{
-    Done, Entry, EntryId, Journal, JournalConfig, JournalError, OpenError, Owner, ReadError, RecoveryReport,
-    ReplicaKey, Vote,
+    Done, Entry, EntryId, Journal, JournalConfig, JournalError, OpenError, Owner, ReadError, ReplayReport, ReplicaKey,
+    Vote,
 };
 use crate::kv::{Kv, MemoryKv};
 
@@ -33,7 +34,7 @@ impl Seeded {
 
 impl Random for Seeded {
     fn next(&self) -> u64 {
-        self.0.lock().unwrap().random()
+        self.0.lock().random()
     }
 }
 
@@ -104,7 +105,7 @@ impl TestJournal {
         disk: Arc<dyn Disk>,
         kv: Arc<dyn Kv>,
         config: JournalConfig,
-    ) -> Result<(Self, RecoveryReport), OpenError> {
+    ) -> Result<(Self, ReplayReport), OpenError> {
         // A new seed each time: a nonce is never used twice.
         static OPENED: AtomicU64 = AtomicU64::new(0);
         let seed = Seeded::new(config.segment_bytes + OPENED.fetch_add(1, Ordering::Relaxed));
@@ -221,7 +222,7 @@ impl Memory {
         Self { disk: Arc::new(MemoryDisk::new(seed)), kv: Arc::new(MemoryKv::new()) }
     }
 
-    pub(super) fn open(&self, config: JournalConfig) -> (TestJournal, RecoveryReport) {
+    pub(super) fn open(&self, config: JournalConfig) -> (TestJournal, ReplayReport) {
         TestJournal::open(self.disk.clone(), self.kv.clone(), config)
             .unwrap_or_else(|error| panic!("{error}: {error:?}"))
     }

@@ -67,7 +67,7 @@ pub(in crate::journal) struct Commit {
     pub(in crate::journal) frames: usize,
 }
 
-/// Position where the journal continues, as recovery found it.
+/// Position where the journal continues, as replay found it.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::journal) struct Resume {
     pub(in crate::journal) place: Position,
@@ -104,7 +104,7 @@ pub(in crate::journal) struct Committer {
     segment_bytes: u64,
     sequence: u64,
     mark: Position,
-    /// Frames are numbered from 1, which stands for all that recovery found.
+    /// Frames are numbered from 1, which stands for all that replay found.
     frames: Frames,
     mark_wanted: bool,
     closing: bool,

@@ -22,9 +22,10 @@ mod zero_ahead;
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard};
 
+use parking_lot::MutexGuard;
 use quipu_protocol::point;
 
 use super::Shared;

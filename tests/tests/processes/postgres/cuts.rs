@@ -6,7 +6,7 @@
 //! ```
 
 use bytes::BytesMut;
-use quipu_postgres::client::{Conninfo, Mode, Response, Session};
+use quipu_postgres::client::{Connection, Conninfo, Mode, Response};
 use quipu_postgres::fetch::{Fetched, fetch};
 use quipu_postgres::log::{Description, WalLog, WalWriter};
 use quipu_postgres::wal::{History, Lsn, Position, TimelineId};
@@ -85,7 +85,7 @@ async fn serve_sends_whole_records_and_ends_a_timeline_once_the_client_has_it() 
 
     let serve = site.serve(&[]).await;
     let address = Conninfo::parse(&serve.conninfo(), |_| None).expect("a valid connection string");
-    let mut client = Session::connect(&address, Mode::Replication, &system::environment()).await.expect("a session");
+    let mut client = Connection::connect(&address, Mode::Replication, &system::environment()).await.expect("a session");
     assert!(client.start_replication(None, on_first(segment)).await.expect("a stream"));
     let sent = next_message(&mut client).await;
     let is_whole = matches!(&sent, SenderMessage::Wal { bytes, .. } if segment.advance(bytes.len()) == switch);
@@ -129,7 +129,7 @@ async fn standby_that_fetches_follows_a_timeline_that_abandons_a_record_at_a_seg
 }
 
 /// Returns the next message of a stream, apart from keepalives that request nothing.
-async fn next_message(client: &mut Session) -> SenderMessage {
+async fn next_message(client: &mut Connection) -> SenderMessage {
     loop {
         let response = within(client.next()).await.expect("a message");
         let Response::CopyData(body) = response else { panic!("the stream has ended with {response:?}") };

@@ -56,7 +56,8 @@ impl Assignments {
     /// Starts replicas that the catalog assigns to this node, and stops those that it does not any more,
     /// of the groups in `scope`.
     pub(super) async fn start_and_stop(&self, catalog: &Group<Catalog>, removals: &Removals, scope: &Scope) {
-        let (here, disk) = (self.context.config().node, self.context.disk_incarnation());
+        let here = self.context.config().node;
+        let disk = self.context.disk_incarnation();
         let running = self.running(scope);
         let Changes { missing, surplus } = catalog.view(|catalog| changes(catalog, here, disk, &running, scope));
         for id in surplus {

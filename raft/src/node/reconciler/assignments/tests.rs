@@ -1,12 +1,11 @@
-use quipu_protocol::peer::Introduction;
+use quipu_formats::peer::Introduction;
 use quipu_protocol::{ClusterId, Index, Term, Timestamp, v1};
 use quipu_storage::journal::{Entry, EntryId, Journal, JournalConfig, Owner, Vote};
 use quipu_storage::{MemoryDisk, MemoryKv};
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::catalog::Place;
-use crate::catalog::{self, bootstrap_nodes, create_log, encode, register};
+use crate::catalog::{self, Place, bootstrap_nodes, create_log, encode, register};
 use crate::group::StartError;
 use crate::machine::Machine;
 use crate::node::replicas::{FirstRole, prepare_start};
@@ -82,7 +81,7 @@ fn replaced_disk_starts_no_replica_and_keeps_its_data() {
 
 /// Applies a command that creates or deletes a log. Returns the groups that an up-to-date node
 /// has to check.
-fn checked_after(catalog: &mut Catalog, command: quipu_protocol::stored::catalog_command::Command) -> Scope {
+fn checked_after(catalog: &mut Catalog, command: quipu_formats::stored::catalog_command::Command) -> Scope {
     let version = catalog.version();
     let id = EntryId { term: Term::new(1), index: Index::new(100 + version) };
     catalog.apply(id, &encode(Timestamp::new(1), command)).expect("a known command");

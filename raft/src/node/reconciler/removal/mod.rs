@@ -20,8 +20,9 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quipu_protocol::{Incarnation, NodeId};
 use quipu_storage::Kv;
 use quipu_storage::journal::{Journal, ReplicaKey};
@@ -29,7 +30,6 @@ use quipu_storage::journal::{Journal, ReplicaKey};
 use super::Scope;
 use crate::catalog::Catalog;
 use crate::group::Group;
-use crate::node::POISONED;
 use crate::node::checkpoints::Checkpoints;
 use crate::node::context::NodeContext;
 use crate::node::table::{LogState, ReplicaTable};
@@ -65,19 +65,22 @@ impl Removals {
 
     /// Removes `key` permanently, after it has stopped.
     pub(crate) fn remove(&self, catalog: &Group<Catalog>, key: ReplicaKey, running: Option<LogState>) {
-        if !self.keys.lock().expect(POISONED).under_way.insert(key) {
+        if !self.keys.lock().under_way.insert(key) {
             return;
         }
         self.checkpoints.chunks().check_soon(key.group);
-        let (keys, peers) = (Arc::clone(&self.keys), Arc::clone(self.context.peers()));
-        let (journal, kv, catalog) = (self.context.journal().clone(), Arc::clone(self.context.kv()), catalog.clone());
+        let keys = Arc::clone(&self.keys);
+        let peers = Arc::clone(self.context.peers());
+        let journal = self.context.journal().clone();
+        let kv = Arc::clone(self.context.kv());
+        let catalog = catalog.clone();
         self.context.spawn("log-stop", async move {
             if let Some(replica) = running {
                 replica.shutdown().await;
             }
             peers.forget_replica(key);
             let forgotten = forget(&catalog, &journal, &*kv, key).await;
-            let mut keys = keys.lock().expect(POISONED);
+            let mut keys = keys.lock();
             keys.under_way.remove(&key);
             match forgotten {
                 Ok(()) => tracing::info!(%key, "a replica was removed"),
@@ -91,25 +94,28 @@ impl Removals {
 
     /// Removes what is left here of obsolete replicas of the groups in `scope`.
     pub(super) fn sweep(&mut self, catalog: &Group<Catalog>, scope: &Scope) {
-        let mut found = std::mem::take(&mut self.keys.lock().expect(POISONED).failed);
+        let mut candidates = std::mem::take(&mut self.keys.lock().failed);
         match scope {
-            Scope::All => found.extend(self.context.journal().replicas()),
-            Scope::Groups(groups) => found.extend(groups.iter().flat_map(|id| self.context.journal().replicas_of(*id))),
+            Scope::All => candidates.extend(self.context.journal().replicas()),
+            Scope::Groups(groups) => {
+                candidates.extend(groups.iter().flat_map(|id| self.context.journal().replicas_of(*id)));
+            }
         }
         if !self.rows_checked {
             match machine::keys(&**self.context.kv()) {
                 Ok(rows) => {
-                    found.extend(rows);
+                    candidates.extend(rows);
                     self.rows_checked = true;
                 }
                 Err(error) => tracing::warn!(%error, "cannot look for rows of removed replicas"),
             }
         }
-        let (here, disk) = (self.context.config().node, self.context.disk_incarnation());
-        catalog.view(|catalog| found.retain(|key| is_obsolete(catalog, here, disk, *key)));
+        let here = self.context.config().node;
+        let disk = self.context.disk_incarnation();
+        catalog.view(|catalog| candidates.retain(|key| is_obsolete(catalog, here, disk, *key)));
         let runs = |key: &ReplicaKey| self.table.state(*key).is_some();
         // The next pass stops replicas that still run, and removes them then.
-        for key in found.into_iter().filter(|key| !runs(key)) {
+        for key in candidates.into_iter().filter(|key| !runs(key)) {
             self.remove(catalog, key, None);
         }
     }

@@ -1,4 +1,4 @@
-use quipu_protocol::peer::Introduction;
+use quipu_formats::peer::Introduction;
 use quipu_protocol::{ClusterId, Index, LogId, ReplicaId, Term, Timestamp, v1};
 use quipu_storage::journal::EntryId;
 
@@ -26,7 +26,7 @@ impl Story {
         story
     }
 
-    fn apply(&mut self, command: quipu_protocol::stored::catalog_command::Command) {
+    fn apply(&mut self, command: quipu_formats::stored::catalog_command::Command) {
         self.index += 1;
         let id = EntryId { term: Term::new(1), index: Index::new(self.index) };
         self.catalog.apply(id, &encode(Timestamp::new(1), command)).expect("a known command");

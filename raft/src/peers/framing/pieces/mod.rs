@@ -12,9 +12,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Buf as _;
-use quipu_protocol::peer::Piece;
+use quipu_formats::peer::Piece;
 
-use super::chunks::Chunks;
+use super::buffers::Buffers;
 use crate::peers::bounds::{MAX_CALLS, MAX_MESSAGE_BYTES, MAX_UNFINISHED_BYTES, PIECE_BYTES};
 
 /// Requests whose order is kept, for example those of one group to one replica.
@@ -35,15 +35,15 @@ pub(crate) struct Outgoing {
 
 struct Body {
     request: u64,
-    rest: Chunks,
+    rest: Buffers,
     size: usize,
     started: bool,
 }
 
 impl Outgoing {
     /// Queues a complete request or reply.
-    pub(crate) fn push(&mut self, flow: Flow, request: u64, body: impl Into<Chunks>) {
-        let body: Chunks = body.into();
+    pub(crate) fn push(&mut self, flow: Flow, request: u64, body: impl Into<Buffers>) {
+        let body: Buffers = body.into();
         let queue = self.flows.entry(flow).or_default();
         if queue.is_empty() {
             self.turns.push_back(flow);
@@ -132,7 +132,7 @@ impl Body {
 /// Reassembles the messages that arrive on a stream.
 #[derive(Default)]
 pub(crate) struct Incoming {
-    unfinished: BTreeMap<u64, Chunks>,
+    unfinished: BTreeMap<u64, Buffers>,
     bytes: usize,
 }
 
@@ -151,7 +151,7 @@ pub(crate) enum Arrived {
         /// Request to which the message belongs.
         request: u64,
         /// The complete message.
-        body: Chunks,
+        body: Buffers,
     },
     /// The sender will not finish the message.
     Abandoned {
@@ -219,7 +219,7 @@ impl Incoming {
     }
 
     /// Drops what has arrived of a message.
-    fn forget(&mut self, request: u64) -> Option<Chunks> {
+    fn forget(&mut self, request: u64) -> Option<Buffers> {
         let message = self.unfinished.remove(&request)?;
         self.bytes -= message.remaining();
         Some(message)

@@ -1,5 +1,5 @@
 use bytes::{Buf as _, Bytes};
-use quipu_protocol::peer::Piece;
+use quipu_formats::peer::Piece;
 
 use super::{Arrived, Flow, Incoming, IncomingError, Outgoing};
 use crate::peers::bounds::{MAX_UNFINISHED_BYTES, PIECE_BYTES};

@@ -29,7 +29,7 @@ use crate::clocks::NodeClock;
 use crate::peers::Peers;
 use crate::peers::bounds::{MAX_CALLS, MAX_MESSAGE_BYTES, MAX_QUEUED_BYTES};
 use crate::peers::framing::StreamKind;
-use crate::peers::framing::chunks::Chunks;
+use crate::peers::framing::buffers::Buffers;
 use crate::peers::framing::pieces::Flow;
 
 /// A call got no reply. The peer may have acted on it, unless the error says that it was never
@@ -67,8 +67,8 @@ pub(crate) struct Link {
 
 struct Call {
     flow: Flow,
-    body: Chunks,
-    reply: oneshot::Sender<Result<Chunks, CallError>>,
+    body: Buffers,
+    reply: oneshot::Sender<Result<Buffers, CallError>>,
     state: Arc<CallState>,
     _reservation: Reservation,
 }
@@ -187,9 +187,9 @@ impl Link {
     pub(in crate::peers) fn call(
         &self,
         flow: Flow,
-        body: Chunks,
+        body: Buffers,
         stream_kind: StreamKind,
-    ) -> impl Future<Output = Result<Chunks, CallError>> + Send + use<> {
+    ) -> impl Future<Output = Result<Buffers, CallError>> + Send + use<> {
         let state = Arc::new(CallState { progress: Moment::default(), sent: AtomicBool::new(false) });
         let started = self.clock.monotonic();
         state.progress.set(started);
@@ -222,8 +222,8 @@ impl Link {
     fn enqueue(
         &self,
         flow: Flow,
-        body: Chunks,
-        reply: oneshot::Sender<Result<Chunks, CallError>>,
+        body: Buffers,
+        reply: oneshot::Sender<Result<Buffers, CallError>>,
         state: Arc<CallState>,
     ) -> Result<(), CallError> {
         let over = |bound, limit| Err(CallError::Overloaded { bound, limit });

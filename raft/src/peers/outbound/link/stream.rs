@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quipu_protocol::peer::{Frame, Piece, frame};
+use quipu_formats::peer::{Frame, Piece, frame};
 use tokio::sync::oneshot;
 use tokio_stream::StreamExt;
 use tonic::Streaming;
@@ -13,8 +13,8 @@ use tonic::Streaming;
 use super::{Call, CallError, CallState, LinkTask, Reservation, StreamKind};
 use crate::peers::DiskReports;
 use crate::peers::bounds::MAX_CALLS;
+use crate::peers::framing::buffers::Buffers;
 use crate::peers::framing::bundles;
-use crate::peers::framing::chunks::Chunks;
 use crate::peers::framing::pieces::{Arrived, Incoming, Outgoing};
 use crate::peers::framing::readings::Readings;
 
@@ -40,7 +40,7 @@ pub(super) struct Stream<'a> {
 }
 
 struct Pending {
-    reply: oneshot::Sender<Result<Chunks, CallError>>,
+    reply: oneshot::Sender<Result<Buffers, CallError>>,
     state: Arc<CallState>,
     _reservation: Reservation,
 }

@@ -1,9 +1,9 @@
 //! Task of a link: opens the stream when there is a call, and pauses after it breaks.
 
 use futures_util::future::{self, Either};
+use quipu_formats::peer::peers_client::PeersClient;
+use quipu_formats::peer::{Frame, frame};
 use quipu_protocol::NodeId;
-use quipu_protocol::peer::peers_client::PeersClient;
-use quipu_protocol::peer::{Frame, frame};
 use quipu_protocol::transport::{self, ChannelOptions};
 use tonic::Streaming;
 

@@ -222,7 +222,7 @@ async fn measure(
         {
             let count = u64::from(load.records_per_call).min(left);
             left -= count;
-            let records: Vec<Record> = (0..count).map(|_| producer.record(values.next())).collect();
+            let records: Vec<Record> = (0..count).map(|_| producer.record(values.next_value())).collect();
             let called = clock.monotonic();
             let append = match &mut end {
                 None => producer.enqueue(records).await?,

@@ -7,12 +7,11 @@
 //! ```
 
 use super::{JournalState, StagedFrame};
-use crate::journal::Done;
 use crate::journal::format::Position;
 use crate::journal::frame::{self, Frame};
 use crate::journal::index::SealedReplica;
-use crate::journal::peers;
 use crate::journal::write::committer::Commit;
+use crate::journal::{Done, peers};
 
 impl JournalState {
     /// Takes the frames of a commit; their changes are applied by

@@ -99,7 +99,7 @@ pub(in crate::journal) struct JournalState {
     pub(in crate::journal) retrying_index: bool,
     /// True if an attempt to recover the key-value store is queued on the background
     /// lane.
-    pub(in crate::journal) recovering_store: bool,
+    pub(in crate::journal) reopening_store: bool,
     /// All segments.
     pub(in crate::journal) segments: BTreeMap<u64, Segment>,
     /// Segments that are, or will be, written to.
@@ -171,7 +171,7 @@ impl JournalState {
             synced: Ticket::default(),
             unindexed: VecDeque::new(),
             retrying_index: false,
-            recovering_store: false,
+            reopening_store: false,
             segments: BTreeMap::new(),
             writable: BTreeMap::new(),
             buffer: AlignedBuffer::new(),

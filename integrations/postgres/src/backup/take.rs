@@ -1,0 +1,169 @@
+//! Taking a backup: from the server into an upload, which is committed once the log has the backup's WAL.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quipu_sdk::{CheckpointUpload, Environment, ReadFrom, ReaderConfig};
+
+use super::error::BackupError;
+use super::format::{write_piece, write_summary};
+use super::holds::await_downloads;
+use super::info::{BackupInfo, ends_on};
+use super::source::{Source, Step};
+use crate::client::{Connection, ConnectionError, Conninfo, Mode};
+use crate::log::{Description, LogEnd, Overlap, WalLog, WalLogError};
+use crate::wal::{History, Lsn, Position, SystemId};
+
+/// PostgreSQL reads labels of up to 1023 bytes.
+const MAX_LABEL_BYTES: usize = 1_000;
+/// Most WAL before a backup's end that is compared with the log's, in bytes.
+const COMPARED_BYTES: u64 = 1 << 10;
+/// Longest wait for the log's next record. A receiver reconnects sooner.
+const RECEIVER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest wait for the server, its checkpoint included. An idle upload ends after this time too.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Stores a base backup of `server`. Deletes the oldest backups beyond the log's `keep_checkpoints`.
+pub async fn take(
+    log: &WalLog,
+    environment: &Environment,
+    server: &Conninfo,
+    label: &str,
+) -> Result<BackupInfo, BackupError> {
+    if label.len() > MAX_LABEL_BYTES || label.contains(char::is_control) {
+        return Err(BackupError::Label(label.to_owned()));
+    }
+    let mut connection = Connection::connect(server, Mode::Replication, environment).await?;
+    let identity = in_time(environment, connection.identify_system()).await?;
+    let history = in_time(environment, connection.history(identity.flushed.timeline)).await?;
+    let server_version = in_time(environment, connection.query_row("SHOW server_version_num")).await?.get(0)?;
+    let mut settings = BTreeMap::new();
+    for name in BackupInfo::recorded_settings() {
+        settings.insert(
+            name.to_owned(),
+            in_time(environment, connection.query_row(&format!("SHOW {name}"))).await?.get(0)?,
+        );
+    }
+    let attempt = Attempt { log, environment, system: identity.system, history };
+    let (log_end, description) = log.describe().await?;
+    attempt.check(&log_end, &description, identity.flushed)?;
+
+    let started_at = environment.clock.wall();
+    let mut source = in_time(environment, Source::begin(connection, label)).await?;
+    let mut upload = attempt.begin_upload(source.start).await?;
+    let stored = async {
+        let end = loop {
+            match in_time(environment, source.next()).await? {
+                Step::Piece(piece) => write_piece(&mut upload, &piece).await?,
+                Step::End(end) => break end,
+            }
+        };
+        let info = BackupInfo {
+            id: upload.id(),
+            label: label.to_owned(),
+            system: identity.system,
+            server_version,
+            start: source.start,
+            end,
+            started_at,
+            finished_at: Some(environment.clock.wall()),
+            bytes: 0,
+            tablespaces: source.archives.iter().flatten().cloned().collect(),
+            settings,
+        };
+        source.close().await;
+        attempt.verify(server, &description, &info).await?;
+        write_summary(&mut upload, &info).await?;
+        await_downloads(log, environment).await?;
+        Ok(info)
+    };
+    match stored.await {
+        Ok(info) => Ok(BackupInfo { bytes: upload.finish().await?.checkpoint.bytes, ..info }),
+        Err(error) => {
+            if let Err(error) = upload.abort().await {
+                tracing::warn!("cannot abort the upload, which expires in 10 minutes: {error}");
+            }
+            Err(error)
+        }
+    }
+}
+
+/// A log, and the server that is backed up into it.
+struct Attempt<'a> {
+    log: &'a WalLog,
+    environment: &'a Environment,
+    system: SystemId,
+    history: History,
+}
+
+impl Attempt<'_> {
+    /// Begins an upload that holds the WAL from the segment of `start` on.
+    async fn begin_upload(&self, start: Position) -> Result<CheckpointUpload, BackupError> {
+        // The segment has an offset only once it has arrived. This also reports a missing receiver early.
+        let description = self.wait_for(start.advance(1)).await?;
+        let offset = self.log.seek_segment(&description, start.lsn).await.map_err(|error| match error {
+            WalLogError::Missing { wanted, next } => BackupError::BeforeLog { needed: wanted, start: next },
+            error => error.into(),
+        })?;
+        Ok(self.log.client().checkpoints(self.log.reference()).upload(offset).await?)
+    }
+
+    /// Waits until the log has the backup's WAL, and fails if its last bytes differ from the server's.
+    ///
+    /// Two servers that were promoted at one LSN have equal histories. Only their WAL differs.
+    async fn verify(&self, server: &Conninfo, log: &Description, backup: &BackupInfo) -> Result<(), BackupError> {
+        let (start, end) = (backup.start, backup.end);
+        let first = if start.timeline == end.timeline { start.lsn } else { log.segment_size.start_of(end.lsn) };
+        let from = Lsn::new(end.lsn.get().saturating_sub(COMPARED_BYTES)).max(first);
+        // The server is asked first, since a checkpoint may remove this WAL during the wait.
+        let connection = Connection::connect(server, Mode::Replication, self.environment).await?;
+        let count = end.lsn.since_at_most(from, usize::MAX);
+        let wal = in_time(self.environment, connection.into_wal(Position { lsn: from, ..end }, count)).await?;
+        let log = self.wait_for(end).await?;
+        let overlap = Overlap::read(self.log, &log, from, end).await?;
+        if overlap.is_some_and(|it| it.has(0, &wal)) { Ok(()) } else { Err(BackupError::Diverged { server: end }) }
+    }
+
+    /// Waits until the log has the server's WAL before `needed`.
+    async fn wait_for(&self, needed: Position) -> Result<Description, BackupError> {
+        let (clock, mut passed_at) = (&self.environment.clock, None);
+        loop {
+            let (end, description) = self.log.describe().await?;
+            self.check(&end, &description, needed)?;
+            if end.position >= needed {
+                return Ok(description);
+            }
+            // WAL beyond the server's promotion is no progress, however long its old primary writes.
+            if self.history.switch_from(end.position.timeline).is_some_and(|switch| end.position.lsn > switch.lsn)
+                && clock.monotonic().saturating_sub(*passed_at.get_or_insert(clock.monotonic())) > RECEIVER_TIMEOUT
+            {
+                return Err(BackupError::Diverged { server: needed });
+            }
+            let from = ReadFrom::Offset(end.offset);
+            let config = ReaderConfig { from, follow: true, max_records: Some(1), ..ReaderConfig::default() };
+            let mut reader = self.log.client().reader(self.log.reference(), config).map_err(WalLogError::from)?;
+            let next = clock.timeout(RECEIVER_TIMEOUT, reader.next()).await;
+            let stalled = BackupError::NoReceiver { needed, end: end.position, waited: RECEIVER_TIMEOUT };
+            next.map_err(|_| stalled)?.map_err(WalLogError::from)?;
+        }
+    }
+
+    /// Fails unless the log has the server's WAL before `needed`, or can still get it.
+    fn check(&self, end: &LogEnd, log: &Description, needed: Position) -> Result<(), BackupError> {
+        if self.system != log.system {
+            return Err(BackupError::Foreign { server: self.system, log: log.system });
+        }
+        let older = needed.timeline.min(log.history.timeline());
+        let is_related = self.history.common_timeline(&log.history).is_some_and(|common| common >= older);
+        let is_abandoned = needed.timeline < log.history.timeline() && !ends_on(needed, &log.history);
+        let is_fenced = end.is_fenced && end.position < needed && needed.timeline < end.min_timeline;
+        if is_related && !is_abandoned && !is_fenced { Ok(()) } else { Err(BackupError::Diverged { server: needed }) }
+    }
+}
+
+async fn in_time<T>(
+    environment: &Environment,
+    call: impl Future<Output = Result<T, ConnectionError>>,
+) -> Result<T, ConnectionError> {
+    environment.clock.timeout(SERVER_TIMEOUT, call).await.unwrap_or(Err(ConnectionError::Timeout(SERVER_TIMEOUT)))
+}

@@ -1,0 +1,580 @@
+//! Serves one stream of a peer: requests arrive, and local replicas answer.
+//!
+//! ```text
+//!   introduction ─▶ admitted? ─▶ pieces ─▶ request ─┬▶ append: its stream's lane,
+//!        │ no                                       │  in order, pipelined
+//!        ▼                                          └▶ anything else: by itself
+//!     refusal, end                                       │
+//!                 replies, in pieces ◀───────────────────┘
+//! ```
+//!
+//! Stops reading while too many requests are in progress, so that the sender waits.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::{Buf as _, Bytes};
+use futures_util::future::BoxFuture;
+use futures_util::stream::{BoxStream, FuturesUnordered, SelectAll};
+use futures_util::{FutureExt, Stream, StreamExt};
+use openraft::raft::AppendEntriesRequest;
+use prost::Message;
+use quipu_formats::peer::{self, Frame, Piece, Refusal, Reply, Request, frame, refusal as refused, reply, request};
+use quipu_protocol::{LogId, NodeId, ReplicaId, Term};
+use quipu_storage::journal::ReplicaKey;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::Streaming;
+
+use super::load::{Load, ServedStream};
+use super::registry::Endpoint;
+use crate::peers::bounds::{MAX_HANDLED, MAX_HANDLED_BYTES, MAX_LANES, OPEN_TIMEOUT, PIECE_BYTES};
+use crate::peers::framing::buffers::Buffers;
+use crate::peers::framing::pieces::{Arrived, Flow, Incoming, Outgoing};
+use crate::peers::framing::readings::Readings;
+use crate::peers::framing::{StreamKind, bundles, convert};
+use crate::peers::{DiskReports, Peers, refusal};
+use crate::types::TypeConfig;
+
+/// Serves one stream until it ends, or until this node ends all of them. With TLS, `certified` is the
+/// node in the peer's certificate.
+pub(crate) async fn serve(
+    peers: Arc<Peers>,
+    stream_kind: StreamKind,
+    certified: Option<NodeId>,
+    inbound: Streaming<Frame>,
+    outbound: bundles::Sender,
+) {
+    let mut is_closed = peers.is_closed.subscribe();
+    tokio::select! {
+        biased;
+        _ = is_closed.wait_for(|is_closed| *is_closed) => {}
+        () = serve_stream(peers, stream_kind, certified, inbound, outbound) => {}
+    }
+}
+
+async fn serve_stream(
+    peers: Arc<Peers>,
+    stream_kind: StreamKind,
+    certified: Option<NodeId>,
+    mut inbound: Streaming<Frame>,
+    outbound: bundles::Sender,
+) {
+    let admitted = match peers.environment().clock.timeout(OPEN_TIMEOUT, inbound.message()).await {
+        Ok(Ok(Some(Frame { kind: Some(frame::Kind::Introduction(from)) }))) => {
+            check_certificate(certified, &from).and_then(|()| peers.admit(&from)).map(|reports| (from.node, reports))
+        }
+        // The peer did not introduce itself, so it expects no answer.
+        Ok(Err(_) | Ok(None)) | Err(_) => return,
+        Ok(Ok(Some(_))) => Err(refusal(refused::Reason::Malformed, "a stream has to begin with an introduction")),
+    };
+    let first = match &admitted {
+        Ok(_) => frame::Kind::Introduction(peers.me()),
+        Err(refusal) => frame::Kind::Refusal(refusal.clone()),
+    };
+    if outbound.send(bundles::single(first)).await.is_err() {
+        return;
+    }
+    match admitted {
+        Ok((node, reports)) => {
+            let (mut served, replicas_gone) = ServedStream::begin(&peers.served, NodeId::new(node), stream_kind);
+            let connection = Connection { inbound, outbound, reports, replicas_gone };
+            let served_stream =
+                InboundStream::new(Arc::clone(&peers), NodeId::new(node), stream_kind, &served, connection);
+            let why = tokio::select! {
+                biased;
+                () = served.replaced() => "the peer has opened another".to_owned(),
+                why = served_stream.run() => why,
+            };
+            tracing::debug!(node, %why, "stream of peer ended");
+            drop(served);
+            peers.on_stream_end(NodeId::new(node));
+        }
+        Err(refusal) => tracing::warn!(reason = %refusal.message, "peer refused"),
+    }
+}
+
+/// Checks that a peer introduces itself as the node in its certificate.
+pub(crate) fn check_certificate(certified: Option<NodeId>, from: &peer::Introduction) -> Result<(), Refusal> {
+    match certified {
+        Some(node) if node.get() != from.node => {
+            let message = format!("the certificate of node {node} cannot act as node {}", from.node);
+            Err(refusal(refused::Reason::Malformed, message))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Channels of an admitted stream.
+struct Connection {
+    inbound: Streaming<Frame>,
+    outbound: bundles::Sender,
+    reports: DiskReports,
+    /// Local replicas that were removed since the stream was admitted.
+    replicas_gone: mpsc::UnboundedReceiver<ReplicaKey>,
+}
+
+/// One admitted stream.
+struct InboundStream {
+    peers: Arc<Peers>,
+    node: NodeId,
+    stream_kind: StreamKind,
+    load: Arc<Load>,
+    inbound: Streaming<Frame>,
+    outbound: bundles::Sender,
+    reports: DiskReports,
+    replicas_gone: mpsc::UnboundedReceiver<ReplicaKey>,
+    readings: Readings,
+    incoming: Incoming,
+    outgoing: Outgoing,
+    /// Requests for which a receipt has to be sent.
+    receipts: Vec<u64>,
+    handled: Handled,
+    handlers: FuturesUnordered<BoxFuture<'static, Answered>>,
+    lanes: BTreeMap<u64, AppendLane>,
+    /// Newest lane of each pair of replicas.
+    current_lanes: BTreeMap<LaneKey, u64>,
+    last_lane: u64,
+    lane_events: SelectAll<BoxStream<'static, LaneEvent>>,
+}
+
+/// Requests in progress.
+#[derive(Default)]
+struct Handled {
+    sizes: BTreeMap<u64, usize>,
+    bytes: usize,
+}
+
+/// Group, sender and recipient of appends.
+type LaneKey = (LogId, ReplicaId, ReplicaId);
+
+/// The appends of one stream.
+struct AppendLane {
+    key: LaneKey,
+    pipeline: u64,
+    /// Passes appends to the replica; `None` once the stream has ended.
+    entrance: Option<mpsc::UnboundedSender<AppendEntriesRequest<TypeConfig>>>,
+    /// Requests without an answer, in order.
+    unanswered: VecDeque<u64>,
+}
+
+/// Answer to the next append of a lane; `None` at its end.
+struct LaneEvent {
+    lane: u64,
+    answer: Option<reply::Kind>,
+}
+
+struct Answered {
+    request: u64,
+    kind: reply::Kind,
+}
+
+impl InboundStream {
+    fn new(
+        peers: Arc<Peers>,
+        node: NodeId,
+        stream_kind: StreamKind,
+        served: &ServedStream,
+        connection: Connection,
+    ) -> Self {
+        let Connection { inbound, outbound, reports, replicas_gone } = connection;
+        Self {
+            peers,
+            node,
+            stream_kind,
+            load: Arc::clone(&served.load),
+            inbound,
+            outbound,
+            reports,
+            replicas_gone,
+            readings: Readings::default(),
+            incoming: Incoming::default(),
+            outgoing: Outgoing::default(),
+            receipts: Vec::new(),
+            handled: Handled::default(),
+            handlers: FuturesUnordered::new(),
+            lanes: BTreeMap::new(),
+            current_lanes: BTreeMap::new(),
+            last_lane: 0,
+            lane_events: SelectAll::new(),
+        }
+    }
+
+    /// Serves until the stream ends, and returns the reason.
+    async fn run(mut self) -> String {
+        loop {
+            if let Err(why) = self.step().await {
+                return why;
+            }
+            self.report_load();
+        }
+    }
+
+    async fn step(&mut self) -> Result<(), String> {
+        let sending = !self.outgoing.is_empty() || !self.receipts.is_empty();
+        tokio::select! {
+            biased;
+            permit = self.outbound.clone().reserve_owned(), if sending => {
+                let permit = permit.map_err(|_| "the peer is gone".to_owned())?;
+                bundles::gather().await;
+                self.take_answers();
+                permit.send(bundles::collect(|| self.next_piece()));
+            }
+            Some(answered) = self.handlers.next() => self.answer(answered),
+            Some(event) = self.lane_events.next() => self.lane_event(event),
+            Some(key) = self.replicas_gone.recv() => self.forget_replica(key),
+            frame = self.inbound.message(), if self.has_room() => {
+                let frame = frame.map_err(|status| status.message().to_owned())?;
+                self.receive(frame.ok_or("the peer ended the stream")?)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Queues the answers that are ready.
+    fn take_answers(&mut self) {
+        while let Some(Some(answered)) = self.handlers.next().now_or_never() {
+            self.answer(answered);
+        }
+        while let Some(Some(event)) = self.lane_events.next().now_or_never() {
+            self.lane_event(event);
+        }
+    }
+
+    fn next_piece(&mut self) -> Option<Piece> {
+        let mut piece = match self.receipts.pop() {
+            Some(request) => Piece { request, ..Piece::default() },
+            None => self.outgoing.next(|_| true)?,
+        };
+        piece.journal_commit = self.peers.journal.get();
+        if self.stream_kind == StreamKind::Control {
+            let clock = &self.peers.environment().clock;
+            let now = clock.monotonic();
+            piece.clock = self.readings.next(now, clock.wall(), || self.peers.clock().readings(now));
+        }
+        Some(piece)
+    }
+
+    fn report_load(&self) {
+        let (unfinished, unfinished_bytes) = self.incoming.unfinished();
+        self.load.handled.set(self.handled.sizes.len());
+        self.load.handled_bytes.set(self.handled.bytes);
+        self.load.unfinished.set(unfinished);
+        self.load.unfinished_bytes.set(unfinished_bytes);
+        self.load.replies.set(self.outgoing.len());
+        self.load.receipts.set(self.receipts.len());
+        self.load.lanes.set(self.lanes.len());
+    }
+
+    /// True if the stream may be read further. If a peer does not read its answers, its
+    /// requests are not read either.
+    fn has_room(&self) -> bool {
+        self.handled.has_room() && self.outgoing.len() < MAX_HANDLED && self.receipts.len() < MAX_HANDLED
+    }
+
+    fn receive(&mut self, frame: Frame) -> Result<(), String> {
+        let piece = match frame.kind {
+            Some(frame::Kind::Piece(piece)) => piece,
+            Some(frame::Kind::Refusal(refusal)) => {
+                self.peers.refuse_own_disk(self.node, &refusal);
+                return Err(refusal.message);
+            }
+            _ => return Err("the peer sent a message that is not a request".to_owned()),
+        };
+        let now = self.peers.environment().clock.monotonic();
+        if let Err(lost) = self.reports.receive(piece.journal_commit, now) {
+            self.peers.disk_lost_commits(self.node, lost);
+            return Err(lost.to_string());
+        }
+        self.reports.check_start().map_err(|error| error.to_string())?;
+        if piece.body.len() > PIECE_BYTES {
+            return Err(format!("a piece of {} bytes exceeds the limit of {PIECE_BYTES} bytes", piece.body.len()));
+        }
+        if let Some(seen) = piece.clock.as_ref().and_then(|clock| self.readings.take(clock, now)) {
+            self.peers.record_clocks(self.node, seen);
+        }
+        match self.incoming.take(piece).map_err(|error| error.to_string())? {
+            Arrived::Part { request, needs_receipt } => self.receipts.extend(needs_receipt.then_some(request)),
+            Arrived::Abandoned { .. } => {}
+            Arrived::Whole { request, body } => self.handle(request, body),
+        }
+        if self.lanes.len() >= MAX_LANES {
+            return Err(format!("the stream has {MAX_LANES} append lanes, which is the limit"));
+        }
+        Ok(())
+    }
+
+    fn handle(&mut self, id: u64, body: Buffers) {
+        self.handled.begin(id, body.remaining());
+        let refuse = |reason, why: String| Answered { request: id, kind: reply::Kind::Refusal(refusal(reason, why)) };
+        let malformed = |why: String| refuse(refused::Reason::Malformed, why);
+        let request = match Request::decode(body) {
+            Ok(request) if request.recovery_generation == 0 => request,
+            Ok(request) => {
+                return self.answer(malformed(format!("recovery generation {} is not 0", request.recovery_generation)));
+            }
+            Err(error) => return self.answer(malformed(error.to_string())),
+        };
+        let to = Address::of(&request);
+        match request.kind {
+            None => self.answer(malformed("a request of an unknown kind".to_owned())),
+            Some(request::Kind::Append(append)) if append.pipeline != 0 => {
+                let pipeline = append.pipeline;
+                match convert::receive_append(append) {
+                    Ok(append) => self.enter_lane(id, to, pipeline, append),
+                    Err(error) => self.answer(malformed(error.to_string())),
+                }
+            }
+            Some(kind) => {
+                let peers = Arc::clone(&self.peers);
+                let handler = async move {
+                    let kind = to.answer(&peers, kind).await.unwrap_or_else(reply::Kind::Refusal);
+                    Answered { request: id, kind }
+                };
+                self.handlers.push(handler.boxed());
+            }
+        }
+    }
+
+    /// Passes an append to the replica. Appends of one stream keep the order of their arrival,
+    /// and do not wait for each other's answers.
+    fn enter_lane(&mut self, id: u64, to: Address, pipeline: u64, append: AppendEntriesRequest<TypeConfig>) {
+        let current = self.current_lanes.get(&to.key()).copied();
+        let current = current.filter(|number| self.lanes.get(number).is_some_and(|lane| lane.pipeline == pipeline));
+        let number = current.unwrap_or_else(|| self.open_lane(to, pipeline));
+        let Some(lane) = self.lanes.get_mut(&number) else { return };
+        match &lane.entrance {
+            Some(entrance) => {
+                lane.unanswered.push_back(id);
+                // If the receiver is gone, the end of the lane answers this request.
+                let _ = entrance.send(append);
+            }
+            None => self.answer(Answered { request: id, kind: reply::Kind::Refusal(session_ended()) }),
+        }
+    }
+
+    /// Opens a lane for a pipeline. It replaces the lane of the pipeline before.
+    fn open_lane(&mut self, to: Address, pipeline: u64) -> u64 {
+        self.last_lane += 1;
+        let number = self.last_lane;
+        // Unbounded by itself, because its content counts as requests in progress.
+        let (entrance, entered) = mpsc::unbounded_channel();
+        let opened = AppendLane { key: to.key(), pipeline, entrance: Some(entrance), unanswered: VecDeque::new() };
+        self.lanes.insert(number, opened);
+        self.lane_events.push(lane(Arc::clone(&self.peers), number, to, entered).boxed());
+        if let Some(before) = self.current_lanes.insert(to.key(), number) {
+            match self.lanes.get_mut(&before) {
+                Some(lane) if lane.entrance.is_some() => lane.entrance = None,
+                _ => drop(self.lanes.remove(&before)),
+            }
+        }
+        number
+    }
+
+    fn lane_event(&mut self, event: LaneEvent) {
+        let Some(lane) = self.lanes.get_mut(&event.lane) else { return };
+        match event.answer {
+            Some(kind) => {
+                if let Some(request) = lane.unanswered.pop_front() {
+                    self.answer(Answered { request, kind });
+                }
+            }
+            None => self.lane_ended(event.lane),
+        }
+    }
+
+    /// Refuses the remaining appends of a lane. The current lane of a replica stays, closed, to
+    /// refuse later appends of its stream. Nothing is kept for a replica that is not here.
+    fn lane_ended(&mut self, number: u64) {
+        let Some(lane) = self.lanes.get_mut(&number) else { return };
+        lane.entrance = None;
+        let (key, unanswered) = (lane.key, std::mem::take(&mut lane.unanswered));
+        let (group, _, to) = key;
+        let is_current = self.current_lanes.get(&key) == Some(&number);
+        let is_here = self.peers.registry().get(group).is_some_and(|local| local.replica == to);
+        if !is_current || !is_here {
+            self.lanes.remove(&number);
+        }
+        if is_current && !is_here {
+            self.current_lanes.remove(&key);
+        }
+        for request in unanswered {
+            self.answer(Answered { request, kind: reply::Kind::Refusal(session_ended()) });
+        }
+    }
+
+    /// Ends the lanes of a local replica that was removed or has fallen asleep.
+    fn forget_replica(&mut self, key: ReplicaKey) {
+        let bound = |replica| (key.group, ReplicaId::new(replica), ReplicaId::new(replica));
+        let of_group = self.current_lanes.range(bound(0)..=bound(u64::MAX));
+        let ended: Vec<u64> = of_group.filter(|((.., to), _)| *to == key.replica).map(|(_, lane)| *lane).collect();
+        for lane in ended {
+            self.lane_ended(lane);
+        }
+    }
+
+    fn answer(&mut self, mut answered: Answered) {
+        self.handled.end(answered.request);
+        if let reply::Kind::Appended(appended) = &mut answered.kind {
+            appended.boot = self.peers.boot;
+        }
+        let body = Reply { kind: Some(answered.kind) }.encode_to_vec();
+        self.outgoing.push(Flow(answered.request), answered.request, Bytes::from(body));
+    }
+}
+
+impl Handled {
+    fn begin(&mut self, request: u64, bytes: usize) {
+        self.bytes += bytes;
+        // A request id that is used again counts for both requests.
+        *self.sizes.entry(request).or_default() += bytes;
+    }
+
+    fn end(&mut self, request: u64) {
+        self.bytes -= self.sizes.remove(&request).unwrap_or_default();
+    }
+
+    fn has_room(&self) -> bool {
+        self.sizes.len() < MAX_HANDLED && (self.bytes < MAX_HANDLED_BYTES || self.sizes.is_empty())
+    }
+}
+
+/// Recipient and sender of a request.
+#[derive(Clone, Copy)]
+struct Address {
+    group: LogId,
+    from: ReplicaId,
+    to: ReplicaId,
+    catalog_version: u64,
+    /// Term of the sender, if it claims to lead.
+    leader_term: Option<Term>,
+}
+
+impl Address {
+    fn of(request: &Request) -> Self {
+        let leader_term = request.kind.as_ref().and_then(|kind| match kind {
+            request::Kind::Append(append) => Some(append.ballot?.term),
+            request::Kind::Snapshot(snapshot) => Some(snapshot.ballot?.term),
+            request::Kind::TransferLeader(transfer) => Some(transfer.from?.term),
+            request::Kind::Sleep(sleep) => Some(sleep.last?.term),
+            request::Kind::Vote(_) | request::Kind::PreVote(_) | request::Kind::Wake(_) => None,
+        });
+        Self {
+            group: LogId::new(request.group),
+            from: ReplicaId::new(request.from),
+            to: ReplicaId::new(request.to),
+            catalog_version: request.catalog_version,
+            leader_term: leader_term.map(Term::new),
+        }
+    }
+
+    fn key(&self) -> LaneKey {
+        (self.group, self.from, self.to)
+    }
+
+    async fn find(&self, peers: &Peers) -> Result<Arc<dyn Endpoint>, Refusal> {
+        peers.registry().find(self.group, self.to, self.catalog_version, self.leader_term).await
+    }
+
+    /// Returns the recipient's answer to a request that belongs to no lane.
+    async fn answer(&self, peers: &Peers, kind: request::Kind) -> Result<reply::Kind, Refusal> {
+        let found = self.find(peers).await;
+        let key = ReplicaKey { group: self.group, replica: self.to };
+        let control = || peers.registry().sleep_control().ok_or_else(|| stopped("the node has ended".to_owned()));
+        match kind {
+            request::Kind::Sleep(sleep) => {
+                let agrees = control()?.on_sleep(key, sleep);
+                agrees.map(reply::Kind::Agrees).ok_or_else(|| stopped("the replica does not take part".to_owned()))
+            }
+            request::Kind::Wake(_) => Ok(reply::Kind::Agrees(control()?.on_wake(key).await)),
+            kind => Ok(answer_one(&*found?, kind).await),
+        }
+    }
+}
+
+/// Stream of answers to the appends of one lane, in order. Ends after a failure, or when no
+/// more appends can come.
+fn lane(
+    peers: Arc<Peers>,
+    number: u64,
+    to: Address,
+    entered: mpsc::UnboundedReceiver<AppendEntriesRequest<TypeConfig>>,
+) -> impl Stream<Item = LaneEvent> + Send {
+    let entered = UnboundedReceiverStream::new(entered);
+    let answers = async move {
+        match to.find(&peers).await {
+            Ok(endpoint) => {
+                let kind = |answer| match answer {
+                    Ok(answer) => reply::Kind::Appended(convert::send_appended(answer)),
+                    Err(why) => reply::Kind::Refusal(stopped(why)),
+                };
+                endpoint.append_all(entered.boxed()).map(kind).boxed()
+            }
+            // The other appends are refused when the lane ends.
+            Err(refusal) => futures_util::stream::iter([reply::Kind::Refusal(refusal)]).boxed(),
+        }
+    };
+    let ended = futures_util::stream::iter([LaneEvent { lane: number, answer: None }]);
+    let answered = move |answer| LaneEvent { lane: number, answer: Some(answer) };
+    answers.into_stream().flatten().map(answered).chain(ended)
+}
+
+/// Returns a replica's answer to a single request.
+pub(crate) async fn answer_one(endpoint: &dyn Endpoint, kind: request::Kind) -> reply::Kind {
+    match try_answer(endpoint, kind).await {
+        Ok(kind) => kind,
+        Err(refusal) => reply::Kind::Refusal(refusal),
+    }
+}
+
+async fn try_answer(endpoint: &dyn Endpoint, kind: request::Kind) -> Result<reply::Kind, Refusal> {
+    let malformed = |error: convert::Unreadable| refusal(refused::Reason::Malformed, error.to_string());
+    Ok(match kind {
+        request::Kind::Append(mut append) => {
+            let (heartbeat, retained) = (append.heartbeat, append.retained.take());
+            // The converted request names no entry that this replica lacks.
+            let commit = append.commit.map_or(0, |id| id.index);
+            let answer = endpoint.append(convert::receive_append(append).map_err(malformed)?).await.map_err(stopped)?;
+            if let Some(heartbeat) = heartbeat {
+                endpoint.on_heartbeat(heartbeat, commit);
+            }
+            if let Some(retained) = retained.filter(|_| answer.is_success()) {
+                endpoint.on_retained(retained);
+            }
+            let low_space = endpoint.low_space().map(convert::send_low_space);
+            reply::Kind::Appended(peer::Appended {
+                stamp: endpoint.stamp(),
+                low_space,
+                ..convert::send_appended(answer)
+            })
+        }
+        request::Kind::Vote(vote) => {
+            let answer = endpoint.vote(convert::receive_vote(vote).map_err(malformed)?).await.map_err(stopped)?;
+            reply::Kind::Vote(convert::send_vote_reply(&answer))
+        }
+        request::Kind::PreVote(vote) => {
+            let answer = endpoint.pre_vote(convert::receive_vote(vote).map_err(malformed)?).await.map_err(stopped)?;
+            reply::Kind::PreVote(convert::send_vote_reply(&answer))
+        }
+        request::Kind::Snapshot(snapshot) => {
+            let (vote, snapshot) = convert::receive_snapshot(snapshot).map_err(malformed)?;
+            let answer = endpoint.install(vote, snapshot).await.map_err(stopped)?;
+            reply::Kind::Snapshot(peer::SnapshotReply { ballot: Some(convert::ballot(&answer.vote)) })
+        }
+        request::Kind::TransferLeader(transfer) => {
+            let transfer = convert::receive_transfer(transfer).map_err(malformed)?;
+            let refused = endpoint.transfer(transfer).await.map_err(stopped)?.unwrap_or_default();
+            reply::Kind::TransferLeader(peer::TransferLeaderReply { refused })
+        }
+        // Only a node starts and stops its replicas.
+        request::Kind::Sleep(_) | request::Kind::Wake(_) => reply::Kind::Agrees(false),
+    })
+}
+
+fn session_ended() -> Refusal {
+    refusal(refused::Reason::Stopped, "an earlier append of the pipeline failed, or a newer pipeline has begun")
+}
+
+fn stopped(why: String) -> Refusal {
+    refusal(refused::Reason::Stopped, why)
+}

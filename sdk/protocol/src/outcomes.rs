@@ -1,0 +1,106 @@
+//! Outcomes that a log decides and a client receives unchanged.
+
+use crate::v1::cursor_refused::Reason;
+use crate::{LogId, Offset, OffsetRange, v1};
+
+/// Final outcome of an append.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resolution {
+    /// The records were appended, at these offsets.
+    Appended(OffsetRange),
+    /// The records were not appended, and never will be.
+    NotAppended,
+    /// The outcome is no longer known: the producer has expired, or has appended too much since.
+    Forgotten,
+}
+
+/// Reason why a cursor rejected a change. Nothing was changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CursorRefusal {
+    /// The cursor was claimed under a higher generation, so that it belongs to another client.
+    #[error("it was claimed under generation {generation}, which is higher")]
+    Fenced {
+        /// The cursor's generation.
+        generation: u64,
+    },
+    /// The cursor is not at the expected position: another client has moved it.
+    #[error("it is at {}, and not where it was expected to be", or_nowhere(*.position))]
+    Mismatch {
+        /// Its position; `None` if it has none or does not exist.
+        position: Option<Offset>,
+        /// The log that the position belongs to, if it is not the cursor's own.
+        of: Option<LogId>,
+    },
+    /// The position lies beyond the log's end.
+    #[error("the position lies beyond the log's end, which is {end}")]
+    BeyondEnd {
+        /// The end.
+        end: Offset,
+    },
+    /// The log has as many cursors as it may have. Delete some, or wait until some expire.
+    #[error("the log cannot have another one: max_cursors is {limit}")]
+    TooMany {
+        /// Maximum number of cursors.
+        limit: u64,
+    },
+    /// The cursor would hold records that are trimmed already.
+    #[error("it cannot hold trimmed records: the log starts at {start}")]
+    HoldBeforeStart {
+        /// The log's start.
+        start: Offset,
+    },
+    /// The cursor would hold a position in another log. Hold it with a cursor of that log.
+    #[error("it can hold only the log that stores it")]
+    HoldOfOtherLog,
+    /// The log has as many active holds as it may have.
+    #[error("the log cannot have another hold: max_holds is {limit}")]
+    TooManyHolds {
+        /// Maximum number of active holds.
+        limit: u64,
+    },
+    /// A cursor with an active hold cannot be deleted.
+    #[error("it holds records: release its hold first")]
+    Holds,
+}
+
+impl CursorRefusal {
+    /// Converts a node's error. `None` if it has no reason that this client knows.
+    pub fn of(refused: &v1::CursorRefused) -> Option<Self> {
+        Some(match refused.reason? {
+            Reason::Fenced(v1::CursorFenced { generation }) => Self::Fenced { generation },
+            Reason::Mismatch(v1::CursorMismatch { position, of }) => Self::Mismatch {
+                position: position.map(Offset::new),
+                of: Some(of).filter(|of| *of != 0).map(LogId::new),
+            },
+            Reason::BeyondEnd(v1::CursorBeyondEnd { end }) => Self::BeyondEnd { end: Offset::new(end) },
+            Reason::TooMany(v1::TooManyCursors { limit }) => Self::TooMany { limit },
+            Reason::HoldBeforeStart(log) => Self::HoldBeforeStart { start: Offset::new(log.start) },
+            Reason::HoldOfOtherLog(_) => Self::HoldOfOtherLog,
+            Reason::TooManyHolds(v1::TooManyHolds { limit }) => Self::TooManyHolds { limit },
+            Reason::Holds(_) => Self::Holds,
+        })
+    }
+
+    /// Returns the error that a node sends.
+    pub fn to_error(self, cursor: &str) -> v1::Error {
+        let reason = match self {
+            Self::Fenced { generation } => Reason::Fenced(v1::CursorFenced { generation }),
+            Self::Mismatch { position, of } => {
+                let position = position.map(Offset::get);
+                let of = of.map_or(0, LogId::get);
+                Reason::Mismatch(v1::CursorMismatch { position, of })
+            }
+            Self::BeyondEnd { end } => Reason::BeyondEnd(v1::CursorBeyondEnd { end: end.get() }),
+            Self::TooMany { limit } => Reason::TooMany(v1::TooManyCursors { limit }),
+            Self::HoldBeforeStart { start } => Reason::HoldBeforeStart(v1::HoldBeforeStart { start: start.get() }),
+            Self::HoldOfOtherLog => Reason::HoldOfOtherLog(v1::HoldOfOtherLog {}),
+            Self::TooManyHolds { limit } => Reason::TooManyHolds(v1::TooManyHolds { limit }),
+            Self::Holds => Reason::Holds(v1::CursorHolds {}),
+        };
+        v1::Error::cursor_refused(cursor, reason)
+    }
+}
+
+fn or_nowhere(position: Option<Offset>) -> String {
+    position.map_or_else(|| "no position".to_owned(), |position| position.to_string())
+}

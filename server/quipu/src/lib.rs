@@ -1,0 +1,4 @@
+//! The part of the `quipu` program that the benchmarks of developers use, too.
+#![forbid(unsafe_code)]
+
+pub mod local_cluster;

@@ -1,0 +1,44 @@
+//! Keys of a configuration besides its settings, and the environment variables of keys.
+
+use std::fmt;
+
+/// Keys that are not settings.
+pub(super) const NODE_ID: &str = "node_id";
+pub(super) const LISTEN: &str = "listen";
+pub(super) const HTTP: &str = "http";
+pub(super) const METRICS: &str = "metrics";
+pub(super) const CERTS_DIR: &str = "security.certs_dir";
+pub(super) const DATA_DIR: &str = "data_dir";
+pub(super) const PEERS: &str = "peers";
+pub(super) const OTLP_ENDPOINT: &str = "telemetry.otlp_endpoint";
+/// All of them, in order of the example file.
+pub(super) const OTHERS: [&str; 8] = [NODE_ID, LISTEN, HTTP, METRICS, DATA_DIR, PEERS, CERTS_DIR, OTLP_ENDPOINT];
+
+/// Beginning of all variables.
+pub(super) const PREFIX: &str = "QUIPU_";
+
+/// The environment variable of a key.
+pub fn variable_of(key: &str) -> String {
+    format!("{PREFIX}{}", key.to_ascii_uppercase().replace('.', "_"))
+}
+
+/// A variable that begins with `QUIPU_` and is not a setting.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IgnoredVariable {
+    /// Its name.
+    pub name: String,
+    /// True if Kubernetes sets it for a service.
+    pub is_of_kubernetes: bool,
+    /// Most similar variable of a setting, if one is similar.
+    pub nearest: Option<String>,
+}
+
+impl fmt::Display for IgnoredVariable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "unknown variable {} is ignored", self.name)?;
+        match &self.nearest {
+            Some(nearest) => write!(f, "; did you mean {nearest}?"),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! The calls of `quipu.v1`, each with the method of [`Services`] that answers it.
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use quipu_protocol::trace::TRACEPARENT;
+use quipu_protocol::v1;
+use tonic::{Code, Request, Response, Status, Streaming};
+
+use super::login::ConnectionInfo;
+use super::{MAX_MESSAGE_BYTES, read_body};
+use crate::services::{Pipeline, Sender, Services};
+
+/// All services of `quipu.v1`.
+#[derive(Clone)]
+pub(crate) struct Grpc(pub(crate) Services);
+
+type Answer<T> = Result<Response<T>, Status>;
+
+/// Implements a service: `call(Request) -> Response;`, with `= method` if that has another name. Calls
+/// that need more than that follow in braces.
+macro_rules! calls {
+    (@method $services:expr, $request:ident, $call:ident $(, $unused:ident)?) => {
+        $services.$call(sender(&$request)?, $request.into_inner())
+    };
+    ($service:path { $($call:ident($request:ty) -> $response:ty $(= $method:ident)?;)* } $({ $($more:tt)* })?) => {
+        #[tonic::async_trait]
+        impl $service for Grpc {
+            $(async fn $call(&self, request: Request<$request>) -> Answer<$response> {
+                Ok(Response::new(calls!(@method self.0, request, $($method,)? $call).await?))
+            })*
+            $($($more)*)?
+        }
+    };
+}
+
+calls! {
+    v1::records_server::Records {
+        append_one(v1::AppendRequest) -> v1::AppendResponse;
+        offsets(v1::OffsetsRequest) -> v1::OffsetsResponse;
+        offset_at(v1::OffsetAtRequest) -> v1::OffsetAtResponse;
+        trim(v1::TrimRequest) -> v1::TrimResponse;
+        acquire_writer(v1::AcquireWriterRequest) -> v1::AcquireWriterResponse;
+        release_writer(v1::ReleaseWriterRequest) -> v1::ReleaseWriterResponse;
+        describe_writer(v1::DescribeWriterRequest) -> v1::DescribeWriterResponse;
+        resolve(v1::ResolveRequest) -> v1::ResolveResponse;
+    } {
+        type AppendStream = Pipeline<Status>;
+        type ReadStream = stream::Empty<Result<v1::ReadResponse, Status>>;
+
+        async fn append(&self, request: Request<Streaming<v1::AppendRequest>>) -> Answer<Pipeline<Status>> {
+            let sender = sender(&request)?;
+            Ok(Response::new(self.0.append(sender, request.into_inner().map_err(broken_stream).boxed()).await?))
+        }
+
+        async fn read(&self, request: Request<v1::ReadRequest>) -> Answer<Self::ReadStream> {
+            let queue = read_body::send_queue(&self.0, &request)?;
+            let reader = self.0.read(sender(&request)?, request.into_inner()).await?;
+            let answers = stream::unfold(reader, |mut reader| async move { Some((reader.answer().await?, reader)) });
+            Ok(read_body::response(stream::empty(), queue, answers))
+        }
+    }
+}
+
+calls! {
+    v1::cluster_server::Cluster {
+        create_log(v1::CreateLogRequest) -> v1::CreateLogResponse;
+        alter_log(v1::AlterLogRequest) -> v1::AlterLogResponse;
+        delete_log(v1::DeleteLogRequest) -> v1::DeleteLogResponse;
+        list_logs(v1::ListLogsRequest) -> v1::ListLogsResponse;
+        describe_log(v1::DescribeLogRequest) -> v1::DescribeLogResponse;
+        status(v1::StatusRequest) -> v1::StatusResponse;
+        allocate_producer(v1::AllocateProducerRequest) -> v1::AllocateProducerResponse;
+    }
+}
+
+calls! {
+    v1::cursors_server::Cursors {
+        commit_cursor(v1::CommitCursorRequest) -> v1::CommitCursorResponse;
+        claim_cursor(v1::ClaimCursorRequest) -> v1::ClaimCursorResponse;
+        get_cursor(v1::GetCursorRequest) -> v1::GetCursorResponse;
+        list_cursors(v1::ListCursorsRequest) -> v1::ListCursorsResponse;
+        delete_cursor(v1::DeleteCursorRequest) -> v1::DeleteCursorResponse;
+        release_hold(v1::ReleaseHoldRequest) -> v1::ReleaseHoldResponse;
+    }
+}
+
+calls! {
+    v1::checkpoints_server::Checkpoints {
+        begin_upload(v1::BeginUploadRequest) -> v1::BeginUploadResponse;
+        put_chunks(v1::PutChunksRequest) -> v1::PutChunksResponse;
+        commit_checkpoint(v1::CommitCheckpointRequest) -> v1::CommitCheckpointResponse;
+        abort_upload(v1::AbortUploadRequest) -> v1::AbortUploadResponse;
+        list_checkpoints(v1::ListCheckpointsRequest) -> v1::ListCheckpointsResponse;
+        delete_checkpoint(v1::DeleteCheckpointRequest) -> v1::DeleteCheckpointResponse;
+    } {
+        async fn read_chunk(&self, request: Request<v1::ReadChunkRequest>) -> Answer<v1::ReadChunkResponse> {
+            let queue = read_body::send_queue(&self.0, &request)?;
+            let answer = self.0.read_chunk(sender(&request)?, request.into_inner()).await?;
+            Ok(read_body::response(v1::ReadChunkResponse::default(), queue, stream::iter([Ok(answer)])))
+        }
+    }
+}
+
+calls! {
+    v1::resync_server::Resync {
+        count_bytes(v1::CountBytesRequest) -> v1::CountBytesResponse;
+        list_sessions(v1::ListSessionsRequest) -> v1::ListSessionsResponse;
+    }
+}
+
+calls! {
+    v1::reader_groups_server::ReaderGroups {
+        join(v1::JoinReaderGroupRequest) -> v1::JoinReaderGroupResponse = join_group;
+        heartbeat(v1::ReaderHeartbeatRequest) -> v1::ReaderHeartbeatResponse = renew_member;
+        leave(v1::LeaveReaderGroupRequest) -> v1::LeaveReaderGroupResponse = leave_group;
+        describe(v1::DescribeReaderGroupRequest) -> v1::DescribeReaderGroupResponse = describe_group;
+        list(v1::ListReaderGroupsRequest) -> v1::ListReaderGroupsResponse = list_groups;
+        delete(v1::DeleteReaderGroupRequest) -> v1::DeleteReaderGroupResponse = delete_group;
+    }
+}
+
+calls! {
+    v1::writer_sessions_server::WriterSessions {
+        open(v1::OpenWriterSessionRequest) -> v1::OpenWriterSessionResponse = open_session;
+        watch(v1::WatchWriterSessionRequest) -> v1::WriterSessionState = watch_session;
+        report_fence(v1::ReportFenceRequest) -> v1::ReportFenceResponse;
+        heartbeat(v1::WriterHeartbeatRequest) -> v1::WriterSessionState = renew_session;
+        close(v1::CloseWriterSessionRequest) -> v1::CloseWriterSessionResponse = close_session;
+    }
+}
+
+calls! {
+    v1::operator_server::Operator {
+        change_log_filter(v1::ChangeLogFilterRequest) -> v1::ChangeLogFilterResponse;
+    }
+}
+
+calls! {
+    v1::access_server::Access {
+        create_user(v1::CreateUserRequest) -> v1::AccessChanged;
+        delete_user(v1::DeleteUserRequest) -> v1::AccessChanged;
+        rotate_secret(v1::RotateSecretRequest) -> v1::AccessChanged;
+        set_quotas(v1::SetQuotasRequest) -> v1::AccessChanged;
+        list_users(v1::ListUsersRequest) -> v1::ListUsersResponse;
+        grant(v1::ChangePermissionsRequest) -> v1::AccessChanged;
+        revoke(v1::ChangePermissionsRequest) -> v1::AccessChanged;
+        check_permission(v1::CheckPermissionRequest) -> v1::CheckPermissionResponse;
+        revoke_key(v1::RevokeKeyRequest) -> v1::AccessChanged;
+        list_revoked_keys(v1::ListRevokedKeysRequest) -> v1::ListRevokedKeysResponse;
+        create_join_token(v1::CreateJoinTokenRequest) -> v1::AccessChanged;
+        list_join_tokens(v1::ListJoinTokensRequest) -> v1::ListJoinTokensResponse;
+        revoke_join_token(v1::RevokeJoinTokenRequest) -> v1::AccessChanged;
+        redeem_join_token(v1::RedeemJoinTokenRequest) -> v1::RedeemJoinTokenResponse;
+    }
+}
+
+/// The sender of a request, as the [login](super::login) has identified it.
+fn sender<T>(request: &Request<T>) -> Result<Sender, v1::Error> {
+    let caller = request.extensions().get().cloned();
+    Ok(Sender {
+        caller: caller.ok_or_else(|| v1::Error::unauthenticated("the call has passed no login"))?,
+        lane: request.extensions().get::<ConnectionInfo>().map(|connection| connection.wake_lane.clone()),
+        // An invalid span is ignored, because no call depends on it.
+        span: request.metadata().get(TRACEPARENT).and_then(|span| span.to_str().ok()?.parse().ok()),
+    })
+}
+
+/// Converts the status of a broken stream to an error of `quipu.v1`, if it has one.
+fn broken_stream(status: Status) -> Status {
+    match status.code() {
+        // tonic's code for a message over the limit. It does not report the size.
+        Code::OutOfRange => {
+            let limit = MAX_MESSAGE_BYTES as u64;
+            v1::Error::too_large("max_message_bytes", limit, limit + 1).into()
+        }
+        _ => status,
+    }
+}

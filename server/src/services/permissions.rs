@@ -1,0 +1,231 @@
+//! The permission, the quota and the audit record of each call, in one table.
+//!
+//! The table generates the methods of [`Services`]. Each obtains a [`Permit`], and passes it to a function
+//! that is private to this directory. So no protocol can reach a log without its row.
+//!
+//! A row sees only the request, so that a denial cannot depend on the logs that exist. Rows with a
+//! comment have a second check in their function.
+
+use prost::Message as _;
+use quipu_protocol::access::Action::{self, Alter, Append, Checkpoint, Create, Delete, Monitor, Read};
+use quipu_protocol::access::{KeyId, Permission, Quota, Quotas, join_token_id};
+use quipu_protocol::{LogAlteration, LogPattern, v1};
+use quipu_raft::MAX_PERMISSIONS;
+
+use super::admission::Requests;
+use super::append::Pipeline;
+use super::permit::{Cost, Permit, Rule, Sender};
+use super::read::Reader;
+use super::read_buffers::Buffered;
+use super::{Services, parse};
+use crate::security::Need;
+
+/// Generates a method for each row: `module::call(Request) -> Response = |request| rule;`.
+macro_rules! permissions {
+    ($($module:ident::$call:ident($request:ty) -> $response:ty = |$it:pat_param| $rule:expr;)*) => {
+        impl Services {$(
+            #[doc = concat!("Checks, meters, audits and answers a [`", stringify!($request), "`].")]
+            pub async fn $call(&self, sender: Sender, request: $request) -> Result<$response, v1::Error> {
+                let rule: Rule = {
+                    let $it = &request;
+                    $rule
+                };
+                let permit = Permit::obtain(&self.0, sender, rule, request.encoded_len()).await?;
+                let answer = super::$module::$call(&permit, request).await;
+                permit.finish(answer.as_ref().map(|answer| answer.encoded_len())).await?;
+                answer
+            }
+        )*}
+    };
+}
+
+/// Streams check and charge each of their messages themselves.
+impl Services {
+    /// Opens a stream of appends. Each needs `append` on its log. An error of `requests` ends the answers.
+    pub async fn append<E>(&self, sender: Sender, requests: Requests<E>) -> Result<Pipeline<E>, v1::Error> {
+        let permit = Permit::obtain(&self.0, sender, any_log(&[Append]).in_lane(), 0).await?;
+        Ok(Pipeline::new(permit, requests))
+    }
+
+    /// Opens a read. Each answer needs the permission again.
+    pub async fn read(&self, sender: Sender, request: v1::ReadRequest) -> Result<Reader, v1::Error> {
+        let permit = Permit::obtain(&self.0, sender, log(&[Read], &request.log)?.in_lane(), 0).await?;
+        let opened = Reader::open(&permit, request).await;
+        self.0.metrics.read(&opened);
+        opened
+    }
+}
+
+/// Readers keep positions in the logs that they read, and pipelines in those that they write.
+const CURSORS: &[Action] = &[Read, Append];
+
+permissions! {
+    append::append_one(v1::AppendRequest) -> v1::AppendResponse =
+        |it| log(&[Append], &it.log)?.costs(Cost::Data).in_lane();
+    read::offsets(v1::OffsetsRequest) -> v1::OffsetsResponse = |it| log(&[Monitor], &it.log)?.in_lane();
+    read::offset_at(v1::OffsetAtRequest) -> v1::OffsetAtResponse = |it| log(&[Read], &it.log)?;
+    logs::trim(v1::TrimRequest) -> v1::TrimResponse =
+        |it| log(&[Delete], &it.log)?.urgent(format!("{} to {}{}", it.log, it.to, if it.force { ", forced" } else { "" }));
+    writers::acquire_writer(v1::AcquireWriterRequest) -> v1::AcquireWriterResponse =
+        |it| log(&[Append], &it.log)?.costs(Cost::Request);
+    // Needs `append`, or being the user that has acquired the lease.
+    writers::release_writer(v1::ReleaseWriterRequest) -> v1::ReleaseWriterResponse =
+        |_| Rule::from(Need::Login).changes();
+    writers::describe_writer(v1::DescribeWriterRequest) -> v1::DescribeWriterResponse =
+        |it| log(&[Monitor], &it.log)?.waits();
+    writers::resolve(v1::ResolveRequest) -> v1::ResolveResponse = |it| log(&[Append], &it.log)?.costs(Cost::Request);
+
+    logs::create_log(v1::CreateLogRequest) -> v1::CreateLogResponse =
+        |it| named(&[Create], &it.name)?.audited(format!("{} {}", it.name, it.config.unwrap_or_default()).trim_end().to_owned());
+    logs::alter_log(v1::AlterLogRequest) -> v1::AlterLogResponse =
+        |it| named(&[Alter], &it.name)?.audited(format!("{} {}", it.name, it.change.unwrap_or_default())).urgent_if(frees_space(it));
+    logs::delete_log(v1::DeleteLogRequest) -> v1::DeleteLogResponse =
+        |it| named(&[Delete], &it.name)?.urgent(it.name.clone());
+    // Lists only the logs that the caller may monitor.
+    logs::list_logs(v1::ListLogsRequest) -> v1::ListLogsResponse =
+        |it| log(&[Monitor], &it.pattern).unwrap_or(any_log(&[Monitor])).costs(Cost::Answer);
+    logs::describe_log(v1::DescribeLogRequest) -> v1::DescribeLogResponse =
+        |it| named(&[Monitor], &it.name)?.costs(Cost::Answer);
+    // Names only the logs that the caller may monitor.
+    logs::status(v1::StatusRequest) -> v1::StatusResponse =
+        |it| if it.addresses_only { Need::Login.into() } else { any_log(&[Monitor]).costs(Cost::Answer) };
+    logs::allocate_producer(v1::AllocateProducerRequest) -> v1::AllocateProducerResponse =
+        |it| if it.log.is_empty() { any_log(&[Append]) } else { log(&[Append], &it.log)? }.changes();
+
+    cursors::commit_cursor(v1::CommitCursorRequest) -> v1::CommitCursorResponse =
+        |it| log(CURSORS, &it.log)?.costs(Cost::Request).in_lane();
+    cursors::claim_cursor(v1::ClaimCursorRequest) -> v1::ClaimCursorResponse =
+        |it| log(CURSORS, &it.log)?.costs(Cost::Request).in_lane();
+    cursors::get_cursor(v1::GetCursorRequest) -> v1::GetCursorResponse =
+        |it| log(CURSORS, &it.log)?.costs(Cost::Answer);
+    cursors::list_cursors(v1::ListCursorsRequest) -> v1::ListCursorsResponse =
+        |it| log(CURSORS, &it.log)?.costs(Cost::Answer);
+    cursors::delete_cursor(v1::DeleteCursorRequest) -> v1::DeleteCursorResponse =
+        |it| log(CURSORS, &it.log)?.urgent(format!("{} of {}", it.cursor, it.log)).costs(Cost::Request);
+    cursors::release_hold(v1::ReleaseHoldRequest) -> v1::ReleaseHoldResponse =
+        |it| log(CURSORS, &it.log)?.costs(Cost::Request);
+
+    checkpoints::begin_upload(v1::BeginUploadRequest) -> v1::BeginUploadResponse =
+        |it| log(&[Checkpoint], &it.log)?.costs(Cost::Request);
+    checkpoints::put_chunks(v1::PutChunksRequest) -> v1::PutChunksResponse =
+        |it| log(&[Checkpoint], &it.log)?.costs(Cost::Data);
+    checkpoints::commit_checkpoint(v1::CommitCheckpointRequest) -> v1::CommitCheckpointResponse =
+        |it| log(&[Checkpoint], &it.log)?.urgent(format!("{} of {}, {} bytes", it.upload, it.log, it.bytes));
+    checkpoints::abort_upload(v1::AbortUploadRequest) -> v1::AbortUploadResponse =
+        |it| log(&[Checkpoint], &it.log)?.changes();
+    checkpoints::list_checkpoints(v1::ListCheckpointsRequest) -> v1::ListCheckpointsResponse =
+        |it| log(&[Monitor], &it.log)?.costs(Cost::Answer);
+    checkpoints::delete_checkpoint(v1::DeleteCheckpointRequest) -> v1::DeleteCheckpointResponse =
+        |it| log(&[Delete], &it.log)?.urgent(format!("{} of {}", it.id, it.log));
+    checkpoints::read_chunk(v1::ReadChunkRequest) -> Buffered<v1::ReadChunkResponse> =
+        |it| log(&[Read], &it.log)?.waits().costs(Cost::Answer);
+
+    resync::count_bytes(v1::CountBytesRequest) -> v1::CountBytesResponse = |it| log(&[Monitor], &it.log)?;
+    // Lists only the sessions of logs that the caller may monitor.
+    resync::list_sessions(v1::ListSessionsRequest) -> v1::ListSessionsResponse =
+        |_| any_log(&[Monitor]).costs(Cost::Answer);
+
+    reader_groups::join_group(v1::JoinReaderGroupRequest) -> v1::JoinReaderGroupResponse =
+        |it| Rule::from(Need::Logs(Read, parse("pattern", &it.pattern)?)).changes();
+    // These five need the same action on the group's pattern.
+    reader_groups::renew_member(v1::ReaderHeartbeatRequest) -> v1::ReaderHeartbeatResponse = |_| any_log(&[Read]);
+    reader_groups::leave_group(v1::LeaveReaderGroupRequest) -> v1::LeaveReaderGroupResponse =
+        |_| any_log(&[Read]).changes();
+    reader_groups::describe_group(v1::DescribeReaderGroupRequest) -> v1::DescribeReaderGroupResponse =
+        |_| any_log(&[Monitor]).costs(Cost::Answer);
+    reader_groups::list_groups(v1::ListReaderGroupsRequest) -> v1::ListReaderGroupsResponse =
+        |_| any_log(&[Monitor]).costs(Cost::Answer);
+    reader_groups::delete_group(v1::DeleteReaderGroupRequest) -> v1::DeleteReaderGroupResponse =
+        |it| any_log(&[Read]).urgent(it.group.clone());
+
+    writer_sessions::open_session(v1::OpenWriterSessionRequest) -> v1::OpenWriterSessionResponse =
+        |_| any_log(&[Append]);
+    writer_sessions::watch_session(v1::WatchWriterSessionRequest) -> v1::WriterSessionState =
+        |_| any_log(&[Monitor]).waits();
+    // Needs the session's fence key.
+    writer_sessions::report_fence(v1::ReportFenceRequest) -> v1::ReportFenceResponse = |_| any_log(&[Append]);
+    // These two need the user that has opened the session.
+    writer_sessions::renew_session(v1::WriterHeartbeatRequest) -> v1::WriterSessionState = |_| any_log(&[Append]);
+    writer_sessions::close_session(v1::CloseWriterSessionRequest) -> v1::CloseWriterSessionResponse =
+        |_| any_log(&[Append]);
+
+    operator::change_log_filter(v1::ChangeLogFilterRequest) -> v1::ChangeLogFilterResponse =
+        |it| Rule::from(Need::Operate).urgent(it.filter.clone());
+
+    access::create_user(v1::CreateUserRequest) -> v1::AccessChanged =
+        |it| administer().audited(with_quotas(&it.user, it.quotas));
+    access::delete_user(v1::DeleteUserRequest) -> v1::AccessChanged = |it| administer().urgent(it.user.clone());
+    access::rotate_secret(v1::RotateSecretRequest) -> v1::AccessChanged =
+        |it| administer().audited(format!("{}, old secret kept for {} ms", it.user, it.keep_old_ms)).urgent_if(it.keep_old_ms == 0);
+    access::set_quotas(v1::SetQuotasRequest) -> v1::AccessChanged =
+        |it| administer().audited(with_quotas(&it.user, it.quotas));
+    access::list_users(v1::ListUsersRequest) -> v1::ListUsersResponse = |it| Need::Oneself(it.user.clone()).into();
+    access::grant(v1::ChangePermissionsRequest) -> v1::AccessChanged = |it| administer_patterns(it)?;
+    access::revoke(v1::ChangePermissionsRequest) -> v1::AccessChanged = |it| administer_patterns(it)?.urgent_if(true);
+    access::check_permission(v1::CheckPermissionRequest) -> v1::CheckPermissionResponse =
+        |it| Need::Oneself(it.user.clone()).into();
+    access::revoke_key(v1::RevokeKeyRequest) -> v1::AccessChanged =
+        |it| administer().urgent(KeyId::try_from(&it.key_id[..]).map(|key| key.to_string()).unwrap_or_default());
+    access::list_revoked_keys(v1::ListRevokedKeysRequest) -> v1::ListRevokedKeysResponse = |_| administer();
+    access::create_join_token(v1::CreateJoinTokenRequest) -> v1::AccessChanged =
+        |it| administer().urgent(format!("token {}: node {}, hosts {:?}", join_token_id(&it.hash), it.node, it.hosts));
+    access::list_join_tokens(v1::ListJoinTokensRequest) -> v1::ListJoinTokensResponse = |_| administer();
+    access::revoke_join_token(v1::RevokeJoinTokenRequest) -> v1::AccessChanged =
+        |it| administer().urgent(format!("token {:.16}", it.id));
+    // The token is the permission.
+    access::redeem_join_token(v1::RedeemJoinTokenRequest) -> v1::RedeemJoinTokenResponse =
+        |_| Rule::default().changes();
+}
+
+fn log(actions: &'static [Action], name: &str) -> Result<Rule, v1::Error> {
+    Ok(Need::Log(actions, parse("log", name)?).into())
+}
+
+/// Like [`log`], for a request whose field is `name`.
+fn named(actions: &'static [Action], name: &str) -> Result<Rule, v1::Error> {
+    Ok(Need::Log(actions, parse("name", name)?).into())
+}
+
+fn any_log(actions: &'static [Action]) -> Rule {
+    Need::AnyLog(actions).into()
+}
+
+fn administer() -> Rule {
+    Need::Administer(vec![LogPattern::all()]).into()
+}
+
+/// An administrator of some logs may grant and revoke permissions on them.
+fn administer_patterns(request: &v1::ChangePermissionsRequest) -> Result<Rule, v1::Error> {
+    // The audit record has room for so many.
+    if request.permissions.len() > MAX_PERMISSIONS {
+        return Err(v1::Error::too_large("max_permissions", MAX_PERMISSIONS as u64, request.permissions.len() as u64));
+    }
+    let permissions: Result<Vec<_>, _> = request.permissions.iter().map(Permission::try_from).collect();
+    let permissions = permissions.map_err(|error| v1::Error::invalid_argument("permissions", error))?;
+    let described: Vec<String> = permissions.iter().map(|it| format!("{} on {}", it.action, it.pattern)).collect();
+    let rule = match permissions.is_empty() {
+        true => administer(),
+        false => Need::Administer(permissions.into_iter().map(|it| it.pattern).collect()).into(),
+    };
+    Ok(rule.audited(format!("{}: {}", request.user, described.join(", "))))
+}
+
+/// Returns true if the request changes nothing but limits of the records that a log keeps.
+fn frees_space(request: &v1::AlterLogRequest) -> bool {
+    let change = request.change.unwrap_or_default();
+    let LogAlteration { retention_bytes, retention_ms, max_hold_bytes, .. } = change;
+    ![retention_bytes, retention_ms, max_hold_bytes].contains(&Some(None))
+        && change == LogAlteration { retention_bytes, retention_ms, max_hold_bytes, ..LogAlteration::default() }
+}
+
+/// Names a user, and those of its quotas that are set.
+fn with_quotas(user: &str, quotas: Option<Quotas>) -> String {
+    let described = |quota: &Quota| match quotas?.get(*quota)? {
+        Quotas::UNLIMITED => Some(format!("{} unlimited", quota.name())),
+        limit => Some(format!("{} {limit}", quota.name())),
+    };
+    match Quota::ALL.iter().filter_map(described).collect::<Vec<_>>().join(", ") {
+        set if set.is_empty() => user.to_owned(),
+        set => format!("{user}: {set}"),
+    }
+}

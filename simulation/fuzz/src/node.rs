@@ -1,0 +1,179 @@
+//! A cluster of one node in this thread, with disk, index and network in memory.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes};
+use parking_lot::Mutex;
+use quipu_protocol::environment::{BoxFuture, Connection, Environment, Listener, Network, Tls};
+use quipu_protocol::transport::{ChannelOptions, channel};
+use quipu_protocol::v1;
+use quipu_protocol::v1::cluster_client::ClusterClient;
+use quipu_server::config::Draft;
+use quipu_server::{NodeEnvironment, Server};
+use quipu_storage::{Kv, MemoryDisk, MemoryKv};
+use tokio::io::{DuplexStream, duplex};
+use tokio::runtime::Runtime;
+use tokio::sync::mpsc;
+use tonic::Status;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::transport::Channel;
+
+/// Maximum time for any request. An input that takes longer hangs the node.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// Log that exists from the start.
+pub(crate) const LOG: &str = "orders";
+
+const PIPE_BYTES: usize = 64 << 10;
+/// Addresses for gRPC and for HTTP.
+pub(crate) const ADDRESS: &str = "node:1";
+pub(crate) const HTTP_ADDRESS: &str = "http:1";
+
+/// A running node, and a connection to it.
+pub(crate) struct Node {
+    runtime: Runtime,
+    disk: Arc<MemoryDisk>,
+    pub(crate) server: Server,
+    /// Environment of the client of `channel`.
+    pub(crate) environment: Environment,
+    channel: Channel,
+}
+
+impl Node {
+    /// Starts a node with the log [`LOG`].
+    pub(crate) fn start() -> Self {
+        Self::start_with(None, None)
+    }
+
+    /// Like [`start`](Self::start), with the TLS of the node and that of its client.
+    pub(crate) fn start_with(node: Option<Arc<dyn Tls>>, client: Option<Arc<dyn Tls>>) -> Self {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let disk = Arc::new(MemoryDisk::new(1));
+        let environment =
+            Environment { network: Arc::new(Pipes::default()), tls: client, ..quipu_sdk::system::environment() };
+        let kv: Arc<dyn Kv> = Arc::new(MemoryKv::new());
+        let outside = NodeEnvironment {
+            environment: Environment { tls: node, ..environment.clone() },
+            disk: disk.clone(),
+            kv: Arc::new(move || Ok(Arc::clone(&kv))),
+            cpu_micros: Arc::new(|| 0),
+            max_descriptors: None,
+            log_filter: None,
+        };
+        // Small segments, since they are in memory. Cursor commits do not wait for others.
+        let settings = "[journal]\nsegment_bytes = 2097152\n[log]\ncursor_commit_interval_ms = 0\n";
+        let draft =
+            Draft::new().node(1).http(HTTP_ADDRESS).toml(settings).and_then(|draft| draft.peers_text("1=node:1"));
+        let config = draft.and_then(Draft::validate).expect("a valid configuration");
+        let (server, channel) = runtime.block_on(async {
+            let server = Server::start(config, outside).await.expect("the node starts");
+            server.ready().await.expect("the node takes part");
+            let channel = channel(&environment, ADDRESS, ChannelOptions::default()).expect("an address");
+            let create = v1::CreateLogRequest { name: LOG.to_owned(), config: None };
+            while ClusterClient::new(channel.clone()).create_log(create.clone()).await.is_err() {
+                tokio::task::yield_now().await;
+            }
+            (server, channel)
+        });
+        Self { runtime, disk, server, environment, channel }
+    }
+
+    /// Size of its disk, in bytes.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        self.disk.size()
+    }
+
+    /// Runs `conversation` with the node.
+    pub(crate) fn talk<F: Future>(&self, conversation: impl FnOnce(Channel) -> F) -> F::Output {
+        let conversation = conversation(self.channel.clone());
+        self.runtime
+            .block_on(async { tokio::time::timeout(REQUEST_TIMEOUT, conversation).await })
+            .expect("the node answers")
+    }
+}
+
+/// Listeners by address, whose connections are pipes.
+#[derive(Default)]
+struct Pipes {
+    listening: Mutex<BTreeMap<String, mpsc::Sender<DuplexStream>>>,
+}
+
+impl Network for Pipes {
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Connection>>> {
+        Box::pin(async move {
+            let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
+            let listener = self.listening.lock().get(address).cloned().ok_or_else(refused)?;
+            let (ours, theirs) = duplex(PIPE_BYTES);
+            listener.send(theirs).await.map_err(|_| refused())?;
+            Ok(Box::new(ours) as Box<dyn Connection>)
+        })
+    }
+
+    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        Box::pin(async move {
+            let (sender, accepted) = mpsc::channel(16);
+            self.listening.lock().insert(address.to_owned(), sender);
+            Ok(Box::new(Accepting { accepted }) as Box<dyn Listener>)
+        })
+    }
+}
+
+struct Accepting {
+    accepted: mpsc::Receiver<DuplexStream>,
+}
+
+const NOWHERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
+
+impl Listener for Accepting {
+    fn local_address(&self) -> io::Result<SocketAddr> {
+        Ok(NOWHERE)
+    }
+
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Connection>, SocketAddr)>> {
+        Box::pin(async move {
+            let connection = self.accepted.recv().await.ok_or(io::ErrorKind::NotConnected)?;
+            Ok((Box::new(connection) as Box<dyn Connection>, NOWHERE))
+        })
+    }
+}
+
+/// Codec that leaves messages as bytes.
+#[derive(Default)]
+pub(crate) struct RawCodec;
+
+impl Codec for RawCodec {
+    type Encode = Bytes;
+    type Decode = Bytes;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Self
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self
+    }
+}
+
+impl Encoder for RawCodec {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn encode(&mut self, item: Bytes, target: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        target.put_slice(&item);
+        Ok(())
+    }
+}
+
+impl Decoder for RawCodec {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, source: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(source.copy_to_bytes(source.remaining())))
+    }
+}

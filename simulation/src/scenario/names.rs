@@ -1,0 +1,12 @@
+//! Names of the logs and groups that both a scenario and its workloads need.
+
+/// The reader groups.
+pub(crate) const GROUPS: [&str; 2] = ["billing", "audit"];
+/// Prefix of the names of logs that groups read.
+pub(crate) const SHARED: &str = "shared-";
+/// The log that pipelines append to.
+pub(crate) const OUTPUT: &str = "carried-over";
+/// The log of the replicated state machine.
+pub(crate) const REPLICATED: &str = "replicated";
+/// The log of PostgreSQL's WAL.
+pub(crate) const WAL: &str = "wal";
