@@ -39,6 +39,7 @@ use parking_lot::{Mutex, RwLock};
 use quipu_formats::peer::{Introduction, Refusal};
 use quipu_protocol::environment::Environment;
 use quipu_protocol::{BootCount, ClusterId, Incarnation, NodeId};
+use quipu_storage::identity::FORMAT_VERSION;
 use quipu_storage::journal::{LastCommit, PeerCommit, ReplicaKey};
 use tokio::sync::{Notify, SetOnce, watch};
 use tonic::transport::Channel;
@@ -382,4 +383,16 @@ impl Peers {
         self.channels.lock().clear();
         self.registry.close();
     }
+}
+
+/// Checks that a peer's build has the formats of this one. It would misread entries otherwise.
+pub(crate) fn check_format(from: &Introduction) -> Result<(), Refusal> {
+    if from.format_version == FORMAT_VERSION {
+        return Ok(());
+    }
+    let message = format!(
+        "node {} runs a build with format version {}, and its peer one with {FORMAT_VERSION}: run one build on all nodes",
+        from.node, from.format_version
+    );
+    Err(refusal(quipu_formats::peer::refusal::Reason::Malformed, message))
 }

@@ -14,6 +14,7 @@ mod log_ids;
 mod network;
 mod node;
 mod operator;
+mod other_builds;
 mod reader_groups;
 mod reads;
 mod refusals;

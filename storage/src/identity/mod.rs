@@ -27,7 +27,7 @@ use twox_hash::XxHash3_64;
 
 use crate::disk::{ALIGNMENT, Disk, read_whole_file, write_whole_file};
 
-/// The format of data directories that this build writes and reads.
+/// The version of the formats that this build writes and reads, in data directories and between nodes.
 pub const FORMAT_VERSION: u32 = 2;
 
 /// The file's path in the data directory.
@@ -48,7 +48,7 @@ pub enum IdentityError {
     /// A build with other formats wrote it.
     #[error(
         "another build wrote the data directory: it has format version {found}, and this build reads only {supported}, \
-         because formats are not migrated before the first release; use that build, or an empty directory"
+         because formats are not migrated before the first release; use that build, or start a new cluster"
     )]
     OtherVersion {
         /// The version of the data directory.

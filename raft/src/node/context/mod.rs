@@ -12,7 +12,7 @@ use quipu_formats::peer::{self, DiskStart, Founder, Introduction};
 use quipu_formats::stored;
 use quipu_protocol::environment::{Clock, Environment, Task};
 use quipu_protocol::{ClusterId, Incarnation, NodeAddress, NodeId};
-use quipu_storage::identity::{self, IdentityError};
+use quipu_storage::identity::{self, FORMAT_VERSION, IdentityError};
 use quipu_storage::journal::{EntryId, Journal, OpenError, Owner, ReplicaKey};
 use quipu_storage::{Disk, Kv, KvError};
 use tokio::sync::oneshot;
@@ -289,6 +289,7 @@ fn introduction(config: &NodeConfig, identity: &stored::Identity, boot: u64) -> 
         starts: identity.starts.iter().map(start).collect(),
         replaces_disk: config.bootstrap.replaces_disk,
         recovered_from: identity.recovered_from.clone(),
+        format_version: FORMAT_VERSION,
     }
 }
 

@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::Components;
 use crate::node::bootstrap;
 use crate::node::checkpoints::CheckpointError;
-use crate::peers::{Peers, StreamKind, bundles, refusal, stream};
+use crate::peers::{Peers, StreamKind, bundles, check_format, refusal, stream};
 
 /// The service that a node's peers call.
 #[derive(Clone)]
@@ -65,11 +65,13 @@ fn certified<T>(request: &Request<T>) -> Option<NodeId> {
     request.extensions().get::<CertifiedNode>().map(|certified| certified.0)
 }
 
-/// Returns the message of a unary call, unless it claims another sender than the caller's certificate.
+/// Returns the message of a unary call, unless it claims another sender than the caller's certificate,
+/// or comes from another build.
 fn of_its_sender<T>(request: Request<T>, from: fn(&T) -> &Option<peer::Introduction>) -> Result<T, Status> {
     let nobody = peer::Introduction::default();
-    let checked = stream::check_certificate(certified(&request), from(request.get_ref()).as_ref().unwrap_or(&nobody));
-    checked.map_err(|refusal| {
+    let from = from(request.get_ref()).as_ref();
+    let checked = stream::check_certificate(certified(&request), from.unwrap_or(&nobody));
+    checked.and_then(|()| from.map_or(Ok(()), check_format)).map_err(|refusal| {
         tracing::warn!(reason = %refusal.message, "peer refused");
         Status::permission_denied(refusal.message)
     })?;

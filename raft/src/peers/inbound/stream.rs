@@ -33,7 +33,7 @@ use crate::peers::framing::buffers::Buffers;
 use crate::peers::framing::pieces::{Arrived, Flow, Incoming, Outgoing};
 use crate::peers::framing::readings::Readings;
 use crate::peers::framing::{StreamKind, bundles, convert};
-use crate::peers::{DiskReports, Peers, refusal};
+use crate::peers::{DiskReports, Peers, check_format, refusal};
 use crate::types::TypeConfig;
 
 /// Serves one stream until it ends, or until this node ends all of them. With TLS, `certified` is the
@@ -62,7 +62,8 @@ async fn serve_stream(
 ) {
     let admitted = match peers.environment().clock.timeout(OPEN_TIMEOUT, inbound.message()).await {
         Ok(Ok(Some(Frame { kind: Some(frame::Kind::Introduction(from)) }))) => {
-            check_certificate(certified, &from).and_then(|()| peers.admit(&from)).map(|reports| (from.node, reports))
+            let checked = check_certificate(certified, &from).and_then(|()| check_format(&from));
+            checked.and_then(|()| peers.admit(&from)).map(|reports| (from.node, reports))
         }
         // The peer did not introduce itself, so it expects no answer.
         Ok(Err(_) | Ok(None)) | Err(_) => return,

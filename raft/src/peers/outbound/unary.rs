@@ -19,7 +19,7 @@ use quipu_storage::journal::{Entry, EntryId, ReplicaKey};
 use tonic::transport::Channel;
 
 use crate::peers::bounds::MAX_MESSAGE_BYTES;
-use crate::peers::{Peers, StreamKind};
+use crate::peers::{Peers, StreamKind, check_format};
 
 /// A unary call to a peer failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,6 +48,7 @@ impl Peers {
         let reply = self.within(address, deadline, client.hello(request)).await?;
         let from = reply.from;
         let from = from.ok_or_else(|| UnaryError::Unreachable(format!("{address} did not introduce itself")))?;
+        check_format(&from).map_err(|refusal| self.refused(address, refusal))?;
         if let Some(refusal) = reply.refusal.filter(|_| Some(ClusterId::new(from.cluster_id)) == self.cluster()) {
             self.refuse_own_disk(NodeId::new(from.node), &refusal);
         }

@@ -113,6 +113,8 @@ async fn serve(draft: Draft, source: Certificates, log_filter: LogFilter) -> Res
     let outside = NodeEnvironment { log_filter: Some(log_filter), ..system::environment(&directory)? };
     let environment = outside.environment.clone();
     if let Some(own) = &own {
+        // A directory that the node refuses stays unchanged.
+        quipu_storage::identity::read(&*outside.disk)?;
         own_certificates::make(own, config.advertised(), &environment)?;
     }
     let server = Server::start(config, outside).await?;

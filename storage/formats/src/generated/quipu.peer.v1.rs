@@ -35,6 +35,9 @@ pub struct Introduction {
     /// Clusters from which its cluster was recovered.
     #[prost(uint64, repeated, tag = "30")]
     pub recovered_from: ::prost::alloc::vec::Vec<u64>,
+    /// Version of the formats of its build. Nodes with different ones refuse each other.
+    #[prost(uint32, tag = "9")]
+    pub format_version: u32,
 }
 /// One start of a data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
