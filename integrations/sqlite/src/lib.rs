@@ -4,8 +4,6 @@
 //! runs [transactions](Database::transaction). All copies answer [reads](Database::read).
 //!
 //! ```no_run
-//!
-//! Invariant: The database file contains only acknowledged transactions. SQLite writes only the `-wal` file.
 #![doc = include_str!("../examples/visits.rs")]
 //! ```
 //!
