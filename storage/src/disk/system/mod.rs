@@ -15,7 +15,7 @@ mod lanes;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
-use std::io::{self, ErrorKind, Read, Seek, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -279,10 +279,11 @@ fn take_lock(root: &Path) -> io::Result<Lock> {
         }
         Err(TryLockError::Error(error)) => return Err(error),
     }
-    // For people only: the lock itself is held by the kernel.
-    lock.set_len(0)?;
-    lock.rewind()?;
-    writeln!(lock, "{}", std::process::id())?;
+    // For people only: the lock itself is held by the kernel. The number overwrites the former one, which needs
+    // no new block. If a full disk refuses it all the same, the node has to start without it.
+    let holder = format!("{}\n", std::process::id());
+    let written = lock.write_all(holder.as_bytes()).map_or(0, |()| holder.len());
+    lock.set_len(written as u64)?;
     Ok(Lock::Taken(lock))
 }
 
