@@ -9,7 +9,7 @@ use quipu_sdk::Environment;
 pub struct Directory {
     /// Contains one directory for each node.
     pub path: PathBuf,
-    /// Whether it is removed at the end.
+    /// True if the directory is removed at the end.
     pub temporary: bool,
 }
 

@@ -293,7 +293,7 @@ impl Shared {
     }
 }
 
-/// Where the entries of a read come from.
+/// Source of the entries of a read.
 enum Source<D> {
     /// All of them were in memory.
     Memory(Vec<Entry>),
