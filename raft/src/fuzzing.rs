@@ -17,7 +17,7 @@ use quipu_storage::journal::{Entry, EntryId, Journal, JournalConfig, Owner, Repl
 use quipu_storage::{Kv, MemoryDisk, MemoryKv};
 
 use crate::clocks::NodeClock;
-use crate::group::{self, Group, GroupOptions, StopReason};
+use crate::group::{self, Group, GroupOptions, Resources, StopReason};
 use crate::log::read_offset_row;
 use crate::machine::{CompactionPoint, Machine, MachineError, read_saved};
 use crate::peers::{Arrived, Deadlines, GroupNetwork, Incoming, Peers, convert, stream};
@@ -61,8 +61,8 @@ impl Replica {
         group::bootstrap(&journal, KEY, &founders).await.expect("the first entry is written");
         let network = GroupNetwork::new(Arc::clone(&peers), KEY.group, KEY.replica);
         let options = GroupOptions::default();
-        let group = Group::start(KEY, Anything, journal.clone(), kv, &environment, network, options).await;
-        let group = group.expect("a founder starts");
+        let resources = Resources { key: KEY, journal: journal.clone(), kv, environment, network, options };
+        let group = Group::start(resources, Anything).await.expect("a founder starts");
         group.raft().runtime_config().elect(false);
         Self { peers, journal, group }
     }

@@ -161,3 +161,14 @@ pub enum CallResult {
     /// The outcome is unknown.
     Unknown,
 }
+
+impl CallResult {
+    /// Its name in the timeline.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Done => "done",
+            Self::Failed => "failed",
+            Self::Unknown => "unknown",
+        }
+    }
+}

@@ -117,23 +117,31 @@ struct Inner<M: Machine> {
     worker: watch::Receiver<()>,
 }
 
+/// What a replica runs on.
+pub struct Resources<N> {
+    /// The replica and its group.
+    pub key: ReplicaKey,
+    /// Holds its entries and its vote.
+    pub journal: Journal,
+    /// Holds its saved state.
+    pub kv: Arc<dyn Kv>,
+    /// Time, randomness and tasks.
+    pub environment: Environment,
+    /// Reaches the other replicas.
+    pub network: N,
+    /// Timeouts and limits.
+    pub options: GroupOptions,
+}
+
 impl<M: Machine> Group<M> {
-    /// Starts the replica `key` from its journal and the key-value store. `machine` must not
-    /// have applied anything.
+    /// Starts a replica from its journal and the key-value store. `machine` must not have applied anything.
     ///
     /// # Errors
     /// [`StartError::Damaged`] and
     /// [`LoadError::MetadataAhead`](crate::machine::LoadError::MetadataAhead) are permanent:
     /// the replica has to be replaced by one with a new id.
-    pub async fn start<N: Transport>(
-        key: ReplicaKey,
-        machine: M,
-        journal: Journal,
-        kv: Arc<dyn Kv>,
-        environment: &Environment,
-        network: N,
-        options: GroupOptions,
-    ) -> Result<Self, StartError> {
+    pub async fn start<N: Transport>(resources: Resources<N>, machine: M) -> Result<Self, StartError> {
+        let Resources { key, journal, kv, ref environment, network, options } = resources;
         let config = Arc::new(options.config()?);
         if let Some(damage) = journal.damage(key) {
             return Err(StartError::Damaged(damage));

@@ -4,7 +4,6 @@
 //! leader refuses appends while the voters with space are no majority.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -17,7 +16,8 @@ use quipu_storage::journal::LowSpace;
 use super::Membership;
 
 /// The last report of each peer. Clones share them.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("PeerSpace({:?})", _0.last)]
 pub struct PeerSpace(Arc<Reports>);
 
 struct Reports {
@@ -27,12 +27,6 @@ struct Reports {
     last: Mutex<BTreeMap<NodeId, (Duration, Option<LowSpace>)>>,
     /// True if any of them reports low space. Each append reads it.
     is_any_low: AtomicBool,
-}
-
-impl fmt::Debug for PeerSpace {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("PeerSpace").field(&self.0.last).finish()
-    }
 }
 
 impl PeerSpace {

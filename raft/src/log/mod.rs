@@ -39,15 +39,11 @@ use quipu_protocol::batch::Producer;
 use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::trace::TraceContext;
 use quipu_protocol::{Checkpoint, CheckpointId, LogConfig, Offset, OffsetRange, Resolution, Timestamp};
-use quipu_storage::Kv;
-use quipu_storage::journal::{Journal, ReplicaKey};
 use tokio::sync::{Notify, RwLock};
 
 use self::commands::Commands;
 use crate::clocks::NodeClock;
-use crate::group::{
-    BarrierError, Group, GroupOptions, ProposeError, Role, Staleness, StartError, StopReason, Transport,
-};
+use crate::group::{BarrierError, Group, ProposeError, Resources, Role, Staleness, StartError, StopReason, Transport};
 use crate::machine::GroupTime;
 use crate::rounds::Round;
 use crate::traces::Traces;
@@ -173,22 +169,16 @@ struct Inner {
 }
 
 impl LogReplica {
-    /// Starts the replica `key` from what its journal and Kv hold.
+    /// Starts a replica from what its journal and Kv hold.
     ///
     /// # Errors
     /// See [`Group::start`].
-    pub async fn start<N: Transport>(
-        key: ReplicaKey,
-        journal: Journal,
-        kv: Arc<dyn Kv>,
-        environment: &Environment,
-        network: N,
-        group: GroupOptions,
-        log: LogOptions,
-    ) -> Result<Self, StartError> {
+    pub async fn start<N: Transport>(resources: Resources<N>, log: LogOptions) -> Result<Self, StartError> {
+        let Resources { key, journal, kv, environment, .. } = &resources;
+        let (key, journal, kv, environment) = (*key, journal.clone(), Arc::clone(kv), &environment.clone());
         let clock = log.clock.clone().unwrap_or_else(|| NodeClock::alone(Arc::clone(&environment.clock)));
         let machine = LogMachine::with_exclusive(log.exclusive);
-        let group = Group::start(key, machine, journal.clone(), Arc::clone(&kv), environment, network, group).await?;
+        let group = Group::start(resources, machine).await?;
         let view = LogView { state: Arc::clone(group.state()), journal: journal.clone(), kv, clock: clock.clone() };
         let commands = Commands::new(clock, log.issued_producers.clone());
         let queue = Arc::new(queue::AppendQueue::new(log));

@@ -11,7 +11,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use quipu_protocol::batch::{BatchBuilder, Compression, Producer, Record, records};
 use quipu_protocol::environment::{Environment, Spans};
 use quipu_protocol::{ClusterId, Incarnation, LogId, NodeId, Offset, OffsetRange, ReplicaId, Timestamp};
-use quipu_raft::group::bootstrap;
+use quipu_raft::group::{Resources, bootstrap};
 use quipu_raft::{
     AppendError, Appended, CommandError, GroupOptions, HoldPolicy, LogOptions, LogReplica, Machine, ProposeError, Role,
     StartError, TrimError,
@@ -123,16 +123,16 @@ impl Cluster {
         if self.founders.contains_key(&ReplicaId::new(id)) {
             bootstrap(&journal, key(id), &self.founders).await?;
         }
-        let log = LogReplica::start(
-            key(id),
-            journal.clone(),
+        let resources = Resources {
+            key: key(id),
+            journal: journal.clone(),
             kv,
-            &node.environment,
-            self.switch.port(replica),
-            GroupOptions { floor_step_bytes: 1, ..GroupOptions::default() },
-            LogOptions { staged_bytes: STAGED_BYTES, exclusive: self.exclusive, ..LogOptions::default() },
-        )
-        .await?;
+            environment: node.environment.clone(),
+            network: self.switch.port(replica),
+            options: GroupOptions { floor_step_bytes: 1, ..GroupOptions::default() },
+        };
+        let options = LogOptions { staged_bytes: STAGED_BYTES, exclusive: self.exclusive, ..LogOptions::default() };
+        let log = LogReplica::start(resources, options).await?;
         self.switch.connect(replica, log.group().raft().clone());
         node.running = Some((journal, log));
         Ok(())

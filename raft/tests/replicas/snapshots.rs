@@ -8,6 +8,7 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::{EntryPayload, Membership, Snapshot, SnapshotMeta};
 use quipu_protocol::environment::Environment;
 use quipu_protocol::{ClusterId, Incarnation, Index, NodeId, Term};
+use quipu_raft::group::Resources;
 use quipu_raft::types::{Entry, RaftLogId, StoredMembership, Vote};
 use quipu_raft::{Group, GroupOptions, Machine, Member};
 use quipu_storage::journal::{EntryId, Journal, JournalConfig, Owner};
@@ -62,16 +63,15 @@ impl Follower {
     }
 
     async fn start(&mut self, journal: Journal) {
-        let group = Group::start(
-            key(1),
-            Concatenation::default(),
-            journal.clone(),
-            self.kv.clone(),
-            &self.environment,
-            Switch::default().port(1),
-            GroupOptions::default(),
-        );
-        let group = group.await.unwrap();
+        let resources = Resources {
+            key: key(1),
+            journal: journal.clone(),
+            kv: self.kv.clone(),
+            environment: self.environment.clone(),
+            network: Switch::default().port(1),
+            options: GroupOptions::default(),
+        };
+        let group = Group::start(resources, Concatenation::default()).await.unwrap();
         self.running = Some((journal, group));
     }
 

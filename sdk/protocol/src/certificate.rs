@@ -26,11 +26,13 @@ pub struct Certificate {
 
 /// Holder of a certificate. A certificate names it in a URI among its subject alternative names:
 /// `quipu://node/2` or `quipu://user/billing`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Subject {
     /// A node of the cluster.
+    #[display("node {_0}")]
     Node(NodeId),
     /// A user.
+    #[display("user {_0}")]
     User(UserName),
 }
 
@@ -56,15 +58,6 @@ impl Subject {
         let invalid =
             || ParseError(format!("invalid subject {uri:?}: expected quipu://node/NUMBER or quipu://user/NAME"));
         subject.filter(|subject| subject.uri() == uri).ok_or_else(invalid)
-    }
-}
-
-impl fmt::Display for Subject {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Node(node) => write!(f, "node {node}"),
-            Self::User(user) => write!(f, "user {user}"),
-        }
     }
 }
 

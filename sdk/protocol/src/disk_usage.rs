@@ -3,6 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use time::UtcDateTime;
+
 use crate::{Timestamp, v1};
 
 /// Disk space of a log on one node.
@@ -157,36 +159,9 @@ struct Until(Timestamp);
 
 impl fmt::Display for Until {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const MONTHS: [&str; 12] = [
-            "January",
-            "February",
-            "March",
-            "April",
-            "May",
-            "June",
-            "July",
-            "August",
-            "September",
-            "October",
-            "November",
-            "December",
-        ];
-        let minutes = self.0.get().div_euclid(60_000);
-        let (days, minute) = (minutes.div_euclid(24 * 60), minutes.rem_euclid(24 * 60));
-        // Days to a date of the Gregorian calendar, by years that begin in March:
-        // https://howardhinnant.github.io/date_algorithms.html#civil_from_days
-        let days = days + 719_468;
-        let (era, day) = (days.div_euclid(146_097), days.rem_euclid(146_097));
-        let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-        let day = day - (365 * year + year / 4 - year / 100);
-        let month = (5 * day + 2) / 153;
-        let day = day - (153 * month + 2) / 5 + 1;
-        let year = year + era * 400 + i64::from(month >= 10);
-        if year > 9999 {
-            return Ok(());
-        }
-        let name = usize::try_from((month + 2) % 12).ok().and_then(|month| MONTHS.get(month)).unwrap_or(&"");
-        write!(f, " until {day} {name} {year}, {:02}:{:02} UTC", minute / 60, minute % 60)
+        let date = UtcDateTime::from_unix_timestamp(self.0.get().div_euclid(1_000));
+        let Some(date) = date.ok().filter(|date| date.year() <= 9999) else { return Ok(()) };
+        write!(f, " until {} {} {}, {:02}:{:02} UTC", date.day(), date.month(), date.year(), date.hour(), date.minute())
     }
 }
 

@@ -1,6 +1,5 @@
 //! A pattern of log names: `*` stands for any characters, `?` for one.
 
-use std::fmt;
 use std::str::FromStr;
 
 use crate::names::{check, is_plain};
@@ -8,7 +7,7 @@ use crate::{LogName, NameError};
 
 /// A valid pattern: the characters of a log's name, and `*` and `?`. A `*` stands for any number of
 /// characters, also for none, and also for `/`.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub struct LogPattern(String);
 
 impl LogPattern {
@@ -84,12 +83,6 @@ impl FromStr for LogPattern {
         let is_allowed = |character| is_plain(character) || matches!(character, '*' | '?');
         check(text, "a pattern", LogName::MAX_BYTES, "is made of A-Z a-z 0-9 . _ / - * ?", is_allowed)?;
         Ok(Self(text.to_owned()))
-    }
-}
-
-impl fmt::Display for LogPattern {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

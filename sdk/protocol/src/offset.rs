@@ -8,14 +8,14 @@
 //!
 //! Independent of Raft: only committed records have offsets.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use crate::{ClusterId, LogId};
 
 /// Position of a record in its log; contiguous from 0.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display,
+)]
 #[serde(transparent)]
 pub struct Offset(u64);
 
@@ -52,12 +52,6 @@ impl Offset {
     }
 }
 
-impl fmt::Display for Offset {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.0, f)
-    }
-}
-
 /// Place of a reader in one log. Save this instead of an offset: an offset alone would also fit a
 /// later log of the same name, a log of another cluster, or records that replaced lost ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -71,7 +65,8 @@ pub struct Position {
 }
 
 /// The records `start..end`; empty when both are equal.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, derive_more::Display)]
+#[display("{start}..{end}")]
 pub struct OffsetRange {
     start: Offset,
     end: Offset,
@@ -110,12 +105,6 @@ impl OffsetRange {
     /// Returns true if the range contains the record at `offset`.
     pub const fn contains(self, offset: Offset) -> bool {
         self.start.0 <= offset.0 && offset.0 < self.end.0
-    }
-}
-
-impl fmt::Display for OffsetRange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}..{}", self.start, self.end)
     }
 }
 

@@ -1,7 +1,5 @@
 //! Ids of writer sessions, and the bounds of all session timeouts.
 
-use std::fmt;
-
 use crate::v1;
 
 /// Shortest session timeout in ms, of a writer or of a member of a reader group.
@@ -13,8 +11,9 @@ pub const MAX_SESSION_MS: u64 = 300_000;
 /// gets its first answer.
 pub const REMEMBERED_ACQUISITIONS: usize = 64;
 
-/// Id of the session of a client that leads logs. Never reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// Id of the session of a client that leads logs. Never reused. Shown as `SHARD/NUMBER`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{shard}/{number}")]
 pub struct WriterSessionId {
     /// Selects the coordinator that stores it.
     pub shard: u32,
@@ -22,13 +21,6 @@ pub struct WriterSessionId {
     pub number: u64,
     /// Random number that the report of a fence requires; 0 where it is not revealed.
     pub fence_key: u64,
-}
-
-/// `SHARD/NUMBER`.
-impl fmt::Display for WriterSessionId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.shard, self.number)
-    }
 }
 
 impl From<WriterSessionId> for v1::WriterSessionId {

@@ -13,7 +13,6 @@
 //! first 16 bytes of the fingerprint's BLAKE3 hash.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io::{self, BufWriter};
 use std::sync::Arc;
 
@@ -33,19 +32,14 @@ const OFFSET_BYTES: usize = 8;
 const HASH_BYTES: usize = 16;
 
 /// Two replicas have different states at the same offset. It does not tell which one is wrong.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("the state differs from that of replica {other:?} since one of the offsets {offsets}")]
 pub struct StateDivergence {
     /// Name of the other replica.
     pub other: String,
     /// Records among which the difference began. The states were equal at the start, or it is 0. They
     /// differed at the end.
     pub offsets: OffsetRange,
-}
-
-impl fmt::Display for StateDivergence {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the state differs from that of replica {:?} since one of the offsets {}", self.other, self.offsets)
-    }
 }
 
 /// The last hashes of one replica.

@@ -2,7 +2,6 @@
 
 use std::error::Error;
 use std::io::{self, Read, Write};
-use std::ops::Deref;
 
 use quipu_protocol::Offset;
 
@@ -109,7 +108,9 @@ impl From<Vec<u8>> for Image {
 }
 
 /// A state machine during a read. Dereferences to it.
+#[derive(derive_more::Deref)]
 pub struct View<M> {
+    #[deref]
     pub(super) machine: M,
     pub(super) next: Offset,
     /// False during a change, and after one that did not finish.
@@ -121,13 +122,5 @@ impl<M> View<M> {
     /// [`propose_at`](crate::Replica::propose_at).
     pub const fn next_offset(&self) -> Offset {
         self.next
-    }
-}
-
-impl<M> Deref for View<M> {
-    type Target = M;
-
-    fn deref(&self) -> &M {
-        &self.machine
     }
 }

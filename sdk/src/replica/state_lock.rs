@@ -4,7 +4,6 @@
 //! read would stop the replica. So only the replica's own task waits in the queue.
 //! Readers try again after each release, and that task pauses for them, but only briefly.
 
-use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -26,7 +25,10 @@ pub(super) struct StateLock<T> {
 }
 
 /// The locked state. It may be passed to another thread, but a reader must not await with it.
+#[derive(derive_more::Deref, derive_more::DerefMut)]
 pub(super) struct Locked<T> {
+    #[deref(forward)]
+    #[deref_mut(forward)]
     state: OwnedMutexGuard<T>,
     /// Dropped after the guard.
     _released: Released,
@@ -74,20 +76,6 @@ impl<T> StateLock<T> {
         // Readers are also woken if this future is dropped after the lock has passed to it.
         let released = Released(Arc::clone(&self.released));
         Locked { state: Arc::clone(&self.state).lock_owned().await, _released: released }
-    }
-}
-
-impl<T> Deref for Locked<T> {
-    type Target = T;
-
-    fn deref(&self) -> &T {
-        &self.state
-    }
-}
-
-impl<T> DerefMut for Locked<T> {
-    fn deref_mut(&mut self) -> &mut T {
-        &mut self.state
     }
 }
 

@@ -1,31 +1,22 @@
 //! Values of a configuration, and their sources.
 
-use std::fmt;
 use std::path::PathBuf;
 
 /// Source of a value.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, derive_more::Display)]
 pub enum Origin {
     /// Default value.
+    #[display("default")]
     Default,
     /// A configuration file.
+    #[display("{}", _0.display())]
     File(PathBuf),
     /// Environment variable with this name.
     Environment(String),
     /// A flag, or the program itself.
     #[default]
+    #[display("flag")]
     Flag,
-}
-
-impl fmt::Display for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Default => f.write_str("default"),
-            Self::File(path) => write!(f, "{}", path.display()),
-            Self::Environment(variable) => f.write_str(variable),
-            Self::Flag => f.write_str("flag"),
-        }
-    }
 }
 
 /// A key with its value.

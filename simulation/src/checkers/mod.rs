@@ -22,7 +22,6 @@ pub mod oracle;
 mod order;
 mod reference;
 pub(crate) mod replicas;
-mod text;
 pub(crate) mod wal;
 
 #[cfg(test)]

@@ -11,6 +11,7 @@
 //! call that appended it.
 
 mod registers;
+mod text;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +20,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::event::CallResult;
 pub use registers::{CursorAnswer, CursorCall, HoldAnswer, HoldCall};
+pub(crate) use text::List;
 
 /// One call of one client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -206,6 +209,17 @@ pub enum Outcome {
         /// The reason.
         why: String,
     },
+}
+
+impl Outcome {
+    /// Says whether the call took effect.
+    pub(crate) fn result(&self) -> CallResult {
+        match self {
+            Self::Failed { .. } | Self::Fenced { .. } | Self::Mismatch { .. } | Self::Held { .. } => CallResult::Failed,
+            Self::Unknown { .. } | Self::Pending => CallResult::Unknown,
+            _ => CallResult::Done,
+        }
+    }
 }
 
 /// The calls of a run. Clones record into the same history.

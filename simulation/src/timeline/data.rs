@@ -9,12 +9,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::Heading;
-use crate::event::{CallResult, Event, EventKind, Phase, Role, Stop};
-use crate::history::{Call, Operation, Outcome};
+use crate::event::{Event, EventKind, Phase, Role, Stop};
+use crate::history::Operation;
 use crate::violation::Violation;
-
-/// Maximum number of records of an operation that are listed.
-const SPELLED_OUT: usize = 24;
 
 /// All data of the page.
 pub(super) fn page(heading: &Heading, events: &[Event], operations: &[Operation], violations: &[Violation]) -> Value {
@@ -115,11 +112,7 @@ fn happened(event: &Event, names: &Names) -> Value {
             "text": format!("#{operation} client {client} on {log}: {call}"),
         }),
         EventKind::Completed { operation, answer, details } => {
-            let answer = match answer {
-                CallResult::Done => "done",
-                CallResult::Failed => "failed",
-                CallResult::Unknown => "unknown",
-            };
+            let answer = answer.name();
             json!({
                 "topic": "answer", "operation": operation.to_string(), "answer": answer, "details": details,
                 "text": format!("#{operation} {answer}: {details}"),
@@ -163,76 +156,18 @@ fn described_role(role: Role) -> (&'static str, &'static str) {
 }
 
 fn asked(operation: &Operation) -> Value {
-    let (state, answer) = match &operation.outcome {
-        Outcome::Pending => ("pending", "no answer yet".to_owned()),
-        Outcome::Created => ("done", "created".to_owned()),
-        Outcome::Deleted => ("done", "deleted".to_owned()),
-        Outcome::Appended { start, end } => ("done", format!("appended at {start}..{end}")),
-        Outcome::Fenced { current } => ("failed", format!("fenced by epoch {current}")),
-        Outcome::Mismatch { end } => ("failed", format!("refused: the log ends at {end}")),
-        Outcome::Acquired { epoch, end } => ("done", format!("writes under epoch {epoch} from {end} on")),
-        Outcome::Resolved { landed: Some((start, end)) } => ("done", format!("landed at {start}..{end}")),
-        Outcome::Resolved { landed: None } => ("done", "has not landed and never will".to_owned()),
-        Outcome::Read { records } if records.is_empty() => ("done", "read nothing".to_owned()),
-        Outcome::Read { records } => ("done", format!("read {}", spelled_out(records))),
-        Outcome::End { end } => ("done", format!("ends at {end}")),
-        Outcome::LocalEnd { end, leader_end, age_ms: Some(age) } => {
-            ("done", format!("ends at {end} of {leader_end}, up to {age} ms old"))
-        }
-        Outcome::LocalEnd { end, leader_end, age_ms: None } => ("done", format!("ends at {end} of {leader_end}")),
-        Outcome::Cursor(answer) => ("done", answer.to_string()),
-        Outcome::Hold(answer) => ("done", answer.to_string()),
-        Outcome::Trimmed { start } => ("done", format!("starts at {start}")),
-        Outcome::Held { holds } => ("failed", format!("refused: cursors hold records: {holds:?}")),
-        Outcome::Failed { why } => ("failed", why.clone()),
-        Outcome::Unknown { why } => ("unknown", why.clone()),
-    };
-    let (verb, call) = match &operation.call {
-        Call::Create { replicas } => ("create", format!("create with {replicas} replicas")),
-        Call::Delete => ("delete", "delete".to_owned()),
-        Call::Acquire => ("acquire", "acquire the writer epoch".to_owned()),
-        Call::Resolve { values } => {
-            let values = spelled(values.iter().map(u64::to_string), values.len());
-            ("resolve", format!("resolve the append of {values}"))
-        }
-        Call::Append { producer, values, conditions } => {
-            let values = spelled(values.iter().map(u64::to_string), values.len());
-            let epoch = conditions.epoch.map_or(String::new(), |epoch| format!(" under epoch {epoch}"));
-            let end = conditions.expected_end.map_or(String::new(), |end| format!(" if it ends at {end}"));
-            ("append", format!("append {values} as producer {producer}{epoch}{end}"))
-        }
-        Call::Read { from, max, local } => {
-            let local = if *local { ", from any replica" } else { "" };
-            ("read", format!("read at most {max} from {from} on{local}"))
-        }
-        Call::End => ("end", "read the end offset".to_owned()),
-        Call::ReadAfter { from, max, barrier } => ("read", format!("read {max} from {from}, all before {barrier}")),
-        Call::LocalEnd { node } => ("end", format!("read the end offset on node {node}")),
-        Call::Cursor { cursor, call } => ("cursor", format!("cursor {cursor}: {call}")),
-        Call::Hold { cursor, call } => ("hold", format!("hold of {cursor}: {call}")),
-        Call::Trim { to } => ("trim", format!("trim to {to}")),
-    };
+    let call = operation.call.to_string();
     json!({
         "id": operation.id.to_string(),
         "client": operation.client.to_string(),
         "log": operation.log,
-        "verb": verb,
+        "verb": call.split(' ').next(),
         "call": call,
         "invoked": micros(operation.invoked),
         "completed": operation.completed.map(micros),
-        "state": state,
-        "answer": answer,
+        "state": operation.completed.map_or("pending", |_| operation.outcome.result().name()),
+        "answer": operation.outcome.to_string(),
     })
-}
-
-fn spelled_out(records: &[(u64, u64)]) -> String {
-    let pairs = records.iter().map(|(offset, value)| format!("{offset}: {value}"));
-    format!("{} records, {}", records.len(), spelled(pairs, records.len()))
-}
-
-fn spelled(parts: impl Iterator<Item = String>, count: usize) -> String {
-    let all = parts.take(SPELLED_OUT).collect::<Vec<_>>().join(", ");
-    if count > SPELLED_OUT { format!("{all} and {} more", count - SPELLED_OUT) } else { all }
 }
 
 fn broken(

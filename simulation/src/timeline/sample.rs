@@ -243,7 +243,7 @@ impl Story {
                 operation: id,
                 client: operation.client,
                 log: operation.log.clone(),
-                call: format!("{:?}", operation.call),
+                call: operation.call.to_string(),
             };
             self.events.push(Event { at: operation.invoked, what: invoked });
             if let Some(at) = operation.completed {

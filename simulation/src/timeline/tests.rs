@@ -115,7 +115,7 @@ fn text_from_a_run_is_escaped() {
     let data = data(&page);
     assert_eq!(data["commit"], HOSTILE);
     assert_eq!(data["violations"][0]["meaning"], HOSTILE);
-    assert_eq!(data["operations"][6]["answer"], HOSTILE);
+    assert_eq!(data["operations"][6]["answer"], format!("failed: {HOSTILE}"));
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn every_kind_of_event_has_a_description() {
     }
     let append = &data["operations"][2];
     assert_eq!(append["state"], "unknown");
-    assert!(append["call"].as_str().is_some_and(|call| call.contains("23 and 76 more")), "{append}");
+    assert!(append["call"].as_str().is_some_and(|call| call.contains("7, … 92 more")), "{append}");
 }
 
 #[test]

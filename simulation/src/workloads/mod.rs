@@ -43,8 +43,8 @@ use crate::checkers::groups::Groups;
 use crate::checkers::replicas::Replicas;
 use crate::environment::Host;
 use crate::environment::clock::{Suspensions, now};
-use crate::event::{CallResult, EventKind};
-use crate::history::{AppendConditions, Call, History, Outcome};
+use crate::event::EventKind;
+use crate::history::{Call, History, Outcome};
 use crate::recorder::Recorder;
 use crate::scenario::{Breaks, ClientPlan, Job, LogPlan};
 use pipeline::Steps;
@@ -183,7 +183,7 @@ impl Context {
 
     /// Records a request.
     pub(crate) fn invoke(&self, log: &str, call: Call) -> u64 {
-        let text = describe_call(&call);
+        let text = call.to_string();
         let operation = self.shared.history.invoke(self.tick_began(), self.number, log, call);
         let (client, log) = (self.number, log.to_owned());
         self.shared.recorder.event(now(), EventKind::Invoked { operation, client, log, call: text });
@@ -192,14 +192,8 @@ impl Context {
 
     /// Records its answer.
     pub(crate) fn complete(&self, operation: u64, outcome: Outcome) {
-        let answer = match &outcome {
-            Outcome::Failed { .. } | Outcome::Fenced { .. } | Outcome::Mismatch { .. } | Outcome::Held { .. } => {
-                CallResult::Failed
-            }
-            Outcome::Unknown { .. } | Outcome::Pending => CallResult::Unknown,
-            _ => CallResult::Done,
-        };
-        let details = describe_outcome(&outcome);
+        let answer = outcome.result();
+        let details = outcome.to_string();
         self.shared.history.complete(self.tick_began() + self.shared.tick, operation, outcome);
         self.shared.recorder.event(now(), EventKind::Completed { operation, answer, details });
     }
@@ -335,59 +329,6 @@ pub(crate) fn value_of(content: Option<&Bytes>) -> Option<u64> {
     let content = content?;
     let value = u64::from_le_bytes(content.get(..NUMBER_BYTES)?.try_into().ok()?);
     (record(value, content.len()).value.as_ref() == Some(content)).then_some(value)
-}
-
-fn describe_call(call: &Call) -> String {
-    match call {
-        Call::Create { replicas } => format!("create ×{replicas}"),
-        Call::Delete => "delete".to_owned(),
-        Call::Acquire => "acquire".to_owned(),
-        Call::Resolve { values } => format!("resolve {values:?}"),
-        Call::Append { producer, values, conditions } => match (values.first(), values.last()) {
-            (Some(first), Some(last)) if *conditions == AppendConditions::default() => {
-                format!("append {first}..={last} by producer {producer}")
-            }
-            (Some(first), Some(last)) => format!("append {first}..={last} by producer {producer}, {conditions:?}"),
-            _ => "append nothing".to_owned(),
-        },
-        Call::Read { from, max, local } => {
-            format!("read {max} from {from}{}", if *local { ", any replica" } else { "" })
-        }
-        Call::End => "end".to_owned(),
-        Call::ReadAfter { from, max, barrier } => format!("read {max} from {from} after a barrier at {barrier}"),
-        Call::LocalEnd { node } => format!("end on node {node}"),
-        Call::Cursor { cursor, call } => format!("cursor {cursor}: {call}"),
-        Call::Hold { cursor, call } => format!("hold of {cursor}: {call}"),
-        Call::Trim { to } => format!("trim to {to}"),
-    }
-}
-
-fn describe_outcome(outcome: &Outcome) -> String {
-    match outcome {
-        Outcome::Pending => "nothing".to_owned(),
-        Outcome::Created => "created".to_owned(),
-        Outcome::Deleted => "deleted".to_owned(),
-        Outcome::Appended { start, end } => format!("at {start}..{end}"),
-        Outcome::Fenced { current } => format!("fenced by epoch {current}"),
-        Outcome::Mismatch { end } => format!("the log ends at {end}"),
-        Outcome::Acquired { epoch, end } => format!("epoch {epoch} from {end} on"),
-        Outcome::Resolved { landed } => landed.map_or("never".to_owned(), |(start, end)| format!("at {start}..{end}")),
-        Outcome::Read { records } => match (records.first(), records.last()) {
-            (Some((first, _)), Some((last, _))) => {
-                // Includes the values, so that the traces of different runs differ.
-                let sum = records.iter().fold(0_u64, |sum, (_, value)| sum.wrapping_mul(31).wrapping_add(*value));
-                format!("{} records, {first}..={last}, digest {sum:x}", records.len())
-            }
-            _ => "no records".to_owned(),
-        },
-        Outcome::End { end } => format!("end {end}"),
-        Outcome::LocalEnd { end, leader_end, age_ms } => format!("end {end} of {leader_end}, {age_ms:?} ms old"),
-        Outcome::Cursor(answer) => answer.to_string(),
-        Outcome::Hold(answer) => answer.to_string(),
-        Outcome::Trimmed { start } => format!("starts at {start}"),
-        Outcome::Held { holds } => format!("refused, held by {holds:?}"),
-        Outcome::Failed { why } | Outcome::Unknown { why } => why.clone(),
-    }
 }
 
 #[cfg(test)]

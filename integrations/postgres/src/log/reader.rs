@@ -6,7 +6,7 @@ use quipu_sdk::{ReadFrom, Reader, ReaderConfig, Timestamp};
 use super::error::WalLogError;
 use super::record::{Kind, Stored};
 use super::wal_log::WalLog;
-use crate::wal::{History, Lsn, Position, TimelineId};
+use crate::wal::{History, Lsn, Position, SegmentSize, TimelineId, UnfinishedRecord};
 
 /// Action of a reader at the log's end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,6 +124,20 @@ impl WalReader {
         }
         self.next = wanted.lsn.advance(bytes.len());
         Ok(WalPiece { start: wanted, bytes, time })
+    }
+
+    /// Returns true if there is no whole WAL record between the reader's position, which is the end of a
+    /// record, and `end`.
+    pub(crate) async fn has_no_record(mut self, end: Lsn, size: SegmentSize) -> Result<bool, WalLogError> {
+        let mut record = UnfinishedRecord::new(self.position(), size);
+        while self.position() < end {
+            match self.next().await {
+                Ok(Some(piece)) if record.accepts(&piece.bytes) => {}
+                Ok(_) | Err(WalLogError::Missing { .. }) => return Ok(false),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(true)
     }
 }
 

@@ -4,7 +4,7 @@ use super::error::{ReceiveError, Refusal};
 use super::resume::{self, Resume};
 use crate::client::Identity;
 use crate::log::{AtEnd, Description, LogEnd, Overlap, WalLog, WalLogError};
-use crate::wal::{Lsn, Position, UnfinishedRecord};
+use crate::wal::{Lsn, Position};
 
 /// The start of a stream.
 pub(super) struct Plan {
@@ -35,7 +35,7 @@ impl Plan {
         };
         let start = match resume::decide(end, log_history.as_ref(), identity, &server.history)? {
             Resume::AtEnd(start) => start,
-            Resume::BeforeEnd(switch) if is_unfinished_record(log, end, server, switch.lsn).await? => switch,
+            Resume::BeforeEnd(switch) if is_unfinished_record(log, end.position, server, switch.lsn).await? => switch,
             Resume::BeforeEnd(switch) | Resume::OnBranch(switch) if force => {
                 tracing::warn!("abandoning the log's WAL up to {}, and continuing at {switch}", end.position);
                 return Ok(Self { start: switch, overlap: Overlap::default() });
@@ -56,20 +56,10 @@ impl Plan {
 /// Returns true if the log's WAL from `switch` on is a part of one WAL record.
 async fn is_unfinished_record(
     log: &WalLog,
-    end: &LogEnd,
+    end: Position,
     server: &Description,
     switch: Lsn,
 ) -> Result<bool, WalLogError> {
-    let timeline = end.position.timeline;
-    let Some(history) = server.history.of(timeline) else { return Ok(false) };
-    let mut reader = log.read(&history, timeline, switch, AtEnd::Stop)?;
-    let mut record = UnfinishedRecord::new(switch, server.segment_size);
-    while reader.position() < end.position.lsn {
-        match reader.next().await {
-            Ok(Some(piece)) if record.accepts(&piece.bytes) => {}
-            Ok(_) | Err(WalLogError::Missing { .. }) => return Ok(false),
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(true)
+    let Some(history) = server.history.of(end.timeline) else { return Ok(false) };
+    log.read(&history, end.timeline, switch, AtEnd::Stop)?.has_no_record(end.lsn, server.segment_size).await
 }

@@ -22,13 +22,13 @@ use std::time::Duration;
 
 use quipu_sdk::{Client, Environment};
 
-pub use error::TakeoverError;
-
 use crate::log::{AtEnd, Description, LogEnd, Overlap, WalLog, WalLogError};
 use crate::receive::{ReceiveConfig, ReceiveError, Refusal, check_continuation};
-use crate::wal::{Lsn, Position, TimelineId, UnfinishedRecord};
+use crate::wal::{Lsn, Position, TimelineId};
 use candidate::{Candidate, Standby};
 use lineage::Lineage;
+
+pub use error::TakeoverError;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -251,16 +251,8 @@ impl Takeover<'_> {
 
     /// Returns true if the log has no whole WAL record between `replayed`, the end of a record, and `end`.
     async fn is_complete(&self, end: &LogEnd, log: &Description, replayed: Lsn) -> Result<bool, WalLogError> {
-        let mut reader = self.log.read(&log.history, end.position.timeline, replayed, AtEnd::Stop)?;
-        let mut record = UnfinishedRecord::new(replayed, log.segment_size);
-        while reader.position() < end.position.lsn {
-            match reader.next().await {
-                Ok(Some(piece)) if record.accepts(&piece.bytes) => {}
-                Ok(_) | Err(WalLogError::Missing { .. }) => return Ok(false),
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(true)
+        let reader = self.log.read(&log.history, end.position.timeline, replayed, AtEnd::Stop)?;
+        reader.has_no_record(end.position.lsn, log.segment_size).await
     }
 
     /// Fails if the standby's last WAL before `to` differs from the log's: it may have lost an earlier race.

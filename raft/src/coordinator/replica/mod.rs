@@ -11,8 +11,6 @@ use parking_lot::{Mutex, MutexGuard};
 use quipu_formats::stored::coordinator_command::Command;
 use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::{Generation, LogId, LogPattern, MemberId, NodeId, ReaderGroupName, ReplicaId, Term, v1};
-use quipu_storage::Kv;
-use quipu_storage::journal::{Journal, ReplicaKey};
 
 use super::heartbeats::HeartbeatTracker;
 use super::session_timers::SessionTimers;
@@ -22,7 +20,7 @@ use super::{
 };
 use crate::catalog::Catalog;
 use crate::clocks::NodeClock;
-use crate::group::{BarrierError, Group, GroupOptions, ProposeError, Role, StartError, StopReason, Transport};
+use crate::group::{BarrierError, Group, ProposeError, Resources, Role, StartError, StopReason, Transport};
 use crate::types::Outcome;
 
 /// Maximum time to wait until this node's copy of the catalog has the logs that the coordinator
@@ -90,24 +88,18 @@ pub enum CoordinatorError {
 }
 
 impl CoordinatorReplica {
-    /// Starts the replica `key` from what its journal and Kv contain. `catalog` provides the logs,
+    /// Starts a replica from what its journal and Kv contain. `catalog` provides the logs,
     /// and `stamps` the time.
     ///
     /// # Errors
     /// See [`Group::start`].
-    #[expect(clippy::too_many_arguments, reason = "each of them is another part of the node")]
     pub async fn start<N: Transport>(
-        key: ReplicaKey,
-        journal: Journal,
-        kv: Arc<dyn Kv>,
-        environment: &Environment,
-        network: N,
-        options: GroupOptions,
+        resources: Resources<N>,
         catalog: Group<Catalog>,
         stamps: NodeClock,
     ) -> Result<Self, StartError> {
-        let group = Group::start(key, GroupCoordinator::default(), journal, kv, environment, network, options).await?;
-        let environment = environment.clone();
+        let environment = resources.environment.clone();
+        let group = Group::start(resources, GroupCoordinator::default()).await?;
         let shared = Shared { group, catalog, environment, stamps, heartbeats: Arc::default(), timers: Arc::default() };
         let running = shared.clone();
         let maintenance = async move {

@@ -17,16 +17,14 @@ use crate::node::context::NodeContext;
 pub(crate) use changes::{ATTEMPT_TIMEOUT, AttemptError, catch_up, outcome, propose, unexpected};
 
 /// Reads and changes the catalog.
+#[derive(derive_new::new)]
 pub(crate) struct CatalogClient {
     context: Arc<NodeContext>,
+    #[new(default)]
     replica: Mutex<Option<Group<Catalog>>>,
 }
 
 impl CatalogClient {
-    pub(crate) fn new(context: &Arc<NodeContext>) -> Arc<Self> {
-        Arc::new(Self { context: Arc::clone(context), replica: Mutex::default() })
-    }
-
     /// Sets the catalog's replica after its start, or removes it. Returns the former one.
     pub(crate) fn set_replica(&self, replica: Option<Group<Catalog>>) -> Option<Group<Catalog>> {
         std::mem::replace(&mut self.replica.lock(), replica)

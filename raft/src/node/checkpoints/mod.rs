@@ -100,6 +100,8 @@ pub struct ChunkCounters {
 }
 
 /// Uploads, reads and repairs the chunks of checkpoints.
+#[derive(derive_new::new)]
+#[new(visibility = "pub(crate)")]
 pub struct Checkpoints {
     context: Arc<NodeContext>,
     catalog: Arc<CatalogClient>,
@@ -108,20 +110,6 @@ pub struct Checkpoints {
 }
 
 impl Checkpoints {
-    pub(crate) fn new(
-        context: &Arc<NodeContext>,
-        catalog: &Arc<CatalogClient>,
-        table: &Arc<ReplicaTable>,
-        chunks: &Arc<Chunks>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            context: Arc::clone(context),
-            catalog: Arc::clone(catalog),
-            table: Arc::clone(table),
-            chunks: Arc::clone(chunks),
-        })
-    }
-
     /// Starts the tasks that keep the chunks of this node complete and intact.
     pub(crate) fn spawn_tasks(self: &Arc<Self>) {
         self.context.spawn("checkpoint-watch", Arc::clone(self).watch());

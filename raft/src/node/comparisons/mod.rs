@@ -37,30 +37,19 @@ struct Uncompared {
 }
 
 /// Compares the last entries of sleeping replicas with peers.
+#[derive(derive_new::new)]
 pub(crate) struct Comparisons {
     context: Arc<NodeContext>,
     catalog: Arc<CatalogClient>,
     table: Arc<ReplicaTable>,
     /// Sleeping logs whose last entries have to be compared with each peer.
+    #[new(default)]
     uncompared: watch::Sender<BTreeMap<NodeId, Uncompared>>,
+    #[new(default)]
     newest_checks: NewestChecks,
 }
 
 impl Comparisons {
-    pub(crate) fn new(
-        context: &Arc<NodeContext>,
-        catalog: &Arc<CatalogClient>,
-        table: &Arc<ReplicaTable>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            context: Arc::clone(context),
-            catalog: Arc::clone(catalog),
-            table: Arc::clone(table),
-            uncompared: watch::Sender::default(),
-            newest_checks: NewestChecks::default(),
-        })
-    }
-
     /// Starts the tasks that ask the peers.
     pub(crate) fn spawn_tasks(self: &Arc<Self>) {
         self.context.spawn("sleep-comparison", Arc::clone(self).compare_all());

@@ -18,9 +18,10 @@ use quipu_storage::{Disk, Kv, KvError};
 use tokio::sync::oneshot;
 
 use crate::clocks::NodeClock;
+use crate::group::Resources;
 use crate::node::config::NodeConfig;
 use crate::node::errors::{Fatal, NodeStartError};
-use crate::peers::{Deadlines, Peers};
+use crate::peers::{Deadlines, GroupNetwork, Peers};
 use activity::JournalActivity;
 use progress::Progress;
 
@@ -259,6 +260,18 @@ impl NodeContext {
         if let Err(error) = self.kv.close() {
             // The store is a cache of the journal, and the next start rebuilds it.
             tracing::warn!(%error, "the metadata store was not closed cleanly");
+        }
+    }
+
+    /// Resources for the local replica `key`.
+    pub(crate) fn resources(&self, key: ReplicaKey) -> Resources<GroupNetwork> {
+        Resources {
+            key,
+            journal: self.journal.clone(),
+            kv: Arc::clone(&self.kv),
+            environment: self.environment.clone(),
+            network: GroupNetwork::new(Arc::clone(&self.peers), key.group, key.replica),
+            options: self.config.group.clone(),
         }
     }
 }

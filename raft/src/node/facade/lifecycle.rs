@@ -15,7 +15,6 @@ use crate::node::errors::{self, Fatal};
 use crate::node::reconciler::Reconciler;
 use crate::node::repair::scrub;
 use crate::node::replicas::prepare_start;
-use crate::peers::GroupNetwork;
 
 /// Pause before the catalog's replica is started again after an error of the metadata store.
 const START_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -108,17 +107,7 @@ impl Components {
             return Err(fatal(&StartError::Damaged(damage)));
         }
         let group = loop {
-            let network = GroupNetwork::new(Arc::clone(self.context.peers()), LogId::CATALOG, replica);
-            let started = Group::start(
-                key,
-                Catalog::default(),
-                self.context.journal().clone(),
-                Arc::clone(self.context.kv()),
-                self.context.environment(),
-                network,
-                self.context.config().group.clone(),
-            );
-            match started.await {
+            match Group::start(self.context.resources(key), Catalog::default()).await {
                 Err(error) if error.is_transient() => {
                     tracing::warn!(%error, "the catalog's replica cannot start yet");
                     self.context.clock().sleep(START_RETRY_DELAY).await;

@@ -88,18 +88,42 @@ struct Components {
 
 impl Components {
     fn new(context: Arc<NodeContext>) -> Self {
-        let reconcile_queue = Arc::default();
-        let catalog = CatalogClient::new(&context);
+        let reconcile_queue = Arc::<ReconcileQueue>::default();
+        let catalog = Arc::new(CatalogClient::new(context.clone()));
         let table = Arc::new(ReplicaTable::new());
         let chunks = Arc::new(Chunks::new(&context));
-        let checkpoints = Checkpoints::new(&context, &catalog, &table, &chunks);
-        let comparisons = Comparisons::new(&context, &catalog, &table);
-        let leadership = Leadership::new(&context, &catalog, &table, &reconcile_queue);
-        let replicas = Replicas::new(&context, &reconcile_queue, &catalog, &table, &chunks, &comparisons, &leadership);
-        let readiness = Readiness::new(&context, &catalog, &table, &chunks);
-        let reports = Reports::new(&context, &catalog, &table, &chunks, &replicas, &readiness);
-        let members = Members::new(&context, &catalog, &table, &reports);
-        let repair = Repair::new(&context, &reconcile_queue, &catalog, &table, &leadership, &replicas, &members);
+        let checkpoints = Arc::new(Checkpoints::new(context.clone(), catalog.clone(), table.clone(), chunks.clone()));
+        let comparisons = Arc::new(Comparisons::new(context.clone(), catalog.clone(), table.clone()));
+        let leadership =
+            Arc::new(Leadership::new(context.clone(), catalog.clone(), table.clone(), reconcile_queue.clone()));
+        let replicas = Arc::new(Replicas::new(
+            context.clone(),
+            reconcile_queue.clone(),
+            catalog.clone(),
+            table.clone(),
+            chunks.clone(),
+            comparisons.clone(),
+            leadership.clone(),
+        ));
+        let readiness = Arc::new(Readiness::new(context.clone(), catalog.clone(), table.clone(), chunks.clone()));
+        let reports = Arc::new(Reports::new(
+            context.clone(),
+            catalog.clone(),
+            table.clone(),
+            chunks.clone(),
+            replicas.clone(),
+            readiness.clone(),
+        ));
+        let members = Arc::new(Members::new(context.clone(), catalog.clone(), table.clone(), reports.clone()));
+        let repair = Arc::new(Repair::new(
+            context.clone(),
+            reconcile_queue.clone(),
+            catalog.clone(),
+            table.clone(),
+            leadership.clone(),
+            replicas.clone(),
+            members.clone(),
+        ));
         Self {
             context,
             reconcile_queue,

@@ -32,35 +32,23 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 const HAND_OVER_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Transfers and observes the leaderships of a node.
+#[derive(derive_new::new)]
+#[new(visibility = "pub(crate)")]
 pub struct Leadership {
     context: Arc<NodeContext>,
     catalog: Arc<CatalogClient>,
     table: Arc<ReplicaTable>,
     reconcile_queue: Arc<ReconcileQueue>,
+    #[new(default)]
     is_leaving: AtomicBool,
     /// True while the disk completes no writes.
+    #[new(default)]
     is_stalled: watch::Sender<bool>,
+    #[new(default)]
     leader_changes: AtomicU64,
 }
 
 impl Leadership {
-    pub(crate) fn new(
-        context: &Arc<NodeContext>,
-        catalog: &Arc<CatalogClient>,
-        table: &Arc<ReplicaTable>,
-        reconcile_queue: &Arc<ReconcileQueue>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            context: Arc::clone(context),
-            catalog: Arc::clone(catalog),
-            table: Arc::clone(table),
-            reconcile_queue: Arc::clone(reconcile_queue),
-            is_leaving: AtomicBool::new(false),
-            is_stalled: watch::Sender::default(),
-            leader_changes: AtomicU64::new(0),
-        })
-    }
-
     /// Like [`hand_over`](Self::hand_over), and the node takes no leadership of a log that wakes up
     /// from now on. Call this before a shutdown.
     pub async fn leave(&self) {

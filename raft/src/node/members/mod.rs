@@ -41,39 +41,26 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 const REGISTER_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Registers nodes, and decides which disks and replicas are lost.
+#[derive(derive_new::new)]
 pub(crate) struct Members {
     context: Arc<NodeContext>,
     catalog: Arc<CatalogClient>,
     table: Arc<ReplicaTable>,
     reports: Arc<Reports>,
+    #[new(default)]
     lost_disks: Mutex<LostDisks>,
     /// Nodes whose disks will be replaced if they stay silent.
+    #[new(default)]
     silent_nodes: Mutex<SilentNodes>,
     /// Held while this node, as the catalog's leader, replaces a lost disk.
+    #[new(default)]
     replacing_disk: Arc<tokio::sync::Mutex<()>>,
     /// Held while this node, as the catalog's leader, replaces a damaged replica.
+    #[new(default)]
     replacing_replica: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Members {
-    pub(crate) fn new(
-        context: &Arc<NodeContext>,
-        catalog: &Arc<CatalogClient>,
-        table: &Arc<ReplicaTable>,
-        reports: &Arc<Reports>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            context: Arc::clone(context),
-            catalog: Arc::clone(catalog),
-            table: Arc::clone(table),
-            reports: Arc::clone(reports),
-            lost_disks: Mutex::default(),
-            silent_nodes: Mutex::default(),
-            replacing_disk: Arc::default(),
-            replacing_replica: Arc::default(),
-        })
-    }
-
     /// Registers this start in the catalog. Retries until that succeeds.
     pub(crate) async fn register(&self) {
         loop {

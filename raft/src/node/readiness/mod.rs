@@ -56,6 +56,8 @@ pub struct Absences {
 }
 
 /// Finds the absent replicas of a node.
+#[derive(derive_new::new)]
+#[new(visibility = "pub(crate)")]
 pub struct Readiness {
     context: Arc<NodeContext>,
     catalog: Arc<CatalogClient>,
@@ -64,20 +66,6 @@ pub struct Readiness {
 }
 
 impl Readiness {
-    pub(crate) fn new(
-        context: &Arc<NodeContext>,
-        catalog: &Arc<CatalogClient>,
-        table: &Arc<ReplicaTable>,
-        chunks: &Arc<Chunks>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            context: Arc::clone(context),
-            catalog: Arc::clone(catalog),
-            table: Arc::clone(table),
-            chunks: Arc::clone(chunks),
-        })
-    }
-
     /// True if [`Absences::absent`] would not be empty.
     pub fn has_absent_replicas(&self) -> bool {
         self.note_voters();

@@ -59,6 +59,7 @@ enum RepairFailure {
 }
 
 /// Repairs or replaces damaged replicas.
+#[derive(derive_new::new)]
 pub(crate) struct Repair {
     context: Arc<NodeContext>,
     reconcile_queue: Arc<ReconcileQueue>,
@@ -68,31 +69,11 @@ pub(crate) struct Repair {
     replicas: Arc<Replicas>,
     members: Arc<Members>,
     /// Notified when damage is found.
+    #[new(default)]
     damage: Arc<Notify>,
 }
 
 impl Repair {
-    pub(crate) fn new(
-        context: &Arc<NodeContext>,
-        reconcile_queue: &Arc<ReconcileQueue>,
-        catalog: &Arc<CatalogClient>,
-        table: &Arc<ReplicaTable>,
-        leadership: &Arc<Leadership>,
-        replicas: &Arc<Replicas>,
-        members: &Arc<Members>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            context: Arc::clone(context),
-            reconcile_queue: Arc::clone(reconcile_queue),
-            catalog: Arc::clone(catalog),
-            table: Arc::clone(table),
-            leadership: Arc::clone(leadership),
-            replicas: Arc::clone(replicas),
-            members: Arc::clone(members),
-            damage: Arc::default(),
-        })
-    }
-
     /// Repairs damaged replicas while the node runs.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {

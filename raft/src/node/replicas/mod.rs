@@ -91,7 +91,10 @@ enum Cause {
 }
 
 /// Starts and stops the replicas in the table.
+#[derive(derive_new::new)]
 pub(crate) struct Replicas {
+    #[new(value = "WakeAdmission::new(context.config())")]
+    wake_admission: WakeAdmission,
     context: Arc<NodeContext>,
     reconcile_queue: Arc<ReconcileQueue>,
     catalog: Arc<CatalogClient>,
@@ -99,35 +102,13 @@ pub(crate) struct Replicas {
     chunks: Arc<Chunks>,
     comparisons: Arc<Comparisons>,
     leadership: Arc<Leadership>,
-    wake_admission: WakeAdmission,
+    #[new(default)]
     rounds: RoundBudget,
+    #[new(default)]
     wake_ups: AtomicU64,
 }
 
 impl Replicas {
-    pub(crate) fn new(
-        context: &Arc<NodeContext>,
-        reconcile_queue: &Arc<ReconcileQueue>,
-        catalog: &Arc<CatalogClient>,
-        table: &Arc<ReplicaTable>,
-        chunks: &Arc<Chunks>,
-        comparisons: &Arc<Comparisons>,
-        leadership: &Arc<Leadership>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            context: Arc::clone(context),
-            reconcile_queue: Arc::clone(reconcile_queue),
-            catalog: Arc::clone(catalog),
-            table: Arc::clone(table),
-            chunks: Arc::clone(chunks),
-            comparisons: Arc::clone(comparisons),
-            leadership: Arc::clone(leadership),
-            wake_admission: WakeAdmission::new(context.config()),
-            rounds: RoundBudget::default(),
-            wake_ups: AtomicU64::new(0),
-        })
-    }
-
     /// Lets peers wake sleeping replicas, and starts the task that checks them for work.
     pub(crate) fn allow_wake_ups(self: &Arc<Self>) {
         self.context.peers().registry().set_sleep_control(Arc::<Self>::downgrade(self));

@@ -15,7 +15,6 @@ use crate::group::{self, Group, StartError, StopReason};
 use crate::log::{IssuedProducers, LogOptions, LogReplica, ProducerBounds};
 use crate::machine::Machine;
 use crate::node::table::{LogState, SleepId};
-use crate::peers::GroupNetwork;
 
 /// A new log elects its leader at once while fewer replicas are awake on its first node. Otherwise
 /// it sleeps until its first use.
@@ -115,7 +114,9 @@ impl Replicas {
         let role = prepare_start(self.context.journal(), key, &log.founders).await?;
         // The starts are boxed: their futures are large, and this one lasts.
         if log.kind == GroupKind::ReaderGroups {
-            let replica = Box::pin(self.start_coordinator(catalog, key)).await?;
+            let stamps = self.context.peers().clock().clone();
+            let replica =
+                Box::pin(CoordinatorReplica::start(self.context.resources(key), catalog.clone(), stamps)).await?;
             self.leadership.watch_leaders(replica.group(), None);
             self.publish(replica.group(), LogState::Coordinator(replica.clone()));
             role.take(replica.group()).await;
@@ -172,44 +173,16 @@ impl Replicas {
                 ProducerBounds { next, unissued }
             })
         });
-        let network = GroupNetwork::new(Arc::clone(self.context.peers()), key.group, key.replica);
-        LogReplica::start(
-            key,
-            self.context.journal().clone(),
-            Arc::clone(self.context.kv()),
-            self.context.environment(),
-            network,
-            self.context.config().group.clone(),
-            LogOptions {
-                settings: log.config,
-                exclusive: log.config.writers == Writers::Exclusive,
-                clock: Some(self.context.peers().clock().clone()),
-                issued_producers: Some(issued_producers),
-                rounds: Some(self.rounds.clone()),
-                peer_space: Some(self.context.peers().space().clone()),
-                ..self.context.config().log.clone()
-            },
-        )
-        .await
-    }
-
-    async fn start_coordinator(
-        self: &Arc<Self>,
-        catalog: &Group<Catalog>,
-        key: ReplicaKey,
-    ) -> Result<CoordinatorReplica, StartError> {
-        let network = GroupNetwork::new(Arc::clone(self.context.peers()), key.group, key.replica);
-        CoordinatorReplica::start(
-            key,
-            self.context.journal().clone(),
-            Arc::clone(self.context.kv()),
-            self.context.environment(),
-            network,
-            self.context.config().group.clone(),
-            catalog.clone(),
-            self.context.peers().clock().clone(),
-        )
-        .await
+        let options = LogOptions {
+            settings: log.config,
+            exclusive: log.config.writers == Writers::Exclusive,
+            clock: Some(self.context.peers().clock().clone()),
+            issued_producers: Some(issued_producers),
+            rounds: Some(self.rounds.clone()),
+            peer_space: Some(self.context.peers().space().clone()),
+            ..self.context.config().log.clone()
+        };
+        LogReplica::start(self.context.resources(key), options).await
     }
 
     /// Cancels the work that is left for the replica of `log`, which was removed from the table.

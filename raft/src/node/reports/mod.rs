@@ -43,6 +43,8 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 const REACH_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Describes a node, its logs and its cluster.
+#[derive(derive_new::new)]
+#[new(visibility = "pub(crate)")]
 pub struct Reports {
     context: Arc<NodeContext>,
     catalog: Arc<CatalogClient>,
@@ -51,34 +53,16 @@ pub struct Reports {
     replicas: Arc<Replicas>,
     readiness: Arc<Readiness>,
     /// Nodes that answered when all were last asked, and the time of the last answer.
+    #[new(default)]
     reachable: tokio::sync::Mutex<(Vec<NodeId>, Duration)>,
+    #[new(default)]
     largest_logs: Mutex<LargestLogs>,
     /// The last measurement of the disk.
+    #[new(default)]
     disk_account: Arc<Mutex<Option<DiskAccount>>>,
 }
 
 impl Reports {
-    pub(crate) fn new(
-        context: &Arc<NodeContext>,
-        catalog: &Arc<CatalogClient>,
-        table: &Arc<ReplicaTable>,
-        chunks: &Arc<Chunks>,
-        replicas: &Arc<Replicas>,
-        readiness: &Arc<Readiness>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            context: Arc::clone(context),
-            catalog: Arc::clone(catalog),
-            table: Arc::clone(table),
-            chunks: Arc::clone(chunks),
-            replicas: Arc::clone(replicas),
-            readiness: Arc::clone(readiness),
-            reachable: tokio::sync::Mutex::default(),
-            largest_logs: Mutex::default(),
-            disk_account: Arc::default(),
-        })
-    }
-
     /// Report of this node on itself and on its replicas of `groups`.
     pub(crate) async fn report(&self, groups: &[u64]) -> NodeReport {
         let process = &self.context.config().process;

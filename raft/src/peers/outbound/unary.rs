@@ -36,10 +36,10 @@ pub(crate) enum UnaryError {
 }
 
 impl Peers {
-    /// Returns the introduction of the node at `address`, which with TLS has to be `node`.
+    /// Returns the introduction of the node at `address`, which with TLS has to be `node`, if one is given.
     pub(crate) async fn hello(
         &self,
-        node: NodeId,
+        node: impl Into<Option<NodeId>>,
         address: &str,
         deadline: Duration,
     ) -> Result<Introduction, UnaryError> {
@@ -71,8 +71,7 @@ impl Peers {
         command: bytes::Bytes,
         deadline: Duration,
     ) -> Result<ProposeReply, UnaryError> {
-        let address = self.address_of(node)?;
-        let mut client = self.client(node, &address)?;
+        let (address, mut client) = self.client_of(node)?;
         let request = ProposeRequest { from: Some(self.me()), to: node.get(), command };
         let reply = self.within(&address, deadline, client.propose(request)).await?;
         if let Some(propose_reply::Outcome::Refusal(refusal)) = &reply.outcome {
@@ -88,8 +87,7 @@ impl Peers {
         groups: Vec<u64>,
         deadline: Duration,
     ) -> Result<NodeReport, UnaryError> {
-        let address = self.address_of(node)?;
-        let mut client = self.client(node, &address)?;
+        let (address, mut client) = self.client_of(node)?;
         let request = StatusRequest { from: Some(self.me()), to: node.get(), groups };
         match self.within(&address, deadline, client.status(request)).await?.outcome {
             Some(status_reply::Outcome::Report(report)) => Ok(report),
@@ -107,8 +105,8 @@ impl Peers {
         range: Range<Index>,
         deadline: Duration,
     ) -> Result<Vec<Entry>, UnaryError> {
-        let address = self.address_of(node)?;
-        let mut client = self.client(node, &address)?.max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let (address, client) = self.client_of(node)?;
+        let mut client = client.max_decoding_message_size(MAX_MESSAGE_BYTES);
         let (first, end) = (range.start.get(), range.end.get());
         let request = FetchRequest { from: Some(self.me()), to: node.get(), group: group.get(), first, end };
         match self.within(&address, deadline, client.fetch(request)).await?.outcome {
@@ -127,8 +125,7 @@ impl Peers {
         groups: Vec<u64>,
         deadline: Duration,
     ) -> Result<Vec<ElectionState>, UnaryError> {
-        let address = self.address_of(node)?;
-        let mut client = self.client(node, &address)?;
+        let (address, mut client) = self.client_of(node)?;
         let request = ConfirmDownRequest { from: Some(self.me()), to: node.get(), node: down.get(), groups };
         let reply = self.within(&address, deadline, client.confirm_down(request)).await?;
         self.resume_links(node);
@@ -142,8 +139,7 @@ impl Peers {
         replicas: Vec<LastEntry>,
         deadline: Duration,
     ) -> Result<CompareReply, UnaryError> {
-        let address = self.address_of(node)?;
-        let mut client = self.client(node, &address)?;
+        let (address, mut client) = self.client_of(node)?;
         let request = CompareRequest { from: Some(self.me()), to: node.get(), replicas };
         let mut reply = self.within(&address, deadline, client.compare(request)).await?;
         self.resume_links(node);
@@ -158,8 +154,7 @@ impl Peers {
         hash: Digest,
         deadline: Duration,
     ) -> Result<Option<bytes::Bytes>, UnaryError> {
-        let address = self.address_of(node)?;
-        let mut client = self.client(node, &address)?;
+        let (address, mut client) = self.client_of(node)?;
         let request =
             FetchChunkRequest { from: Some(self.me()), to: node.get(), group: group.get(), hash: hash.to_bytes() };
         let reply = self.within(&address, deadline, client.fetch_chunk(request)).await?;
@@ -180,8 +175,7 @@ impl Peers {
         chunks: secure_chunks_request::Chunks,
         deadline: Duration,
     ) -> Result<Result<bool, v1::LowSpace>, UnaryError> {
-        let address = self.address_of(node)?;
-        let mut client = self.client(node, &address)?;
+        let (address, mut client) = self.client_of(node)?;
         let (group, replica) = (key.group.get(), key.replica.get());
         let request =
             SecureChunksRequest { from: Some(self.me()), to: node.get(), group, replica, chunks: Some(chunks) };
@@ -235,19 +229,23 @@ impl Peers {
         self.channels.lock().remove(address);
     }
 
-    fn address_of(&self, node: NodeId) -> Result<String, UnaryError> {
-        let address = self.address(node);
-        address.ok_or_else(|| UnaryError::Unreachable(format!("node {node}'s address is not known")))
+    /// The address of `node`, and a client for it.
+    fn client_of(&self, node: NodeId) -> Result<(String, PeersClient<Channel>), UnaryError> {
+        let unknown = || UnaryError::Unreachable(format!("node {node}'s address is not known"));
+        let address = self.address(node).ok_or_else(unknown)?;
+        self.client(node, &address).map(|client| (address, client))
     }
 
     /// Client over the connection that is kept for `node` at `address`.
-    fn client(&self, node: NodeId, address: &str) -> Result<PeersClient<Channel>, UnaryError> {
+    fn client(&self, node: impl Into<Option<NodeId>>, address: &str) -> Result<PeersClient<Channel>, UnaryError> {
+        let node = node.into();
         let mut channels = self.channels.lock();
         if let Some((_, channel)) = channels.get(address).filter(|(kept_for, _)| *kept_for == node) {
             return Ok(PeersClient::new(channel.clone()));
         }
-        let channel = transport::channel(&self.environment, address, ChannelOptions::to_node(node))
-            .map_err(|error| UnaryError::Unreachable(error.to_string()))?;
+        let channel =
+            transport::channel(&self.environment, address, ChannelOptions { node, ..ChannelOptions::default() })
+                .map_err(|error| UnaryError::Unreachable(error.to_string()))?;
         // Addresses change over time, so any connection may be dropped.
         if channels.len() >= crate::peers::bounds::MAX_CHANNELS {
             channels.pop_first();

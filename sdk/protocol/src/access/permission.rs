@@ -1,13 +1,13 @@
 //! Actions, and permissions to perform them on logs.
 
-use std::fmt;
 use std::str::FromStr;
 
 use super::ParseError;
 use crate::{LogName, LogPattern, v1};
 
 /// Something that a user may do to a log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{}", self.name())]
 pub enum Action {
     /// Append records, acquire the writer epoch, and use cursors.
     Append,
@@ -70,14 +70,9 @@ impl FromStr for Action {
     }
 }
 
-impl fmt::Display for Action {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
 /// Allows an action on the logs of a pattern, also on those that are created later.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{action} on {:?}", pattern.as_str())]
 pub struct Permission {
     /// The action.
     pub action: Action,
@@ -113,12 +108,6 @@ impl Permission {
             Some(log) => self.allows(action, &log),
             None => self.action.includes(action) && self.pattern.covers(pattern),
         }
-    }
-}
-
-impl fmt::Display for Permission {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} on {:?}", self.action, self.pattern.as_str())
     }
 }
 

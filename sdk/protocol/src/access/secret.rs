@@ -25,7 +25,8 @@ const MAX_HEADER_BYTES: usize = 512;
 
 /// Secret of a user or of a join token: 16 to 256 printable ASCII characters, without spaces.
 /// `Debug` does not show it.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Secret(..)")]
 pub struct Secret(String);
 
 impl Secret {
@@ -57,12 +58,6 @@ impl FromStr for Secret {
         }
         let (least, most) = SECRET_BYTES.into_inner();
         Err(ParseError(format!("invalid secret: expected {least} to {most} printable ASCII characters without spaces")))
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(..)")
     }
 }
 

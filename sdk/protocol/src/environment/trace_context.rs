@@ -1,6 +1,5 @@
 //! Trace context of a request, as in W3C Trace Context (<https://www.w3.org/TR/trace-context/>).
 
-use std::fmt;
 use std::str::FromStr;
 
 use super::Random;
@@ -11,8 +10,9 @@ pub const TRACEPARENT: &str = "traceparent";
 /// Size of an encoded context, bytes.
 const ENCODED: usize = 24;
 
-/// Trace of a request, and the span that sent the request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Trace of a request, and the span that sent the request. Shown as a `traceparent`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("00-{trace:032x}-{span:016x}-{:02x}", u8::from(*sampled))]
 pub struct TraceContext {
     /// Never 0.
     trace: u128,
@@ -64,13 +64,6 @@ impl TraceContext {
         let (trace, span) = bytes.split_at(16);
         let (trace, span) = (u128::from_be_bytes(trace.try_into().ok()?), u64::from_be_bytes(span.try_into().ok()?));
         (trace != 0 && span != 0).then_some(Self { trace, span, sampled: true })
-    }
-}
-
-/// For example `00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01`.
-impl fmt::Display for TraceContext {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "00-{:032x}-{:016x}-{:02x}", self.trace, self.span, u8::from(self.sampled))
     }
 }
 

@@ -182,14 +182,17 @@ log_settings! {
 }
 
 /// Clients that may append to a log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, derive_more::Display)]
 pub enum Writers {
     /// All clients. An append that names a writer epoch needs the present one.
     #[default]
+    #[display("shared")]
     Shared,
     /// Only the holder of the log's writer epoch.
+    #[display("exclusive")]
     Exclusive,
     /// A value of a later version.
+    #[display("unknown ({_0})")]
     Unknown(u32),
 }
 
@@ -479,16 +482,6 @@ impl fmt::Display for LogAlteration {
         let settings: Vec<String> =
             self.settings().map(|(setting, value)| format!("{} {}", setting.name, setting.text(value))).collect();
         f.write_str(&settings.join(", "))
-    }
-}
-
-impl fmt::Display for Writers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Shared => f.write_str("shared"),
-            Self::Exclusive => f.write_str("exclusive"),
-            Self::Unknown(number) => write!(f, "unknown ({number})"),
-        }
     }
 }
 

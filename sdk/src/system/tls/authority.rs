@@ -1,6 +1,5 @@
 //! A CA, which issues the certificates of nodes and users. Keys are ECDSA on P-256.
 
-use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -31,7 +30,8 @@ pub struct Validity {
 }
 
 /// A new certificate and its key, in PEM.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Issued {{ .. }}")]
 pub struct Issued {
     /// The certificate.
     pub certificate: String,
@@ -143,12 +143,6 @@ impl Authority {
         let uri = subject.uri().try_into().map_err(|error| TlsError::invalid("subject", error))?;
         parameters.subject_alt_names.push(SanType::URI(uri));
         Ok(parameters.signed_by(&key, &self.issuer).map_err(|error| TlsError::invalid("certificate", error))?.pem())
-    }
-}
-
-impl fmt::Debug for Issued {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Issued").finish_non_exhaustive()
     }
 }
 

@@ -1,6 +1,5 @@
 //! Gets the certificate of a new node for a join token. The node's key never leaves its machine.
 
-use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +24,8 @@ const ROUNDS: usize = 3;
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
 
 /// A join token: its secret, and the CAs by which the new node recognizes the cluster.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("JoinToken {{ .. }}")]
 pub struct JoinToken {
     /// From [`Access::create_join_token`](crate::Access::create_join_token).
     pub secret: Secret,
@@ -80,12 +80,6 @@ impl FromStr for JoinToken {
             })
         });
         parsed.ok_or_else(|| TlsError::invalid("join token", "expected the whole output of `quipu certs token`"))
-    }
-}
-
-impl fmt::Debug for JoinToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("JoinToken").finish_non_exhaustive()
     }
 }
 

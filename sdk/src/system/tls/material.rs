@@ -2,8 +2,8 @@
 
 use std::fs::File;
 use std::io::{self, Read as _};
+use std::iter;
 use std::path::Path;
-use std::{fmt, iter};
 
 use bytes::Bytes;
 use quipu_protocol::Timestamp;
@@ -25,7 +25,8 @@ pub(super) const KEYS: &str = "P-256, P-384, Ed25519, or RSA with 2048 to 4096 b
 pub(super) const HASHES: &str = "SHA-256, SHA-384 or SHA-512";
 
 /// The contents of a directory of certificates, in PEM.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("Pem {{ .. }}")]
 pub struct Pem {
     /// Certificates of the trusted CAs.
     pub authorities: String,
@@ -41,12 +42,6 @@ impl Pem {
             certificate => Some((certificate?, read(directory, KEY_FILE)?)),
         };
         Ok(Self { authorities: read(directory, AUTHORITIES_FILE)?, own })
-    }
-}
-
-impl fmt::Debug for Pem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pem").finish_non_exhaustive()
     }
 }
 

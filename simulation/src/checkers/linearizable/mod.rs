@@ -22,7 +22,6 @@ pub use log::{LogModel, LogState};
 
 use super::order::{self, Span};
 use super::reference::{self, ReferenceCopy};
-use super::text::CallText;
 use crate::history::{self, Call, Copies, Operation};
 use crate::violation::Violation;
 
@@ -98,7 +97,7 @@ fn violation(log: &str, judged: &[&Operation], stuck: &Stuck<LogState>) -> Viola
     let last = stuck.order.last().map(|&index| judged[index]);
     let after = match last {
         Some(last) => {
-            format!("after {} of {} calls, the last of them {}", stuck.order.len(), judged.len(), CallText(last))
+            format!("after {} of {} calls, the last of them {last}", stuck.order.len(), judged.len())
         }
         None => "at the beginning".to_owned(),
     };
@@ -114,7 +113,7 @@ fn violation(log: &str, judged: &[&Operation], stuck: &Stuck<LogState>) -> Viola
 /// Calls of which one has to be next although none is possible, as text and by their ids.
 fn candidates<S>(judged: &[&Operation], stuck: &Stuck<S>) -> (String, Vec<u64>) {
     let candidates: Vec<&Operation> = stuck.candidates.iter().map(|&index| judged[index]).collect();
-    let mut listed: Vec<String> = candidates.iter().take(MAX_CANDIDATES).map(|it| CallText(it).to_string()).collect();
+    let mut listed: Vec<String> = candidates.iter().take(MAX_CANDIDATES).map(ToString::to_string).collect();
     if let more @ 1.. = candidates.len().saturating_sub(MAX_CANDIDATES) {
         listed.push(format!("{more} more"));
     }

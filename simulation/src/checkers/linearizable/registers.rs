@@ -9,7 +9,6 @@ use super::cursor::CursorModel;
 use super::engine::{Attempt, Bound, Model, Outcome, Stuck, search};
 use super::hold::HoldModel;
 use crate::checkers::order;
-use crate::checkers::text::CallText;
 use crate::history::{self, Call, CursorAnswer, CursorCall, HoldAnswer, HoldCall, Operation};
 use crate::violation::Violation;
 
@@ -118,7 +117,7 @@ where
 fn explain<S: fmt::Debug>(what: &str, judged: &[&Operation], stuck: &Stuck<S>) -> (String, Vec<u64>) {
     let last = stuck.order.last().map(|&index| judged[index]);
     let after = last.map_or("at the beginning".to_owned(), |last| {
-        format!("after {} of {} calls, the last of them {}", stuck.order.len(), judged.len(), CallText(last))
+        format!("after {} of {} calls, the last of them {last}", stuck.order.len(), judged.len())
     });
     let (listed, shown_by) = candidates(judged, stuck);
     let details = format!("{what}: {after}, it is {:?}, and none of these can be next: {listed}", stuck.state);

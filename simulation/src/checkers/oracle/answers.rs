@@ -5,7 +5,6 @@ use std::time::Duration;
 use super::Findings;
 use crate::checkers::order;
 use crate::checkers::reference::ReferenceCopy;
-use crate::checkers::text::CallText;
 use crate::history::{Call, Operation, Outcome, UNSEEN};
 
 /// Highest end offset, of an append or an answer, and the call that showed it.
@@ -58,23 +57,22 @@ fn reads_agree(
     reference: &ReferenceCopy,
     findings: &mut Findings<'_>,
 ) {
-    let call_text = CallText(operation);
     let mut add = |details: std::fmt::Arguments<'_>| findings.add("reads-agree", [operation.id], details);
     if records.len() as u64 > max {
-        add(format_args!("{} records were read: {call_text}", records.len()));
+        add(format_args!("{} records were read: {operation}", records.len()));
     }
     for (&(offset, value), expected) in records.iter().zip(from..) {
         if offset != expected {
-            return add(format_args!("offset {offset} was read where {expected} should be: {call_text}"));
+            return add(format_args!("offset {offset} was read where {expected} should be: {operation}"));
         }
         match reference.at(offset) {
             Some(held) if held == value || held == UNSEEN => {}
             Some(held) => {
-                return add(format_args!("value {value} was read at {offset}, which holds {held}: {call_text}"));
+                return add(format_args!("value {value} was read at {offset}, which holds {held}: {operation}"));
             }
             None => {
                 let end = reference.end();
-                return add(format_args!("value {value} was read at {offset}, and the log ends at {end}: {call_text}"));
+                return add(format_args!("value {value} was read at {offset}, and the log ends at {end}: {operation}"));
             }
         }
     }
@@ -91,9 +89,8 @@ fn reads_miss_nothing(
     // The range is empty if nothing from there on was acknowledged yet.
     let owed = asked.start..end.min(asked.end);
     if !owed.is_empty() && shown < owed.end {
-        let call_text = CallText(operation);
         let details =
-            format_args!("#{append} was acknowledged up to {end} before, and the read ends at {shown}: {call_text}");
+            format_args!("#{append} was acknowledged up to {end} before, and the read ends at {shown}: {operation}");
         findings.add("reads-miss-nothing", [append, operation.id], details);
     }
 }
@@ -107,7 +104,7 @@ fn barrier_sees_all(
 ) {
     let owed = asked.start..barrier.min(asked.end);
     if !owed.is_empty() && shown < owed.end {
-        let details = format_args!("the read ends at {shown}: {}", CallText(operation));
+        let details = format_args!("the read ends at {shown}: {operation}");
         findings.add("barrier-sees-all", [operation.id], details);
     }
 }
@@ -127,28 +124,28 @@ fn freshness_is_true(
         _ => false,
     });
     if let Some(append) = missing {
-        let details = format_args!("{} was acknowledged before {as_of:?}: {}", CallText(append), CallText(operation));
+        let details = format_args!("{append} was acknowledged before {as_of:?}: {operation}");
         findings.add("staleness-is-an-upper-bound", [append.id, operation.id], details);
     }
 }
 
 fn end_covers_acknowledged(operation: &Operation, end: u64, acknowledged: Option<Mark>, findings: &mut Findings<'_>) {
     if let Some((covered, append)) = acknowledged.filter(|&(covered, _)| covered > end) {
-        let details = format_args!("#{append} was acknowledged up to {covered} before: {}", CallText(operation));
+        let details = format_args!("#{append} was acknowledged up to {covered} before: {operation}");
         findings.add("end-covers-acknowledged", [append, operation.id], details);
     }
 }
 
 fn end_within_log(operation: &Operation, end: u64, reference: &ReferenceCopy, findings: &mut Findings<'_>) {
     if end > reference.end() {
-        let details = format_args!("the log ends at {}: {}", reference.end(), CallText(operation));
+        let details = format_args!("the log ends at {}: {operation}", reference.end());
         findings.add("end-within-log", [operation.id], details);
     }
 }
 
 fn end_never_goes_back(operation: &Operation, end: u64, ended: Option<Mark>, findings: &mut Findings<'_>) {
     if let Some((before, earlier)) = ended.filter(|&(before, _)| before > end) {
-        let details = format_args!("#{earlier} got the end {before} before: {}", CallText(operation));
+        let details = format_args!("#{earlier} got the end {before} before: {operation}");
         findings.add("end-never-goes-back", [earlier, operation.id], details);
     }
 }

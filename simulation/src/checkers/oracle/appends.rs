@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Authors, Findings};
 use crate::checkers::reference::ReferenceCopy;
-use crate::checkers::text::{CallText, List};
-use crate::history::{Call, Operation, Outcome};
+use crate::history::{Call, List, Operation, Outcome};
 
 /// One append of the log.
 #[derive(Clone, Copy)]
@@ -67,8 +66,7 @@ fn no_lost_record(appends: &[Append<'_>], reference: &ReferenceCopy, findings: &
     for append in appends.iter().filter(|append| append.acknowledged().is_some()) {
         let lost = append.values_that_are(false, reference);
         if !lost.is_empty() {
-            let details =
-                format_args!("{} are not there, though acknowledged: {}", List(&lost), CallText(append.operation));
+            let details = format_args!("{} are not there, though acknowledged: {}", List(&lost), append.operation);
             findings.add("no-lost-record", [append.operation.id], details);
         }
     }
@@ -96,8 +94,8 @@ fn no_invented_record(
                 findings.add("no-invented-record", [], details);
             }
             Some(author) if log != Some(&author.log) => {
-                let (places, other, call_text) = (List(places), &author.log, CallText(author));
-                let details = format_args!("value {value} at {places} was appended to log {other}: {call_text}");
+                let (places, other) = (List(places), &author.log);
+                let details = format_args!("value {value} at {places} was appended to log {other}: {author}");
                 findings.add("no-invented-record", [author.id], details);
             }
             Some(_) => {}
@@ -109,9 +107,9 @@ fn failed_never_lands(appends: &[Append<'_>], reference: &ReferenceCopy, finding
     for append in appends.iter().filter(|append| append.failed()) {
         let landed = append.values_that_are(true, reference);
         if let Some(place) = append.place(reference) {
-            let call_text = CallText(append.operation);
+            let operation = append.operation;
             let details =
-                format_args!("{} are there, at {place} first, though they failed: {call_text}", List(&landed));
+                format_args!("{} are there, at {place} first, though they failed: {operation}", List(&landed));
             findings.add("failed-append-is-not-stored", [append.operation.id], details);
         }
     }
@@ -124,9 +122,9 @@ fn batch_is_atomic(appends: &[Append<'_>], reference: &ReferenceCopy, findings: 
             continue;
         }
         let offsets: Vec<u64> = there.iter().filter_map(|&value| reference.places(value).first().copied()).collect();
-        let (there, offsets, call_text) = (List(&there), List(&offsets), CallText(append.operation));
+        let (there, offsets, operation) = (List(&there), List(&offsets), append.operation);
         let details =
-            format_args!("of one batch {there} are at offsets {offsets}, not complete and in order: {call_text}");
+            format_args!("of one batch {there} are at offsets {offsets}, not complete and in order: {operation}");
         findings.add("batch-is-atomic", [append.operation.id], details);
     }
 }
@@ -136,7 +134,7 @@ fn range_fits_batch(appends: &[Append<'_>], findings: &mut Findings<'_>) {
         let Some((start, end)) = append.acknowledged() else { continue };
         let records = append.values.len() as u64;
         if end.checked_sub(start) != Some(records) {
-            let details = format_args!("{records} records were given {start}..{end}: {}", CallText(append.operation));
+            let details = format_args!("{records} records were given {start}..{end}: {}", append.operation);
             findings.add("range-fits-batch", [append.operation.id], details);
         }
     }
@@ -151,12 +149,12 @@ fn offset_never_changes_meaning(appends: &[Append<'_>], reference: &ReferenceCop
             (!places.is_empty() && !places.contains(&offset)).then_some((offset, value, places))
         });
         if let Some((offset, value, places)) = moved {
-            let (places, call_text) = (List(places), CallText(append.operation));
+            let (places, operation) = (List(places), append.operation);
             let instead = match reference.at(offset) {
                 Some(other) => format!("where value {other} is"),
                 None => format!("and the log ends at {}", reference.end()),
             };
-            let details = format_args!("value {value} is at {places}, not at {offset}, {instead}: {call_text}");
+            let details = format_args!("value {value} is at {places}, not at {offset}, {instead}: {operation}");
             findings.add("offset-never-changes-meaning", [append.operation.id], details);
         }
     }
@@ -173,9 +171,7 @@ fn producer_order(appends: &[Append<'_>], reference: &ReferenceCopy, findings: &
                 let (earlier, later) = (earlier.operation, append.operation);
                 let details = format_args!(
                     "producer {} called {} first, which is at {before}, and {}, which is at {place}",
-                    append.producer,
-                    CallText(earlier),
-                    CallText(later)
+                    append.producer, earlier, later
                 );
                 findings.add("producer-order", [earlier.id, later.id], details);
             }

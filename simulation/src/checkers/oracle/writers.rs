@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use super::Findings;
 use crate::checkers::order;
 use crate::checkers::reference::ReferenceCopy;
-use crate::checkers::text::{CallText, List};
-use crate::history::{Call, Operation, Outcome};
+use crate::history::{Call, List, Operation, Outcome};
 
 pub(super) fn check(calls: &[&Operation], reference: &ReferenceCopy, findings: &mut Findings<'_>) {
     epoch_is_given_once(calls, findings);
@@ -19,7 +18,7 @@ fn epoch_is_given_once(calls: &[&Operation], findings: &mut Findings<'_>) {
     for operation in calls {
         let Outcome::Acquired { epoch, .. } = operation.outcome else { continue };
         if let Some(earlier) = given.insert(epoch, operation.id) {
-            let details = format_args!("epoch {epoch} was given to #{earlier}, too: {}", CallText(operation));
+            let details = format_args!("epoch {epoch} was given to #{earlier}, too: {operation}");
             findings.add("epoch-is-given-once", [earlier, operation.id], details);
         }
     }
@@ -38,7 +37,7 @@ fn fenced_never_lands(calls: &[&Operation], findings: &mut Findings<'_>) {
         };
         let newer = acquired.filter(|(epoch, _)| conditions.epoch.is_some_and(|claimed| claimed < *epoch));
         if let Some((epoch, by)) = newer {
-            let details = format_args!("#{by} had acquired epoch {epoch} before: {}", CallText(operation));
+            let details = format_args!("#{by} had acquired epoch {epoch} before: {operation}");
             findings.add("fenced-append-is-not-stored", [by, operation.id], details);
         }
     }
@@ -55,10 +54,10 @@ fn resolve_never_lies(calls: &[&Operation], reference: &ReferenceCopy, findings:
             None => values.iter().all(|&value| reference.places(value).is_empty()),
         };
         if !is_true {
-            let (values, call_text) = (List(values), CallText(operation));
+            let values = List(values);
             let details = match there {
-                Some(place) => format!("{values} are at {place}: {call_text}"),
-                None => format!("{values} are not there: {call_text}"),
+                Some(place) => format!("{values} are at {place}: {operation}"),
+                None => format!("{values} are not there: {operation}"),
             };
             findings.add("resolutions-are-final", [operation.id], details);
         }

@@ -38,8 +38,8 @@ fn stale_read_is_not_linearizable() {
     story.does(append(&[1]), at(0, 1)).does(read(0, 10), saw(0, &[])).holds(&[1]);
     assert_eq!(
         story.unordered().unwrap(),
-        "log a: after 1 of 2 calls, the last of them #0 by client 1 (1ms to 2ms): append [1] at 0..1, it has 1 records, \
-         and none of these can be next: #1 by client 1 (3ms to 4ms): read from 0, at most 10, saw nothing"
+        "log a: after 1 of 2 calls, the last of them #0 by client 1 (1ms to 2ms): append [1] by producer 1 → appended at 0..1, it has 1 records, \
+         and none of these can be next: #1 by client 1 (3ms to 4ms): read from 0, at most 10 → saw nothing"
     );
 }
 

@@ -31,6 +31,7 @@ struct Changes {
 }
 
 /// Keeps the table equal to the replicas that the catalog assigns.
+#[derive(derive_new::new)]
 pub(super) struct Assignments {
     context: Arc<NodeContext>,
     reconcile_queue: Arc<ReconcileQueue>,
@@ -39,20 +40,6 @@ pub(super) struct Assignments {
 }
 
 impl Assignments {
-    pub(crate) fn new(
-        context: &Arc<NodeContext>,
-        reconcile_queue: &Arc<ReconcileQueue>,
-        table: &Arc<ReplicaTable>,
-        replicas: &Arc<Replicas>,
-    ) -> Self {
-        Self {
-            context: Arc::clone(context),
-            reconcile_queue: Arc::clone(reconcile_queue),
-            table: Arc::clone(table),
-            replicas: Arc::clone(replicas),
-        }
-    }
-
     /// Starts replicas that the catalog assigns to this node, and stops those that it does not any more,
     /// of the groups in `scope`.
     pub(super) async fn start_and_stop(&self, catalog: &Group<Catalog>, removals: &Removals, scope: &Scope) {

@@ -43,26 +43,19 @@ struct Keys {
 }
 
 /// Replicas that are being removed.
+#[derive(derive_new::new)]
 pub(super) struct Removals {
     context: Arc<NodeContext>,
     table: Arc<ReplicaTable>,
     checkpoints: Arc<Checkpoints>,
+    #[new(default)]
     keys: Arc<Mutex<Keys>>,
     /// True once the rows from before the start have been checked.
+    #[new(default)]
     rows_checked: bool,
 }
 
 impl Removals {
-    pub(crate) fn new(context: &Arc<NodeContext>, table: &Arc<ReplicaTable>, checkpoints: &Arc<Checkpoints>) -> Self {
-        Self {
-            context: Arc::clone(context),
-            table: Arc::clone(table),
-            checkpoints: Arc::clone(checkpoints),
-            keys: Arc::default(),
-            rows_checked: false,
-        }
-    }
-
     /// Removes `key` permanently, after it has stopped.
     pub(crate) fn remove(&self, catalog: &Group<Catalog>, key: ReplicaKey, running: Option<LogState>) {
         if !self.keys.lock().under_way.insert(key) {

@@ -13,13 +13,13 @@ mod snappy;
 mod zstandard;
 
 use std::cell::RefCell;
-use std::fmt;
 use std::str::FromStr;
 
 use super::BatchError;
 
 /// Codec of a batch's records.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, derive_more::Display)]
+#[display("{}", self.as_str())]
 pub enum Compression {
     /// No compression.
     #[default]
@@ -69,12 +69,6 @@ impl Compression {
             4 => Some(Self::Zstd),
             _ => None,
         }
-    }
-}
-
-impl fmt::Display for Compression {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
     }
 }
 
