@@ -56,8 +56,8 @@ pub use machine::{CompactionPoint, LoadError, Machine, MachineError, MachineStor
 pub use node::{
     Absences, AllocateProducerError, BootstrapOptions, CatalogError, ChangeLogError, CheckpointError, ChunkCounters,
     Completeness, CoordinatorLookupError, CreateLogError, CursorLag, FailedReplica, Fatal, Gauge, LogCopy, LogHandle,
-    LogLookupError, NodeConfig, NodeStartError, ObservedLog, PeersService, ProcessInfo, RaftNode, Recovered,
-    RecoveryError, RecoveryMode, SleepOptions, StorageOptions, WakeLane, recover,
+    LogLookupError, NodeConfig, NodeStartError, ObservedLog, PeersService, PlacementError, ProcessInfo, RaftNode,
+    Recovered, RecoveryError, RecoveryMode, SleepOptions, StorageOptions, TransferError, WakeLane, recover,
 };
 pub use rate_limiter::RateLimiter;
 pub use rounds::RoundBudget;

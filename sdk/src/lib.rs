@@ -60,6 +60,7 @@ mod log_ref;
 mod login;
 mod logs;
 mod nodes;
+mod placement;
 mod producer;
 mod reader;
 mod replica;
@@ -81,8 +82,8 @@ pub use cursors::{Cursor, CursorCommit, CursorDescription, RenewingHold};
 pub use election::{WriterLease, WriterState, WriterWatch};
 pub use errors::{
     AccessError, AlterLogError, AppendError, CheckpointError, ClientError, ClusterMismatch, CreateLogError,
-    CursorError, DeleteLogError, Denial, Divergence, FailedAttempt, GroupError, LogError, Lost, PositionError,
-    ProposeError, ReadError, ReplicaError, RequestError, ResyncError, SendError, TrimError, WriterError,
+    CursorError, DeleteLogError, Denial, Divergence, FailedAttempt, GroupError, LogError, Lost, PlacementError,
+    PositionError, ProposeError, ReadError, ReplicaError, RequestError, ResyncError, SendError, TrimError, WriterError,
 };
 pub use groups::{
     Committed, GroupConfig, GroupDescription, GroupMember, GroupReader, GroupRecords, GroupSummary, LogAssignment,
@@ -96,8 +97,12 @@ pub use logs::{
     AlteredLog, CreatedLog, LogDescription, LogSummary, OffsetAt, ReplicaDescription, ReplicaRole, ReplicaState,
 };
 pub use nodes::{ClusterStatus, LogFilterChange, NodeSecurity, NodeState, NodeStatus};
+pub use placement::{Placement, PlacementDescription};
 pub use producer::{Append, Delivery, Producer};
-pub use quipu_protocol::v1::{DiskAccount, GroupProblem, GroupProblems, JournalCounters, LowSpace, ServiceCounters};
+pub use quipu_protocol::v1::{
+    DiskAccount, GroupProblem, GroupProblems, JournalCounters, LowSpace, Move, NodePhase, NodePlacement,
+    ServiceCounters,
+};
 pub use quipu_protocol::{
     ByteCount, Checkpoint, CheckpointId, ClusterId, CursorName, CursorRefusal, Digest, DiskHold, DiskUsage, Generation,
     KEPT_CHECKPOINTS, LOG_SETTINGS, LogAlteration, LogConfig, LogId, LogName, LogPattern, LogSetting, LogUnit,

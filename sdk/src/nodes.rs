@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_protocol::access::KeyId;
-use quipu_protocol::v1::{DiskAccount, GroupProblems, JournalCounters, LowSpace, ServiceCounters};
+use quipu_protocol::v1::{DiskAccount, GroupProblems, JournalCounters, LowSpace, Move, ServiceCounters};
 use quipu_protocol::{ClusterId, DiskUsage, NodeId, Timestamp};
 
 /// Status of the cluster, as one node reports it.
@@ -24,6 +24,8 @@ pub struct ClusterStatus {
     /// Groups that can never have a leader again. If not all are named, there may be more than
     /// their count.
     pub lost: GroupProblems,
+    /// Moves of replicas that are in progress.
+    pub moves: Vec<Move>,
 }
 
 /// Status of a node.

@@ -137,6 +137,7 @@ impl FromMessage<v1::StatusResponse> for ClusterStatus {
             catalog_leader: node(answer.catalog_leader),
             without_majority: answer.without_majority.unwrap_or_default(),
             lost: answer.lost.unwrap_or_default(),
+            moves: answer.moves,
         }
     }
 }

@@ -30,6 +30,7 @@ use quipu_protocol::v1::checkpoints_server::CheckpointsServer;
 use quipu_protocol::v1::cluster_server::ClusterServer;
 use quipu_protocol::v1::cursors_server::CursorsServer;
 use quipu_protocol::v1::operator_server::OperatorServer;
+use quipu_protocol::v1::placement_server::PlacementServer;
 use quipu_protocol::v1::reader_groups_server::ReaderGroupsServer;
 use quipu_protocol::v1::records_server::RecordsServer;
 use quipu_protocol::v1::resync_server::ResyncServer;
@@ -240,6 +241,7 @@ impl Server {
             .add_service(CursorsServer::new(grpc.clone()))
             .add_service(CheckpointsServer::new(grpc.clone()))
             .add_service(ResyncServer::new(grpc.clone()))
+            .add_service(PlacementServer::new(grpc.clone()))
             .add_service(OperatorServer::new(grpc.clone()))
             .add_optional_service((shared.settings.reflection == 1).then(reflection::service))
             .add_service(shared.node.peers_service())
@@ -389,6 +391,9 @@ impl Failure {
                  with an empty one, which gets everything from its peers. If these reject each other, too, see \
                  `quipu recover --help`"
             }
+            Fatal::Removed { .. } => {
+                "its logs are on other nodes. To add this machine again, start it with an empty data directory and --join"
+            }
             Fatal::OtherCluster { .. } => {
                 "the node has joined neither. Give it the data directory and the peers of one cluster"
             }
@@ -515,6 +520,7 @@ fn node_config(config: &ServerConfig) -> NodeConfig {
     NodeConfig {
         bootstrap: BootstrapOptions {
             peers: config.peers().clone(),
+            join: config.join().map(ToOwned::to_owned),
             replaces_disk: settings.replaces_lost_disk == 1,
             founding_delay: Duration::from_millis(settings.founding_delay_ms),
         },

@@ -37,6 +37,8 @@ pub struct ClusterShape {
     on_hosts: bool,
     with_http: bool,
     is_growing: bool,
+    /// Number of the nodes that create the cluster.
+    founders: u16,
     disk_bytes: Option<u64>,
     own_disk_bytes: Vec<u64>,
 }
@@ -75,6 +77,13 @@ impl ClusterShape {
     #[must_use]
     pub fn growing(mut self) -> Self {
         self.is_growing = true;
+        self
+    }
+
+    /// Lets only the first nodes list each other. Every later one has `--join` with the node before it.
+    #[must_use]
+    pub fn founded_by(mut self, founders: u16) -> Self {
+        self.founders = founders;
         self
     }
 
@@ -129,11 +138,13 @@ impl ClusterShape {
             let id = NodeId::new(u64::from(i) + 1);
             let below = if own_disks.is_empty() { below.clone() } else { mount_point(i.into()) };
             let data: PathBuf = below.join(format!("node-{id}"));
-            let peers = if self.is_growing { &peers[..=usize::from(i)] } else { &peers[..] };
+            let peers = if self.is_growing { &peers[..=usize::from(i)] } else { &peers[..self.founders.into()] };
+            let (flag, value) =
+                if i < self.founders { ("--peers", peers.join(",")) } else { ("--join", address(i - 1)) };
             let mut arguments: Vec<OsString> = ["serve", "--node-id", &id.to_string(), "--listen", &address(i)]
                 .iter()
                 .map(OsString::from)
-                .chain(["--peers".into(), peers.join(",").into(), "--data-dir".into(), data.clone().into()])
+                .chain([flag.into(), value.into(), "--data-dir".into(), data.clone().into()])
                 .collect();
             for (key, value) in &self.settings {
                 arguments.extend(["--set".into(), format!("{key}={value}").into()]);
@@ -152,7 +163,7 @@ impl ClusterShape {
             Node::new(id, address(i), data, directory.path(), arguments, variables).within(namespace)
         };
         let nodes = (0..self.nodes).map(node).collect();
-        let bootstrap: Vec<String> = (0..self.nodes).map(address).collect();
+        let bootstrap: Vec<String> = (0..self.founders).map(address).collect();
         let client = Client::new(ClientConfig::new(bootstrap), system::environment()).expect("a client");
         Cluster { nodes, stalls, hosts, disk, own_disks, client, directory, ports }
     }
@@ -178,6 +189,7 @@ impl Cluster {
             on_hosts: false,
             with_http: false,
             is_growing: false,
+            founders: nodes,
             disk_bytes: None,
             own_disk_bytes: Vec::new(),
         }

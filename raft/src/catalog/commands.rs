@@ -4,6 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 use quipu_formats::stored::catalog_command::Command;
 use quipu_formats::{peer, stored};
+use quipu_protocol::v1::NodePhase;
 use quipu_protocol::{ClusterId, LogAlteration, LogConfig, LogId, LogName, NodeId, ReplicaId, Timestamp, UserName};
 
 use crate::machine::RULES;
@@ -69,6 +70,42 @@ pub fn replace_replica(log: LogId, replica: ReplicaId) -> Command {
 pub fn create_coordinators(reachable: impl IntoIterator<Item = NodeId>) -> Command {
     let reachable = reachable.into_iter().map(NodeId::get).collect();
     Command::CreateCoordinators(stored::CreateCoordinators { reachable })
+}
+
+/// Puts `node` into a `phase`. Its replicas and its vote go to nodes that are `reachable`, first to its `successor`.
+pub fn change_node(
+    node: NodeId,
+    phase: NodePhase,
+    successor: Option<NodeId>,
+    reachable: impl IntoIterator<Item = NodeId>,
+) -> Command {
+    Command::ChangeNode(stored::ChangeNode {
+        node: node.get(),
+        phase: phase.into(),
+        successor: successor.map_or(0, NodeId::get),
+        reachable: reachable.into_iter().map(NodeId::get).collect(),
+    })
+}
+
+/// Reports that `node` has left the catalog's voters.
+pub fn finish_drain(node: NodeId) -> Command {
+    Command::FinishDrain(stored::FinishDrain { node: node.get() })
+}
+
+/// Takes the replica of `log` from one node, gives it one on another, or both. It has so many `bytes`.
+pub fn begin_move(log: LogId, from: Option<NodeId>, to: Option<NodeId>, bytes: u64) -> Command {
+    let [from, to] = [from, to].map(|node| node.map_or(0, NodeId::get));
+    Command::BeginMove(stored::BeginMove { log: log.get(), from, to, bytes })
+}
+
+/// Reverses the move of `log`, if it has this `revision`.
+pub fn cancel_move(log: LogId, revision: u64) -> Command {
+    Command::CancelMove(stored::MoveRevision { log: log.get(), revision })
+}
+
+/// Reports that `log` has the voters that this `revision` of its move asks for.
+pub fn finish_move(log: LogId, revision: u64) -> Command {
+    Command::FinishMove(stored::MoveRevision { log: log.get(), revision })
 }
 
 /// Encodes a command with the time of the proposing leader's clock.

@@ -9,6 +9,8 @@
 //!   AlterLog ───▶  │  configuration
 //!   DeleteLog ──▶  └ deleted; its id is never reused
 //!   CreateCoordinators ──▶ groups that keep reader groups, with the logs
+//!   BeginMove, CancelMove, FinishMove ──▶ the replicas that a log wants
+//!   ChangeNode, FinishDrain ──▶ nodes that are drained or removed, and the voters
 //!   ChangeAccess ──▶ users, permissions, revoked keys, join tokens
 //! ```
 //!
@@ -24,10 +26,10 @@ mod state;
 
 pub use access::{AccessRules, Actor, JoinToken, MAX_PERMISSIONS, User};
 pub use commands::{
-    allocate_producers, alter_log, bootstrap, create_coordinators, create_log, create_log_of, delete_log, encode,
-    register, replace_replica,
+    allocate_producers, alter_log, begin_move, bootstrap, cancel_move, change_node, create_coordinators, create_log,
+    create_log_of, delete_log, encode, finish_drain, finish_move, register, replace_replica,
 };
-pub use state::{Catalog, CatalogLog, CatalogNode, GroupKind, Origin, Place, Survived};
+pub use state::{Catalog, CatalogLog, CatalogNode, GroupKind, Move, Origin, Place, Survived};
 pub(crate) use state::{bootstrap_nodes, logs_matching};
 
 use crate::machine::CompactionPoint;
@@ -41,6 +43,9 @@ pub const MAX_LOGS: u64 = 100_000;
 
 /// Maximum number of nodes in a cluster.
 pub const MAX_NODES: u64 = 1_000;
+
+/// Maximum number of moves in progress.
+pub const MAX_MOVES: usize = 100;
 
 /// Maximum number of voters in the catalog.
 pub const MAX_CATALOG_VOTERS: usize = 5;

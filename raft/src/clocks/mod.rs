@@ -143,6 +143,13 @@ impl NodeClock {
         self.inner.known.lock().has_peers = true;
     }
 
+    /// Forgets the clock of a node that has left the cluster.
+    pub(crate) fn forget(&self, peer: NodeId, has_other_peers: bool) {
+        let mut known = self.inner.known.lock();
+        known.clocks.remove(&peer);
+        known.has_peers = has_other_peers;
+    }
+
     /// Records a reading of a peer's clock that arrived now.
     pub(crate) fn record(&self, peer: NodeId, estimate: ClockEstimate, source: Source) {
         let now = self.inner.clock.monotonic();

@@ -50,6 +50,8 @@ pub struct BootstrapOptions {
     /// Nodes with which this node creates a cluster, or through which it joins one. May include
     /// the node itself. A new node without peers creates a cluster of one.
     pub peers: BTreeMap<NodeId, String>,
+    /// Address of a member through which a new node joins. With one, it never creates a cluster.
+    pub join: Option<String>,
     /// True if the operator has confirmed that the node's former disk is lost. The new disk
     /// then replaces it even while another node's disk is still being replaced.
     pub replaces_disk: bool,
@@ -127,6 +129,7 @@ impl NodeConfig {
             address: address.into(),
             bootstrap: BootstrapOptions {
                 peers: BTreeMap::new(),
+                join: None,
                 replaces_disk: false,
                 founding_delay: Self::FOUNDING_DELAY,
             },

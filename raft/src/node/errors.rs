@@ -105,6 +105,12 @@ pub enum Fatal {
         /// The evidence.
         reason: String,
     },
+    /// The node was removed from its cluster. Its data is left unchanged.
+    #[error("node {node} was removed from its cluster, and leaves its data directory as it is")]
+    Removed {
+        /// Its number.
+        node: NodeId,
+    },
     /// The data directory belongs to one cluster, and the peers to another. Nothing was changed
     /// in either.
     #[error("the data directory belongs to cluster {own}, but {} to cluster {theirs}", subject(.nodes))]
@@ -172,6 +178,17 @@ pub enum ChangeLogError {
     #[error("{}", .0.message)]
     Refused(v1::Error),
     /// The catalog could not be reached in time. Changing again is safe.
+    #[error(transparent)]
+    Catalog(#[from] CatalogError),
+}
+
+/// A request about nodes or moves has failed.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum PlacementError {
+    /// The request was refused, and nothing was changed. Names the reason.
+    #[error("{}", .0.message)]
+    Refused(v1::Error),
+    /// The catalog could not be reached in time. Repeating the request is safe.
     #[error(transparent)]
     Catalog(#[from] CatalogError),
 }

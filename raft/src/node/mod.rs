@@ -17,6 +17,7 @@
 //! | `readiness` | replicas that keep the node from being ready |
 //! | `reports` | the status of the node, its logs and its cluster |
 //! | `members` | nodes that join, and replacements of disks and replicas |
+//! | `placement` | drains and removals of nodes, and moves of replicas |
 //! | `repair` | damaged replicas |
 //! | `reconciler` | replicas and memberships that differ from the catalog |
 //! | `recovery` | a new cluster from one data directory |
@@ -33,6 +34,7 @@ mod facade;
 mod leadership;
 mod members;
 mod membership_plan;
+mod placement;
 mod readiness;
 mod reconcile_queue;
 mod reconciler;
@@ -47,9 +49,11 @@ pub use checkpoints::{CheckpointError, Checkpoints, ChunkCounters};
 pub use config::{BootstrapOptions, ConfigError, NodeConfig, ProcessInfo, SleepOptions, StorageOptions};
 pub use errors::{
     AllocateProducerError, CatalogError, ChangeLogError, CreateLogError, Fatal, LogLookupError, NodeStartError,
+    PlacementError,
 };
 pub use facade::{CoordinatorLookupError, FailedReplica, LocalAccessRules, PeersService, RaftNode, SleepingReplica};
-pub use leadership::Leadership;
+pub use leadership::{Leadership, TransferError};
+pub use placement::Placement;
 pub use readiness::{Absences, Readiness};
 pub use recovery::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode, recover};
 pub use replicas::{LogHandle, WakeLane};

@@ -351,7 +351,7 @@ impl LocalReplicas {
         self.schedule_check(log, Duration::ZERO);
     }
 
-    /// Ends the absence of the replica of a deleted log.
+    /// Ends the absence of a replica that was deleted or moved away.
     pub(crate) fn forget_absence(&mut self, log: LogId) {
         self.joining.remove(&log);
         self.returning.remove(&log);

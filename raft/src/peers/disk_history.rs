@@ -60,6 +60,8 @@ struct NodeHistory {
     starts: BTreeMap<Incarnation, Start>,
     /// Disks that were replaced, according to the catalog.
     retired: BTreeSet<Incarnation>,
+    /// Disks with which the node was removed from the cluster.
+    removed: BTreeSet<Incarnation>,
     /// Disks that lack entries which they acknowledged.
     reverted: BTreeSet<Incarnation>,
 }
@@ -222,6 +224,9 @@ impl DiskHistory {
         let older = |message: String| Err(refusal(refusal::Reason::OlderDisk, message));
         let (node, incarnation) = (NodeId::new(from.node), Incarnation::new(from.incarnation));
         let Some(remembered) = self.nodes.get(&node) else { return self.check_journal(from) };
+        if remembered.removed.contains(&incarnation) {
+            return Err(refusal(refusal::Reason::Removed, format!("node {node} was removed from the cluster")));
+        }
         if remembered.retired.contains(&incarnation) {
             return older(format!("node {node} has another disk now"));
         }
@@ -296,19 +301,30 @@ impl DiskHistory {
         boot: u64,
         retired: &BTreeSet<Incarnation>,
     ) {
+        self.retire(node, retired);
         let remembered = self.nodes.entry(node).or_default();
-        remembered.retired.extend(retired);
-        remembered.starts.retain(|disk, _| !remembered.retired.contains(disk));
-        for journal in retired.iter().filter_map(|disk| self.journals.remove(disk)) {
-            // No start has this number, so the disk's streams end. New ones are refused.
-            journal.newest_boot.store(0, Ordering::Relaxed);
-        }
         let known = remembered.starts.entry(incarnation).or_insert(Start { count, boot });
         if known.count < count {
             *known = Start { count, boot };
             if let Some(journal) = self.journals.get(&incarnation) {
                 journal.newest_boot.store(boot, Ordering::Relaxed);
             }
+        }
+    }
+
+    /// Refuses the `disks` of a removed node from now on.
+    pub(crate) fn remove_node(&mut self, node: NodeId, disks: &BTreeSet<Incarnation>) {
+        self.retire(node, disks);
+        self.nodes.entry(node).or_default().removed.extend(disks);
+    }
+
+    fn retire(&mut self, node: NodeId, disks: &BTreeSet<Incarnation>) {
+        let remembered = self.nodes.entry(node).or_default();
+        remembered.retired.extend(disks);
+        remembered.starts.retain(|disk, _| !remembered.retired.contains(disk));
+        for journal in disks.iter().filter_map(|disk| self.journals.remove(disk)) {
+            // No start has this number, so the disk's streams end. New ones are refused.
+            journal.newest_boot.store(0, Ordering::Relaxed);
         }
     }
 

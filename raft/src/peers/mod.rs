@@ -36,6 +36,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use quipu_formats::peer::refusal::Reason;
 use quipu_formats::peer::{Introduction, Refusal};
 use quipu_protocol::environment::Environment;
 use quipu_protocol::{BootCount, ClusterId, Incarnation, NodeId};
@@ -88,7 +89,7 @@ pub(crate) struct Peers {
     disk_history: Mutex<DiskHistory>,
     links: Mutex<BTreeMap<(NodeId, StreamKind), Link>>,
     /// Connections for unary calls, by address, each with the node that it is for.
-    channels: Mutex<BTreeMap<String, (NodeId, Channel)>>,
+    channels: Mutex<BTreeMap<String, (Option<NodeId>, Channel)>>,
     registry: Registry,
     /// Number of the next stream of appends. A replica that starts again repeats none.
     next_pipeline: AtomicU64,
@@ -99,7 +100,7 @@ pub(crate) struct Peers {
     /// True once the streams of peers to this node have to end.
     is_closed: watch::Sender<bool>,
     /// The peer that refused this node's disk, and why.
-    disk_refused: watch::Sender<Option<(NodeId, String)>>,
+    disk_refused: watch::Sender<Option<(NodeId, Refusal)>>,
     /// First member of a cluster that has called while this node had none.
     first_caller: SetOnce<Introduction>,
 }
@@ -225,13 +226,25 @@ impl Peers {
         self.disk_history.lock().update_node(node, incarnation, count, boot, retired);
     }
 
+    /// Refuses the `disks` of a removed node from now on.
+    pub(crate) fn refuse_removed(&self, node: NodeId, disks: &BTreeSet<Incarnation>) {
+        self.disk_history.lock().remove_node(node, disks);
+    }
+
+    /// Forgets the address and the clock of a node that has left the cluster, and ends the links to it.
+    pub(crate) fn forget_node(&self, node: NodeId) {
+        self.addresses.write().remove(&node);
+        self.links.lock().retain(|(to, _), _| *to != node);
+        self.clock.forget(node, !self.others().is_empty());
+    }
+
     /// Admits a node of this cluster that runs on its newest disk.
     pub(crate) fn admit(&self, from: &Introduction) -> Result<DiskReports, Refusal> {
         let Some(cluster) = self.cluster() else {
             if from.cluster_id != 0 {
                 let _ = self.first_caller.set(from.clone());
             }
-            return Err(refusal(quipu_formats::peer::refusal::Reason::NotNow, "this node has no cluster yet"));
+            return Err(refusal(Reason::NotNow, "this node has no cluster yet"));
         };
         let now = self.environment.clock.monotonic();
         let reports = self.disk_history.lock().admit(from, cluster, now)?;
@@ -276,17 +289,17 @@ impl Peers {
 
     /// Records that `by` refuses this node's disk.
     pub(crate) fn refuse_own_disk(&self, by: NodeId, refusal: &Refusal) {
-        if refusal.reason() == quipu_formats::peer::refusal::Reason::OlderDisk {
+        if matches!(refusal.reason(), Reason::OlderDisk | Reason::Removed) {
             self.disk_refused.send_if_modified(|refused| {
                 let first = refused.is_none();
-                refused.get_or_insert_with(|| (by, refusal.message.clone()));
+                refused.get_or_insert_with(|| (by, refusal.clone()));
                 first
             });
         }
     }
 
     /// Waits until a peer refuses this node's disk. Returns the peer and its reason.
-    pub(crate) async fn disk_refused(&self) -> (NodeId, String) {
+    pub(crate) async fn disk_refused(&self) -> (NodeId, Refusal) {
         let mut refused = self.disk_refused.subscribe();
         loop {
             if let Some(refused) = refused.borrow_and_update().clone() {
@@ -394,5 +407,5 @@ pub(crate) fn check_format(from: &Introduction) -> Result<(), Refusal> {
         "node {} runs a build with format version {}, and its peer one with {FORMAT_VERSION}: run one build on all nodes",
         from.node, from.format_version
     );
-    Err(refusal(quipu_formats::peer::refusal::Reason::Malformed, message))
+    Err(refusal(Reason::Malformed, message))
 }

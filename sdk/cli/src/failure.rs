@@ -6,8 +6,8 @@ use std::io;
 
 use quipu_sdk::{
     AccessError, AlterLogError, AppendError, CheckpointError, ConfigError, CreateLogError, CursorError, DeleteLogError,
-    GroupError, LogError, NameError, ProposeError, ReadError, ReplicaError, RequestError, ResyncError, SendError,
-    TrimError, WriterError,
+    GroupError, LogError, NameError, PlacementError, ProposeError, ReadError, ReplicaError, RequestError, ResyncError,
+    SendError, TrimError, WriterError,
 };
 
 /// Exit codes of failures. Scripts rely on them.
@@ -158,7 +158,7 @@ macro_rules! from_errors {
 from_errors!(RequestError, LogError, ReadError, ResyncError; |error| Self::from_read(error, error.is_retryable()));
 from_errors!(
     AccessError, CreateLogError, AlterLogError, DeleteLogError, CheckpointError, WriterError, GroupError,
-    CursorError, SendError, AppendError, ReplicaError, ProposeError;
+    CursorError, SendError, AppendError, ReplicaError, ProposeError, PlacementError;
     |error| Self::from_change(error, error.is_retryable(), error.has_no_side_effects())
 );
 

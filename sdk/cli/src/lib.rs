@@ -25,6 +25,8 @@ pub mod lines;
 mod log;
 mod log_argument;
 mod log_level;
+mod moves;
+mod node;
 mod profile;
 mod profile_file;
 mod read;
@@ -73,6 +75,8 @@ enum Command {
     Writer(writer::WriterCommand),
     #[command(subcommand)]
     Group(group::GroupCommand),
+    #[command(subcommand)]
+    Node(node::NodeCommand),
     Status(status::StatusArguments),
     Top(top::TopArguments),
     #[command(subcommand)]
@@ -111,7 +115,8 @@ impl ClientCommand {
     async fn execute(self, connection: &ConnectionArguments, environment: &Environment) -> Result<(), Failure> {
         let client = || connection.client(environment);
         match self.0 {
-            Command::Log(command) => command.run(&client()?).await,
+            Command::Log(command) => command.run(&client()?, environment).await,
+            Command::Node(command) => command.run(&client()?, environment).await,
             Command::Append(arguments) => append::run(arguments, connection.timeout(), &client()?).await,
             Command::Read(arguments) => read::run(arguments, &client()?, environment).await,
             Command::Tail(arguments) => tail::run(arguments, &connection.following_client(environment)?).await,

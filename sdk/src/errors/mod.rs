@@ -10,6 +10,7 @@ mod cursors;
 mod groups;
 mod logs;
 mod operation;
+mod placement;
 mod read;
 mod refusal;
 mod replica;
@@ -21,6 +22,7 @@ pub use checkpoints::{CheckpointError, ResyncError};
 pub use cursors::CursorError;
 pub use groups::{GroupError, PositionError};
 pub use logs::{AlterLogError, CreateLogError, DeleteLogError, LogError, TrimError, WriterError};
+pub use placement::PlacementError;
 pub use read::{Divergence, ReadError};
 pub(crate) use refusal::{CallError, Refusal};
 pub use replica::{Lost, ProposeError, ReplicaError};
@@ -88,6 +90,7 @@ client_errors! {
     DeleteLogError,
     GroupError,
     LogError,
+    PlacementError,
     PositionError,
     ProposeError,
     ReadError,

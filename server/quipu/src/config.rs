@@ -40,6 +40,11 @@ pub(crate) struct ConfigArguments {
     /// default.
     #[arg(long, value_name = "ID=ADDRESS,…")]
     peers: Option<String>,
+    /// Address of any member of a running cluster, host:port. With an empty data directory, the node
+    /// joins that cluster, and never creates one. --peers then needs only this node, and nothing if
+    /// others can reach it at --listen. Default: none.
+    #[arg(long, value_name = "ADDRESS")]
+    join: Option<String>,
     /// Directory for all data of the node. Created if it does not exist, and used by one process at
     /// a time. No default.
     #[arg(long, value_name = "DIRECTORY")]
@@ -83,6 +88,9 @@ impl ConfigArguments {
         }
         if let Some(peers) = &self.peers {
             draft = draft.peers_text(peers)?;
+        }
+        if let Some(address) = self.join {
+            draft = draft.join(address);
         }
         if let Some(directory) = self.data_dir {
             draft = draft.data_directory(directory);

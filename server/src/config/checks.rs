@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use quipu_protocol::NodeId;
 
 use super::draft::Draft;
-use super::keys::{HTTP, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT, PEERS};
+use super::keys::{HTTP, JOIN, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT, PEERS};
 use super::settings::{INTERNAL, SETTINGS, Setting, Settings};
 use super::{ConfigError, MAX_NODES, ServerConfig};
 
@@ -21,6 +21,9 @@ impl Draft {
         }
         if let Some(endpoint) = &self.otlp_endpoint {
             check_address(OTLP_ENDPOINT, without_scheme(endpoint), Port::Known)?;
+        }
+        if let Some(join) = &self.join {
+            check_address(JOIN, join, Port::Known)?;
         }
         if let Some(metrics) = &self.metrics {
             check_address(METRICS, metrics, Port::MayBeZero)?;
@@ -40,7 +43,13 @@ impl Draft {
     /// Required keys that are not set.
     pub fn missing(&self) -> Vec<&'static str> {
         let node = self.node.is_none().then_some(NODE_ID);
-        node.into_iter().chain(self.peers.is_empty().then_some(PEERS)).collect()
+        node.into_iter().chain((self.peers.is_empty() && !self.joins_from_listen()).then_some(PEERS)).collect()
+    }
+
+    /// True if the node joins a cluster, and others reach it at the address on which it listens.
+    fn joins_from_listen(&self) -> bool {
+        let is_own = self.listen.as_deref().is_some_and(|listen| is_reachable(host(listen)));
+        self.join.is_some() && self.peers.is_empty() && is_own
     }
 
     /// Returns true if the data directory is not set. `quipu serve` requires one.
@@ -49,7 +58,10 @@ impl Draft {
     }
 
     /// Checks all values, and that none is missing.
-    pub fn validate(self) -> Result<ServerConfig, ConfigError> {
+    pub fn validate(mut self) -> Result<ServerConfig, ConfigError> {
+        if self.joins_from_listen() {
+            self.peers.extend(self.node.map(NodeId::new).zip(self.listen.clone()));
+        }
         self.check()?;
         let missing = |key, flag| ConfigError::Missing { key, flag };
         let node = self.node.ok_or_else(|| missing(NODE_ID, "--node-id"))?;
@@ -65,6 +77,7 @@ impl Draft {
             metrics: self.metrics,
             certs_directory: self.certs_directory,
             otlp_endpoint: self.otlp_endpoint.as_deref().map(without_scheme).map(ToOwned::to_owned),
+            join: self.join,
             peers: self.peers,
             data_directory: self.data_directory,
             settings: self.settings,

@@ -7,7 +7,9 @@ use quipu_protocol::NodeId;
 use toml::{Table, Value};
 
 use super::ConfigError;
-use super::keys::{CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, LISTEN, METRICS, NODE_ID, OTHERS, OTLP_ENDPOINT, PEERS};
+use super::keys::{
+    CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, JOIN, LISTEN, METRICS, NODE_ID, OTHERS, OTLP_ENDPOINT, PEERS,
+};
 use super::nearest::nearest;
 use super::origin::{Entry, Origin};
 use super::settings::{SETTINGS, Setting, Settings, Unit};
@@ -24,6 +26,7 @@ pub struct Draft {
     pub(super) metrics: Option<String>,
     pub(super) certs_directory: Option<PathBuf>,
     pub(super) otlp_endpoint: Option<String>,
+    pub(super) join: Option<String>,
     pub(super) peers: BTreeMap<NodeId, String>,
     pub(super) data_directory: Option<PathBuf>,
     pub(super) settings: Settings,
@@ -58,7 +61,9 @@ impl Draft {
         for (key, value) in text.parse::<Table>()? {
             match (key.as_str(), value) {
                 (PEERS, Value::Table(peers)) => self = self.peers(peers_of_table(&peers)?),
-                (NODE_ID | LISTEN | HTTP | METRICS | DATA_DIR | PEERS, value) => self = self.top_level(&key, value)?,
+                (NODE_ID | LISTEN | HTTP | METRICS | DATA_DIR | JOIN | PEERS, value) => {
+                    self = self.top_level(&key, value)?;
+                }
                 (_, Value::Table(section)) if is_section(&key) => {
                     for (name, value) in section {
                         self = self.setting(&format!("{key}.{name}"), &value)?;
@@ -76,6 +81,7 @@ impl Draft {
             (NODE_ID, Value::Integer(number)) if number >= 1 => Ok(self.node(number.unsigned_abs())),
             (NODE_ID, value) => Err(bad(key, &value, "a number from 1")),
             (LISTEN, Value::String(address)) => Ok(self.listen(address)),
+            (JOIN, Value::String(address)) => Ok(self.join(address)),
             (HTTP, Value::String(address)) => Ok(self.http(address)),
             (METRICS, Value::String(address)) => Ok(self.metrics(address)),
             (DATA_DIR, Value::String(path)) => Ok(self.data_directory(path)),
@@ -175,6 +181,13 @@ impl Draft {
         self.says(DATA_DIR)
     }
 
+    /// Sets the address of a member through which a new node joins its cluster.
+    #[must_use]
+    pub fn join(mut self, address: impl Into<String>) -> Self {
+        self.join = Some(address.into());
+        self.says(JOIN)
+    }
+
     /// Sets the addresses of all nodes, including this one.
     #[must_use]
     pub fn peers(mut self, peers: BTreeMap<NodeId, String>) -> Self {
@@ -239,6 +252,7 @@ impl Draft {
             (HTTP, self.http.clone()),
             (METRICS, self.metrics.clone()),
             (DATA_DIR, self.data_directory.as_ref().map(|path| path.display().to_string())),
+            (JOIN, self.join.clone()),
             (PEERS, (!peers.is_empty()).then(|| peers.join(","))),
             (CERTS_DIR, self.certs_directory.as_ref().map(|path| path.display().to_string())),
         ];

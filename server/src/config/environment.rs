@@ -11,7 +11,7 @@ use std::ffi::{OsStr, OsString};
 
 use super::draft::Draft;
 use super::keys::{
-    self, CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT, PEERS, PREFIX,
+    self, CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, JOIN, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT, PEERS, PREFIX,
     variable_of,
 };
 use super::nearest::nearest;
@@ -99,6 +99,7 @@ impl Draft {
         let text = value.to_str().ok_or_else(|| bad("text in UTF-8"))?.trim();
         match key {
             LISTEN => Ok(self.listen(text)),
+            JOIN => Ok(self.join(text)),
             HTTP => Ok(self.http(text)),
             METRICS => Ok(self.metrics(text)),
             OTLP_ENDPOINT => Ok(self.otlp_endpoint(text)),

@@ -32,6 +32,10 @@ pub fn example() -> String {
          # Data directory. Only one process can use it at a time.\n\
          data_dir = \"/var/lib/quipu\"\n\
          \n\
+         # Address of a member through which a new node joins a running cluster. The\n\
+         # node then never creates a cluster, and [peers] needs only its own entry.\n\
+         # join = \"10.0.0.2:7001\"\n\
+         \n\
          # Addresses of all nodes of the cluster, including this one, for other nodes and\n\
          # for clients.\n\
          [peers]\n\

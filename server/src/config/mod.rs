@@ -53,6 +53,7 @@ pub struct ServerConfig {
     metrics: Option<String>,
     certs_directory: Option<PathBuf>,
     otlp_endpoint: Option<String>,
+    join: Option<String>,
     peers: BTreeMap<NodeId, String>,
     data_directory: Option<PathBuf>,
     settings: Settings,
@@ -92,6 +93,11 @@ impl ServerConfig {
     /// Address for other nodes and clients: the node's own entry of the peers.
     pub fn advertised(&self) -> &str {
         &self.peers[&self.node]
+    }
+
+    /// Address of a member through which a new node joins, `host:port`; `None` without one.
+    pub fn join(&self) -> Option<&str> {
+        self.join.as_deref()
     }
 
     /// Addresses of all nodes of the cluster, including this one.

@@ -4,12 +4,15 @@
 //!   GET /metrics   what Prometheus scrapes (OpenMetrics text)
 //!   GET /healthz   200 while the process is well, 503 once it cannot go on
 //!   GET /readyz    200 while the node can stand in for another one, else 503
+//!   GET /may-stop  200 if no group would lose its majority without this node, else 503;
+//!                  `?nodes=1,2` asks about other nodes
 //! ```
 //!
-//! With TLS, `/metrics` needs a login, unless it has an address of its own. The other two stay open,
-//! also in plaintext, and give their reasons only to a caller that may read the metrics.
+//! With TLS, `/metrics` needs a login, unless it has an address of its own. The two probes stay open,
+//! also in plaintext, and give their reasons only to a caller that may read the metrics. `/may-stop` needs
+//! that login, because it asks all nodes.
 //!
-//! Answers come from memory, without requests to other nodes. Each connection carries one request,
+//! The other answers come from memory, without requests to other nodes. Each connection carries one request,
 //! and one task serves all connections. The size of a request's headers, the duration of a
 //! connection and the number of connections are limited.
 
@@ -33,8 +36,9 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use quipu_protocol::environment::{Environment, Listener, Task};
 use quipu_protocol::transport::Incoming;
-use quipu_protocol::v1;
 use quipu_protocol::v1::error::Kind;
+use quipu_protocol::{NodeId, v1};
+use quipu_raft::PlacementError;
 use tokio_util::sync::CancellationToken;
 
 use crate::health::Health;
@@ -170,10 +174,12 @@ async fn answer(
 ) -> Response<Full<Bytes>> {
     let path = request.uri.path();
     let probe = match (path, state.paths) {
-        ("/metrics", _) => None,
+        ("/metrics", _) | ("/may-stop", Paths::All) => None,
         ("/healthz", Paths::All) => Some(healthz as fn(&HttpState) -> _),
         ("/readyz", Paths::All) => Some(readyz as _),
-        (_, Paths::All) => return text(StatusCode::NOT_FOUND, "not found: expected /metrics, /healthz or /readyz\n"),
+        (_, Paths::All) => {
+            return text(StatusCode::NOT_FOUND, "not found: expected /metrics, /healthz, /readyz or /may-stop\n");
+        }
         (_, Paths::OpenMetrics) => return text(StatusCode::NOT_FOUND, "not found: expected /metrics\n"),
     };
     if !matches!(request.method, Method::GET | Method::HEAD) {
@@ -184,6 +190,7 @@ async fn answer(
     let header = request.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
     let Some(probe) = probe else {
         return match authorize(state, client, header, path).await {
+            Ok(()) if path == "/may-stop" => may_stop(state, request.uri.query()).await,
             Ok(()) => metrics(state).await,
             Err(error) => refusal(&error),
         };
@@ -220,6 +227,31 @@ fn refusal(error: &v1::Error) -> Response<Full<Bytes>> {
         response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"quipu\""));
     }
     response
+}
+
+/// Answers with the groups that would lose their majority, one in each line.
+async fn may_stop(state: &HttpState, query: Option<&str>) -> Response<Full<Bytes>> {
+    let numbers = |list: &str| {
+        list.to_ascii_lowercase()
+            .replace("%2c", ",")
+            .split(',')
+            .map(|number| number.parse().ok().map(NodeId::new))
+            .collect()
+    };
+    let nodes = query.map_or(Some([state.shared.node_id].into()), |query| numbers(query.strip_prefix("nodes=")?));
+    let Some(nodes) = nodes else { return text(StatusCode::BAD_REQUEST, "expected a query such as nodes=1,2\n") };
+    match state.shared.node.placement().may_stop(&nodes).await {
+        Ok(groups) if groups.count == 0 => text(StatusCode::OK, "yes\n"),
+        Ok(groups) => {
+            let named: Vec<String> = groups.first.iter().map(|it| format!("{}: {}\n", it.name, it.reason)).collect();
+            text(
+                StatusCode::SERVICE_UNAVAILABLE,
+                format!("no: logs and internal groups without a majority: {}\n{}", groups.count, named.concat()),
+            )
+        }
+        Err(error @ PlacementError::Refused(_)) => text(StatusCode::BAD_REQUEST, format!("{error}\n")),
+        Err(error @ PlacementError::Catalog(_)) => text(StatusCode::SERVICE_UNAVAILABLE, format!("no: {error}\n")),
+    }
 }
 
 async fn metrics(state: &HttpState) -> Response<Full<Bytes>> {

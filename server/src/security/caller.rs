@@ -135,6 +135,11 @@ impl Caller {
         self.is_unchecked() || name.parse().is_ok_and(|log| self.may(&Need::Log(&[Action::Monitor], log)))
     }
 
+    /// Like [`sees`](Self::sees). The names of internal groups, in parentheses, are visible to all.
+    pub(crate) fn sees_group(&self, name: &str) -> bool {
+        name.starts_with('(') || self.sees(name)
+    }
+
     /// Returns true if [`authorize`](Self::authorize) would succeed without a wait.
     pub(crate) fn is_authorized(&self, need: &Need) -> bool {
         self.0.as_ref().is_none_or(|call| {

@@ -30,6 +30,8 @@ pub(crate) enum Need {
     Metrics,
     /// `administer` on `*`.
     Operate,
+    /// `administer` on `*`, by rules that are not outdated.
+    Manage,
     /// TLS, and `administer` on each of the patterns.
     Administer(Vec<LogPattern>),
     /// TLS, and being this user or having `administer` on `*`.
@@ -46,7 +48,7 @@ impl Need {
                 permissions.any(|it| it.allows_all(*action, pattern))
             }
             Self::Metrics => permissions.any(|it| it.allows_all(Action::Monitor, &LogPattern::all())),
-            Self::Operate | Self::Oneself(_) | Self::Owner(_) => {
+            Self::Operate | Self::Manage | Self::Oneself(_) | Self::Owner(_) => {
                 permissions.any(|it| it.allows_all(Action::Administer, &LogPattern::all()))
             }
             Self::Administer(patterns) => {
@@ -104,7 +106,7 @@ impl Need {
             Self::Administer(patterns) if patterns.iter().all(|pattern| *pattern == patterns[0]) => {
                 lacks(Action::Administer, patterns.first().map_or("*", LogPattern::as_str))
             }
-            Self::Operate | Self::Oneself(_) | Self::Administer(_) => lacks(Action::Administer, "*"),
+            Self::Operate | Self::Manage | Self::Oneself(_) | Self::Administer(_) => lacks(Action::Administer, "*"),
         }
     }
 }

@@ -111,9 +111,9 @@ pub(super) async fn status(permit: &Permit, request: v1::StatusRequest) -> Resul
     answer.nodes.iter_mut().for_each(|node| node.largest_logs.retain(|usage| permit.caller().sees(&usage.log)));
     let absent = answer.nodes.iter_mut().flat_map(|node| &mut node.absent_replicas);
     for problems in absent.chain(&mut answer.without_majority).chain(&mut answer.lost) {
-        // The names of internal groups are in parentheses.
-        problems.first.retain(|problem| problem.name.starts_with('(') || permit.caller().sees(&problem.name));
+        problems.first.retain(|problem| permit.caller().sees_group(&problem.name));
     }
+    answer.moves.retain(|moving| permit.caller().sees_group(&moving.name));
     Ok(answer)
 }
 

@@ -27,6 +27,7 @@ mod metrics;
 mod operator;
 mod permissions;
 mod permit;
+mod placement;
 mod read;
 pub(crate) mod read_ahead;
 pub(crate) mod read_buffers;

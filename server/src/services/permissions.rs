@@ -149,6 +149,20 @@ permissions! {
     writer_sessions::close_session(v1::CloseWriterSessionRequest) -> v1::CloseWriterSessionResponse =
         |_| any_log(&[Append]);
 
+    // These two name only the logs that the caller may monitor.
+    placement::describe_placement(v1::DescribePlacementRequest) -> v1::DescribePlacementResponse =
+        |it| if it.log.is_empty() { any_log(&[Monitor]) } else { log(&[Monitor], &it.log)? }.costs(Cost::Answer);
+    placement::may_stop(v1::MayStopRequest) -> v1::MayStopResponse = |_| any_log(&[Monitor]).costs(Cost::Answer);
+    // Urgent, because a full disk may need a move.
+    placement::change_node(v1::ChangeNodeRequest) -> v1::PlacementChanged =
+        |it| Rule::from(Need::Manage).urgent(format!("node {}: {:?}, successor {}", it.node, it.phase(), it.successor));
+    placement::move_log(v1::MoveLogRequest) -> v1::PlacementChanged =
+        |it| Rule::from(Need::Manage).urgent(format!("{:.255} from node {} to node {}", it.log, it.from, it.to));
+    placement::cancel_move(v1::CancelMoveRequest) -> v1::PlacementChanged =
+        |it| Rule::from(Need::Manage).urgent(format!("{:.255}", it.log));
+    placement::lead_log(v1::LeadLogRequest) -> v1::PlacementChanged =
+        |it| log(&[Alter], &it.log)?.urgent(format!("{} to node {}", it.log, it.node));
+
     operator::change_log_filter(v1::ChangeLogFilterRequest) -> v1::ChangeLogFilterResponse =
         |it| Rule::from(Need::Operate).urgent(it.filter.clone());
 

@@ -34,7 +34,7 @@ const APPEND_ONE: usize = 0;
 const APPEND: &str = "/quipu.v1.Records/Append";
 const READ: &str = "/quipu.v1.Records/Read";
 /// Later calls, so that the ones above keep their numbers.
-const MORE: [&str; 34] = [
+const MORE: [&str; 40] = [
     "/quipu.v1.Records/OffsetAt",
     "/quipu.v1.Cluster/AlterLog",
     "/quipu.v1.Cluster/DeleteLog",
@@ -69,6 +69,12 @@ const MORE: [&str; 34] = [
     "/quipu.v1.WriterSessions/ReportFence",
     "/quipu.v1.WriterSessions/Close",
     "/quipu.v1.Records/ReleaseWriter",
+    "/quipu.v1.Placement/DescribePlacement",
+    "/quipu.v1.Placement/ChangeNode",
+    "/quipu.v1.Placement/MayStop",
+    "/quipu.v1.Placement/MoveLog",
+    "/quipu.v1.Placement/CancelMove",
+    "/quipu.v1.Placement/LeadLog",
 ];
 const HEARTBEAT: &str = "/quipu.v1.ReaderGroups/Heartbeat";
 const DESCRIBE_WRITER: &str = "/quipu.v1.Records/DescribeWriter";

@@ -15,8 +15,8 @@ use quipu_formats::stored;
 use quipu_formats::stored::catalog_command::Command;
 use quipu_protocol::access::Quota;
 use quipu_protocol::{
-    ApiError, BootCount, ClusterId, Incarnation, LogConfig, LogId, LogName, NodeId, ProducerId, ReplicaId, Timestamp,
-    UserName, v1,
+    ApiError, BootCount, ClusterId, Incarnation, LogAlteration, LogConfig, LogId, LogName, NodeId, ProducerId,
+    ReplicaId, Timestamp, UserName, v1,
 };
 use quipu_storage::journal::EntryId;
 
@@ -52,6 +52,11 @@ impl Machine for Catalog {
             Some(Command::AllocateProducers(request)) => self.allocate_producers(request),
             Some(Command::ReplaceReplica(damaged)) => self.replace_replica(&damaged),
             Some(Command::CreateCoordinators(creation)) => self.create_coordinators(&creation),
+            Some(Command::ChangeNode(change)) => placed(self.change_node(&change)),
+            Some(Command::FinishDrain(drain)) => placed(Ok(self.finish_drain(&drain))),
+            Some(Command::BeginMove(request)) => placed(self.begin_move(&request, Timestamp::new(command.stamp))),
+            Some(Command::CancelMove(named)) => placed(Ok(self.cancel_move(&named))),
+            Some(Command::FinishMove(named)) => placed(Ok(self.finish_move(&named))),
             Some(Command::ChangeAccess(stored::ChangeAccess {
                 request_id,
                 user,
@@ -114,6 +119,9 @@ impl Catalog {
         if registration.id == 0 || registration.id >= FIRST_ALLOTTED_REPLICA || registration.incarnation == 0 {
             return refuse(refusal::Reason::Malformed, "a node is numbered from 1 to 1048575 and has an incarnation");
         }
+        if self.has_removed(id, incarnation) {
+            return refuse(refusal::Reason::Removed, &format!("node {id} was removed from the cluster"));
+        }
         let nodes = self.nodes.len() as u64;
         let outcome = match self.nodes.get_mut(&id) {
             Some(node) if node.incarnation == incarnation => node.started(&registration),
@@ -158,17 +166,11 @@ impl Catalog {
             catalog_replica,
             catalog_voter: false,
             retired: BTreeSet::new(),
+            phase: v1::NodePhase::Active,
+            successor: None,
         };
         self.nodes.insert(id, node);
-        // More nodes may mean more voters; the lowest numbers come first.
-        let voters = self.nodes.values().filter(|it| it.catalog_voter).count();
-        let mut missing = catalog_voters(self.nodes.len()).saturating_sub(voters);
-        for node in self.nodes.values_mut() {
-            if missing > 0 && !node.catalog_voter {
-                node.catalog_voter = true;
-                missing -= 1;
-            }
-        }
+        self.choose_voters(|_| true, None);
         self.complete_internal_groups();
     }
 
@@ -236,10 +238,10 @@ impl Catalog {
 
     /// Number of replicas of a new log.
     fn replicas(&self, asked: Option<u32>) -> Result<u32, ApiError> {
-        let nodes = u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
+        let nodes = u32::try_from(self.active_nodes().count()).unwrap_or(u32::MAX);
         let replicas = asked.unwrap_or(DEFAULT_REPLICAS.min(nodes));
         // A founder on a disk that does not exist would never vote.
-        let lacking = self.nodes.values().filter(|node| node.lacks_disk()).count();
+        let lacking = self.nodes.values().filter(|node| node.is_active() && node.lacks_disk()).count();
         let nodes = nodes.saturating_sub(u32::try_from(lacking).unwrap_or(u32::MAX));
         if replicas > nodes || nodes == 0 {
             return Err(ApiError::too_few_nodes(replicas, nodes));
@@ -262,19 +264,27 @@ impl Catalog {
 
     fn alter_log(&mut self, alteration: &stored::AlterLog) -> Outcome {
         let id = LogId::new(alteration.log);
-        let log = self.logs.get_mut(&id).filter(|log| log.kind == GroupKind::Records);
-        let Some(log) = log else {
-            return Outcome::Error(ApiError::unknown_log(&format!("with id {id}")));
-        };
-        let config = match alteration.change.unwrap_or_default().applied_to(log.config) {
+        let config = match self.altered_config(id, alteration.change.unwrap_or_default()) {
             Ok(config) => config,
-            Err(error) => return Outcome::Error(error.into()),
+            Err(error) => return Outcome::Error(error),
         };
-        let changed = std::mem::replace(&mut log.config, config) != config;
+        let changed = self.logs.get_mut(&id).is_some_and(|log| std::mem::replace(&mut log.config, config) != config);
         if changed {
             self.changed(Affected::One(id));
         }
         Outcome::LogAltered(v1::AlterLogResponse { log: self.summary(id), changed })
+    }
+
+    fn altered_config(&self, id: LogId, change: LogAlteration) -> Result<LogConfig, ApiError> {
+        let log = self.logs.get(&id).filter(|log| log.kind == GroupKind::Records);
+        let log = log.ok_or_else(|| ApiError::unknown_log(&format!("with id {id}")))?;
+        let config = change.applied_to(log.config)?;
+        let replicas = match config.replicas {
+            asked if asked == log.config.replicas => return Ok(config),
+            asked if log.name.is_audit() => self.audit_replicas(asked)?,
+            asked => self.replicas(asked)?,
+        };
+        Ok(LogConfig { replicas: Some(replicas), ..config })
     }
 
     fn delete_log(&mut self, deletion: &stored::DeleteLog) -> Outcome {
@@ -289,6 +299,7 @@ impl Catalog {
                 self.names.remove(&log.name);
                 self.loads.remove(log);
                 self.logs.remove(&id);
+                self.moving.remove(&id);
                 self.owners.remove(id);
                 for origin in &mut self.origins {
                     origin.logs.remove(&id);
@@ -321,7 +332,7 @@ impl Catalog {
         if kind == GroupKind::ReaderGroups {
             self.coordinators.insert(id);
         }
-        let log = CatalogLog { kind, name, config, founders, wanted };
+        let log = CatalogLog { kind, name, config, founders, wanted, moving: None };
         self.loads.add(&log);
         self.logs.insert(id, Box::new(log));
         id
@@ -348,12 +359,12 @@ impl Catalog {
         Outcome::Done(true)
     }
 
-    /// Gives the internal groups a replica on each new voter of the catalog. No other command adds
-    /// replicas to a group.
+    /// Gives the internal groups a replica on each new voter of the catalog. Those that are being
+    /// moved get it by a later move.
     fn complete_internal_groups(&mut self) {
         let voters: Vec<NodeId> = self.voters().collect();
         for id in self.internal_groups() {
-            let Some(log) = self.logs.get_mut(&id) else { continue };
+            let Some(log) = self.logs.get_mut(&id).filter(|log| log.moving.is_none()) else { continue };
             for node in voters.iter().copied() {
                 if log.wanted.len() < voters.len() && log.replica_on(node).is_none() {
                     log.wanted.push(Place { replica: ReplicaId::new(self.next_replica), node });
@@ -417,7 +428,7 @@ impl Catalog {
         self.changed(Affected::All);
     }
 
-    fn next_replica(&mut self) -> ReplicaId {
+    pub(super) fn next_replica(&mut self) -> ReplicaId {
         let id = ReplicaId::new(self.next_replica);
         self.next_replica += 1;
         id
@@ -442,6 +453,10 @@ impl CatalogNode {
     }
 }
 
+fn placed(changed: Result<bool, ApiError>) -> Outcome {
+    changed.map_or_else(Outcome::Error, |changed| Outcome::PlacementChanged(v1::PlacementChanged { changed }))
+}
+
 fn refuse(reason: refusal::Reason, message: &str) -> Outcome {
     Outcome::Refusal(Refusal { reason: reason.into(), message: message.to_owned(), leader: 0 })
 }
@@ -456,9 +471,7 @@ pub(crate) fn bootstrap_nodes(founders: &BTreeMap<NodeId, (Incarnation, String)>
         incarnation: incarnation.get(),
         catalog_replica: id.get(),
         catalog_voter: position < voters,
-        boot_count: 0,
-        boot: 0,
-        retired: Vec::new(),
+        ..stored::Node::default()
     };
     founders.iter().enumerate().map(node).collect()
 }

@@ -1,8 +1,10 @@
 //! State of the catalog, in memory and as a snapshot.
 
 mod apply;
+mod moves;
 mod origins;
 mod owners;
+mod phases;
 mod placement;
 mod recovery;
 
@@ -15,7 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use quipu_formats::stored;
-use quipu_protocol::v1::LogSummary;
+use quipu_protocol::v1::{LogSummary, NodePhase};
 use quipu_protocol::{
     BootCount, ClusterId, Incarnation, LogConfig, LogId, LogName, LogPattern, NodeAddress, NodeId, ProducerId,
     ReplicaId, Timestamp, UserName,
@@ -28,6 +30,7 @@ use crate::machine::MachineError;
 use owners::Owners;
 use placement::Loads;
 
+pub use moves::Move;
 pub(super) use origins::MAX_ORIGINS;
 pub use origins::{Origin, Survived};
 
@@ -37,19 +40,24 @@ pub use origins::{Origin, Survived};
 /// - Replica ids, log ids and producer ids are allotted once.
 /// - A disk that was replaced never becomes its node's disk again.
 /// - A log should have at most one replica per node.
-/// - Each [internal group](Self::internal_groups) should have as many replicas as the catalog has voters.
+/// - Each [internal group](Self::internal_groups) should have its replicas on the catalog's voters.
+/// - Only active nodes get replicas. A node is removed only after its last replica.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Catalog {
     pub(super) cluster: ClusterId,
     /// Oldest first.
     pub(super) origins: Vec<Origin>,
     pub(super) nodes: BTreeMap<NodeId, CatalogNode>,
+    /// See [`Self::removed`].
+    pub(super) removed: BTreeMap<NodeId, BTreeSet<Incarnation>>,
     /// Boxed, because ascending keys leave half of a tree's slots empty.
     pub(super) logs: BTreeMap<LogId, Box<CatalogLog>>,
     /// Logs by name, without coordinators. Derived from `logs`.
     pub(super) names: BTreeMap<LogName, LogId>,
     /// Coordinators among the logs. Derived from `logs`.
     pub(super) coordinators: BTreeSet<LogId>,
+    /// Logs with a move. Derived from `logs`.
+    pub(super) moving: BTreeSet<LogId>,
     /// Load of each node. Derived from `logs`.
     pub(super) loads: Loads,
     pub(super) owners: Owners,
@@ -80,6 +88,10 @@ pub struct CatalogNode {
     pub catalog_voter: bool,
     /// Its previous disks.
     pub retired: BTreeSet<Incarnation>,
+    /// Its part in the cluster.
+    pub phase: NodePhase,
+    /// Node that is preferred for its replicas while it is drained.
+    pub successor: Option<NodeId>,
 }
 
 /// Kind of a group that the catalog creates.
@@ -103,8 +115,10 @@ pub struct CatalogLog {
     /// Replicas that it was created with, which write its first entry. The first one campaigns at
     /// once, so that it becomes the first leader.
     pub founders: Vec<Place>,
-    /// Replicas that it should have now.
+    /// Replicas that should run now, including both of a move.
     pub wanted: Vec<Place>,
+    /// The move in progress.
+    pub moving: Option<Box<Move>>,
 }
 
 /// A replica and its node.
@@ -126,7 +140,9 @@ impl Default for Catalog {
             cluster: ClusterId::default(),
             origins: Vec::new(),
             nodes: BTreeMap::new(),
+            removed: BTreeMap::new(),
             logs: BTreeMap::new(),
+            moving: BTreeSet::new(),
             names: BTreeMap::new(),
             coordinators: BTreeSet::new(),
             loads: Loads::default(),
@@ -231,6 +247,11 @@ impl Catalog {
         self.nodes.get(&node).is_some_and(|it| it.incarnation == incarnation)
     }
 
+    /// Returns true if `node` has not joined since a [recovery](crate::node::recover). Groups continue without it.
+    pub(crate) fn lacks_disk(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(CatalogNode::lacks_disk)
+    }
+
     /// Returns true if `incarnation` is a replaced disk of `node`.
     pub fn has_replaced(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.nodes.get(&node).is_some_and(|it| it.retired.contains(&incarnation))
@@ -245,6 +266,11 @@ impl Catalog {
     /// the catalog does not have yet.
     pub fn is_deleted(&self, id: LogId) -> bool {
         id != LogId::CATALOG && id.get() < self.next_log && !self.logs.contains_key(&id)
+    }
+
+    /// Returns false for a replica that is newer than this copy of the catalog.
+    pub(crate) fn has_allotted(&self, replica: ReplicaId) -> bool {
+        replica.get() < self.next_replica
     }
 
     /// Number of log ids that are not in use any more. It grows with each deletion.
@@ -335,6 +361,10 @@ impl Catalog {
     }
 
     pub(super) fn to_snapshot(&self) -> Bytes {
+        let removed = |(id, disks): (&NodeId, &BTreeSet<Incarnation>)| stored::RemovedNode {
+            id: id.get(),
+            disks: disks.iter().map(|disk| disk.get()).collect(),
+        };
         let snapshot = stored::Catalog {
             cluster_id: self.cluster.get(),
             nodes: self.nodes.iter().map(|(&id, node)| node.to_stored(id)).collect(),
@@ -346,6 +376,7 @@ impl Catalog {
             version: self.version,
             access: self.access.to_stored(),
             origins: self.origins.iter().map(Origin::to_stored).collect(),
+            removed: self.removed.iter().map(removed).collect(),
         };
         snapshot.encode_to_vec().into()
     }
@@ -374,6 +405,9 @@ impl Catalog {
         for node in snapshot.nodes {
             catalog.nodes.insert(NodeId::new(node.id), CatalogNode::from_stored(node));
         }
+        for node in snapshot.removed {
+            catalog.removed.insert(NodeId::new(node.id), node.disks.into_iter().map(Incarnation::new).collect());
+        }
         for log in snapshot.logs {
             let id = LogId::new(log.id);
             catalog.owners.add(id, log.owner.parse().ok());
@@ -382,6 +416,7 @@ impl Catalog {
                 catalog.names.insert(log.name.clone(), id);
             }
             catalog.loads.add(&log);
+            catalog.moving.extend(log.moving.is_some().then_some(id));
             catalog.logs.insert(id, Box::new(log));
         }
         let coordinators = catalog.logs.iter().filter(|(_, log)| log.kind == GroupKind::ReaderGroups);
@@ -407,11 +442,15 @@ impl CatalogNode {
             boot_count: self.boot_count.get(),
             boot: self.boot,
             retired: self.retired.iter().map(|it| it.get()).collect(),
+            phase: self.phase.into(),
+            successor: self.successor.map_or(0, NodeId::get),
         }
     }
 
     pub(super) fn from_stored(node: stored::Node) -> Self {
         Self {
+            phase: node.phase(),
+            successor: moves::node_or_none(node.successor),
             address: node.address,
             incarnation: Incarnation::new(node.incarnation),
             boot_count: BootCount::new(node.boot_count),
@@ -429,6 +468,11 @@ impl CatalogLog {
         self.wanted.iter().find(|place| place.node == node).map(|place| place.replica)
     }
 
+    /// True for a coordinator, and for the audit log.
+    pub fn is_internal(&self) -> bool {
+        self.kind == GroupKind::ReaderGroups || self.name.is_audit()
+    }
+
     fn to_stored(&self, id: LogId, owner: Option<&UserName>) -> stored::Log {
         let members = |places: &[Place]| places.iter().copied().map(Place::to_stored).collect();
         stored::Log {
@@ -437,6 +481,7 @@ impl CatalogLog {
             config: Some(self.config),
             founders: members(&self.founders),
             wanted: members(&self.wanted),
+            moving: self.moving.as_deref().map(Move::to_stored),
             kind: self.kind.to_stored().into(),
             owner: owner.map(UserName::to_string).unwrap_or_default(),
         }
@@ -451,6 +496,7 @@ impl CatalogLog {
             config: log.config.ok_or_else(|| format!("log {} has no configuration", log.id))?,
             founders: places(log.founders),
             wanted: places(log.wanted),
+            moving: log.moving.map(Move::from_stored).map(Box::new),
         })
     }
 }

@@ -9,7 +9,7 @@ use quipu_protocol::NodeId;
 
 use super::{Catalog, CatalogLog};
 
-/// Load of each node. Updated whenever a log is created or deleted, so that a creation takes no
+/// Load of each node. Updated whenever a log is created, moved or deleted, so that a creation takes no
 /// longer in a cluster with many logs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::catalog) struct Loads(BTreeMap<NodeId, Load>);
@@ -22,18 +22,23 @@ struct Load {
 }
 
 impl Catalog {
+    /// Number of replicas that should run on `node`, without that of the catalog.
+    pub fn replicas_on(&self, node: NodeId) -> u64 {
+        self.loads.of(node).replicas
+    }
+
     /// Selects `replicas` nodes for a new log: reachable ones first, then those with the fewest
-    /// replicas, then by number. Nodes without a disk come last. The first one of the result leads
-    /// the log. It is the reachable one that leads the fewest logs.
+    /// replicas, then by number. Only active nodes count, and those without a disk come last.
+    /// The first one of the result leads the log. It is the reachable one that leads the fewest logs.
     ///
     /// The cluster must have so many nodes.
     pub(in crate::catalog) fn place(&self, replicas: usize, reachable: &BTreeSet<NodeId>) -> Vec<NodeId> {
-        assert!(replicas <= self.nodes.len(), "{replicas} replicas on {} nodes", self.nodes.len());
         let load = |node: &NodeId| self.loads.of(*node);
         let lacks_disk = |node: &NodeId| self.nodes[node].lacks_disk();
         let silent = |node: &NodeId| !reachable.contains(node);
 
-        let mut nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
+        let mut nodes: Vec<NodeId> = self.active_nodes().collect();
+        assert!(replicas <= nodes.len(), "{replicas} replicas on {} nodes", nodes.len());
         nodes.sort_by_key(|node| (lacks_disk(node), silent(node), load(node).replicas, *node));
         nodes.truncate(replicas);
         nodes.sort_by_key(|node| (silent(node), load(node).leads, *node));

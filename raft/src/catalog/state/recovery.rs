@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quipu_formats::stored;
 use quipu_protocol::environment::Random;
+use quipu_protocol::v1::NodePhase;
 use quipu_protocol::{ClusterId, NodeAddress, NodeId, Timestamp};
 
 use crate::catalog::state::MAX_ORIGINS;
@@ -50,6 +51,14 @@ impl Catalog {
         self.origins.push(origin);
         self.origins.drain(..self.origins.len().saturating_sub(MAX_ORIGINS));
 
+        // This node's copies are the only ones, wherever they were to go.
+        let moves: Vec<_> = self.moves().map(|(id, moving)| (id, moving.from, moving.to)).collect();
+        for (id, from, to) in moves {
+            self.end_move(id, if from == Some(here.node) { to } else { from });
+        }
+        if let Some(node) = self.nodes.get_mut(&here.node) {
+            (node.phase, node.successor) = (NodePhase::Active, None);
+        }
         let others: Vec<NodeId> = self.nodes.keys().copied().filter(|node| *node != here.node).collect();
         for node in others {
             let unused = stored::RegisterNode { incarnation: random.next().max(1), ..Default::default() };

@@ -14,6 +14,7 @@ use super::*;
 use crate::machine::Machine;
 
 mod logs;
+mod moves;
 
 const NOW: i64 = 1_700_000_000_000;
 
@@ -405,16 +406,4 @@ fn snapshot_with_exhausted_counters_is_refused() {
     snapshot(|snapshot| snapshot.next_log = u64::MAX).expect_err("no log could follow");
     snapshot(|snapshot| snapshot.next_replica = u64::MAX).expect_err("no replica could follow");
     snapshot(|snapshot| snapshot.version = u64::MAX).expect_err("no change could follow");
-}
-
-#[test]
-fn surplus_voters_of_the_catalog_keep_their_vote() {
-    let mut founders: Vec<stored::Node> = Vec::new();
-    for id in 1..=7 {
-        founders.push(stored::Node { id, incarnation: 10 * id, catalog_voter: true, ..Default::default() });
-    }
-    let mut story = Story { catalog: Catalog::default(), index: 0, now: NOW };
-    story.apply(bootstrap(ClusterId::new(7), founders));
-    assert!(matches!(story.register(8, 80, 1, 1, "n8:1"), Outcome::Joined(_)));
-    assert_eq!(story.catalog.nodes().values().filter(|node| node.catalog_voter).count(), 7);
 }

@@ -4,6 +4,8 @@
 //!   IDENTITY names a cluster? ── yes ─▶ take part in it, unless its peers
 //!        │                              belong to another one (`cluster_check`)
 //!        ▼ no
+//!   an address to join? ─── yes ─▶ ask that node until it has a cluster, and join it
+//!        ▼ no
 //!   ask every listed peer for its introduction
 //!        ├ one has a cluster, with this very disk as a founder ─▶ take part as a founder
 //!        ├ one has a cluster ────────────────────▶ join it, with new replica ids
@@ -40,7 +42,7 @@ use crate::node::errors::Fatal;
 use cluster_check::MERGE;
 
 pub(crate) use cluster_check::{check_caller, check_peer_clusters, wait_for_peer};
-pub(crate) use old_disk::{check_disk, check_not_refused, forget_refusal};
+pub(crate) use old_disk::{check_disk, check_not_refused, forget_refusal, watch_for_removal};
 
 /// Pause before the peers are asked again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -77,18 +79,24 @@ enum Decision {
 pub(crate) async fn find_cluster(context: &NodeContext) -> Result<(), Fatal> {
     let members = context.config().members();
     let clock = context.clock();
-    if members.len() == 1 && context.peers().cluster().is_none() {
+    let seed = context.config().bootstrap.join.as_deref();
+    if members.len() == 1 && seed.is_none() && context.peers().cluster().is_none() {
         wait_for_callers(context).await?;
     }
     let mut in_use_since = None;
     let mut round: u64 = 0;
     while context.peers().cluster().is_none() {
-        let (answers, silent) = ask(context, &members).await;
-        let decision = decide(&context.peers().me(), &answers);
+        let (decision, silent) = match seed {
+            Some(seed) => (ask_seed(context, seed).await, Vec::new()),
+            None => {
+                let (answers, silent) = ask(context, &members).await;
+                (decide(&context.peers().me(), &answers), silent)
+            }
+        };
         context.progress().report_foreign_peers(foreign_peers(&decision));
         let reason = match decision {
             Decision::Create { cluster, founders } => return create_cluster(context, cluster, &founders),
-            Decision::Join { via } => match join(context, via, &members[&via]).await? {
+            Decision::Join { via } => match join(context, via, seed.unwrap_or_else(|| &members[&via])).await? {
                 JoinOutcome::Joined(joined) => return joined_as(context, joined),
                 JoinOutcome::NotNow(reason) => format!("node {via} cannot add this node yet: {reason}"),
                 JoinOutcome::DiskInUse(reason) => {
@@ -110,6 +118,15 @@ pub(crate) async fn find_cluster(context: &NodeContext) -> Result<(), Fatal> {
         context.clock().sleep(RETRY_DELAY).await;
     }
     Ok(())
+}
+
+/// Decides by the answer of the node at the address to join.
+async fn ask_seed(context: &NodeContext, address: &str) -> Decision {
+    match context.peers().hello(None, address, HELLO_TIMEOUT).await {
+        Ok(answer) if answer.cluster_id != 0 => Decision::Join { via: NodeId::new(answer.node) },
+        Ok(answer) => wait(format!("node {} at {address} has no cluster to join", answer.node)),
+        Err(error) => wait(format!("the node to join at {address} does not answer: {error}")),
+    }
 }
 
 /// Fails if a member of a cluster calls this node within the founding delay.

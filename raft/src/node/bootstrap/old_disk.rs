@@ -20,6 +20,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join;
+use quipu_formats::peer::Refusal;
+use quipu_formats::peer::refusal::Reason;
 use quipu_protocol::NodeId;
 use quipu_storage::disk::{read_whole_file, write_whole_file};
 
@@ -52,22 +54,38 @@ pub(crate) async fn check_disk(context: &Arc<NodeContext>) -> Result<(), Fatal> 
         return Err(Fatal::OldDisk { by: id, reason });
     }
     let refused = context.peers().disk_refused();
-    if let Some((by, reason)) = refused.now_or_never() {
+    if let Some((by, refusal)) = refused.now_or_never() {
         quipu_protocol::point!("old-disk-refused");
-        return Err(keep_refusal(context, by, reason));
+        return Err(keep_refusal(context, by, refusal));
     }
     let of_task = Arc::clone(context);
     context.spawn("silent-peers", async move { ask_silent_peers(&of_task, silent).await });
     let of_task = Arc::clone(context);
     context.spawn("disk-refused", async move {
-        let (by, reason) = of_task.peers().disk_refused().await;
-        of_task.progress().fail(keep_refusal(&of_task, by, reason));
+        let (by, refusal) = of_task.peers().disk_refused().await;
+        of_task.progress().fail(keep_refusal(&of_task, by, refusal));
     });
     Ok(())
 }
 
+/// Asks the peers while the catalog's leader `is_silent`, until the node ends. No leader sends anything to
+/// a removed node, so it may never receive the entry that has removed it.
+pub(crate) async fn watch_for_removal(context: &NodeContext, is_silent: impl Fn() -> bool) {
+    loop {
+        context.clock().sleep(context.election_limit()).await;
+        if is_silent() {
+            ask_peers(context).await;
+        }
+    }
+}
+
 /// Makes a peer's refusal of this disk permanent. Returns it.
-fn keep_refusal(context: &NodeContext, by: NodeId, reason: String) -> Fatal {
+fn keep_refusal(context: &NodeContext, by: NodeId, refusal: Refusal) -> Fatal {
+    if refusal.reason() == Reason::Removed {
+        // The catalog keeps this one.
+        return Fatal::Removed { node: context.config().node };
+    }
+    let reason = refusal.message;
     if let Err(error) = write_whole_file(&**context.disk(), REFUSAL_FILE, format!("{reason}\n").as_bytes()) {
         tracing::warn!(%error, "cannot record that this data directory is refused");
     }

@@ -50,6 +50,16 @@ impl CatalogClient {
         self.log(id).map_or_else(|| id.to_string(), |log| log.name.to_string())
     }
 
+    /// True if the log exists, and neither the catalog nor the journal has a replica of it on this node.
+    pub(crate) fn is_elsewhere(&self, log: LogId) -> bool {
+        let here = self.context.config().node;
+        let disk = self.context.disk_incarnation();
+        let is_unwanted = self.view(|catalog| {
+            catalog.has_disk(here, disk) && catalog.logs().get(&log).is_some_and(|log| log.replica_on(here).is_none())
+        });
+        is_unwanted == Some(true) && self.context.journal().replicas_of(log).is_empty()
+    }
+
     pub(crate) fn other_nodes_of(&self, log: LogId) -> Vec<NodeId> {
         let others = self.view(|catalog| {
             let places = catalog.logs().get(&log).into_iter().flat_map(|log| &log.wanted);

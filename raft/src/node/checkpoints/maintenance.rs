@@ -215,7 +215,9 @@ impl Checkpoints {
 
     async fn pass(&self, log: LogId, state: &LogCheckpoints) -> Result<(), CheckpointError> {
         let chunks = &self.chunks;
-        if self.catalog.view(|catalog| catalog.is_deleted(log)) == Some(true) {
+        if self.catalog.view(|catalog| catalog.is_deleted(log)) == Some(true) || self.catalog.is_elsewhere(log) {
+            // The log may be moved back.
+            chunks.update(log, |tracked| tracked.checked.clear());
             while !chunks.on_disk(move |store| store.remove_log(log)).await? {}
             let mut schedule = chunks.schedule.lock();
             if schedule.logs.get(&log).is_some_and(|tracked| tracked.due_at.is_none()) {

@@ -79,6 +79,9 @@ impl Comparisons {
     }
 
     async fn compare_with(&self, peer: NodeId) {
+        if self.catalog.view(|catalog| catalog.nodes().contains_key(&peer)) == Some(false) {
+            return self.uncompared.send_modify(|peers| drop(peers.remove(&peer)));
+        }
         // A peer that is down costs one empty request, however many logs wait for it.
         if self.context.peers().compare(peer, Vec::new(), ANSWER_TIMEOUT).await.is_err() {
             return self.uncompared.send_modify(|peers| _ = peers.entry(peer).and_modify(|it| it.is_silent = true));
@@ -114,6 +117,8 @@ impl Comparisons {
             let log = LogId::new(*group);
             let own = self.context.journal().replicas_of(log).pop().and_then(|key| self.context.last_entry(key));
             match rank(own.map(convert::send_entry_id)).cmp(&rank(*last)) {
+                // The log may have moved away. Without entries, this node must not confirm those of the peer.
+                _ if own.is_none() && self.catalog.is_elsewhere(log) => reply.newer.push(*group),
                 std::cmp::Ordering::Greater => reply.newer.push(*group),
                 std::cmp::Ordering::Less if !self.mark_behind(log) => reply.undecided.push(*group),
                 _ => {}
@@ -137,11 +142,19 @@ impl Comparisons {
         sleeps
     }
 
-    /// True if so many nodes of `log` fail to answer comparisons that it can have no leader.
+    /// True if so many nodes of `log` fail to answer comparisons that it can have no leader, neither before
+    /// nor after its move.
     pub(crate) fn lacks_majority(&self, log: LogId) -> bool {
-        let others = self.catalog.other_nodes_of(log);
+        let electorates = self.catalog.view(|catalog| {
+            let log = catalog.logs().get(&log)?;
+            let mut electorates: [Vec<NodeId>; 2] =
+                [log.established().collect(), log.staying().map(|place| place.node).collect()];
+            electorates.iter_mut().for_each(|nodes| nodes.retain(|node| !catalog.lacks_disk(*node)));
+            Some(electorates)
+        });
         let uncompared = self.uncompared.borrow();
-        let silent = others.iter().filter(|node| uncompared.get(node).is_some_and(|it| it.is_silent)).count();
-        2 * silent > others.len()
+        let is_silent = |node: &&NodeId| uncompared.get(node).is_some_and(|it| it.is_silent);
+        let is_short = |nodes: &Vec<NodeId>| 2 * nodes.iter().filter(is_silent).count() >= nodes.len();
+        electorates.flatten().is_some_and(|electorates| electorates.iter().all(is_short))
     }
 }

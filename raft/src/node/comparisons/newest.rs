@@ -3,7 +3,7 @@
 //! Each such reader asks every few seconds. The questions of one heartbeat interval share one request
 //! to each peer, so that 10,000 readers cost a few requests a second.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -13,6 +13,7 @@ use quipu_protocol::{LogId, NodeId};
 use tokio::sync::{Notify, oneshot};
 
 use super::{ANSWER_TIMEOUT, Comparisons, MAX_LOGS};
+use crate::log::LogView;
 
 /// Questions that were not sent yet. Each belongs to a reader that waits.
 #[derive(Default)]
@@ -20,8 +21,6 @@ pub(super) struct NewestChecks {
     questions: Mutex<BTreeMap<LogId, Vec<oneshot::Sender<()>>>>,
     asked: Notify,
 }
-
-impl NewestChecks {}
 
 /// A question in flight. Dropping it answers with no.
 struct Question {
@@ -47,7 +46,14 @@ impl Comparisons {
 
     /// Returns true if a majority of the log's nodes has no newer entries than this one, where the
     /// log sleeps.
-    pub(crate) async fn has_newest_entries(&self, log: LogId) -> bool {
+    pub(crate) async fn has_newest_entries(&self, view: &LogView) -> bool {
+        let log = view.key().group;
+        // The nodes come from the catalog, whose copy may lag behind a move that the replica knows of.
+        let members: BTreeSet<NodeId> = view.membership().replicas.into_values().collect();
+        let nodes = self.catalog.other_nodes_of(log).into_iter().chain([self.context.config().node]);
+        if !members.is_empty() && members != nodes.collect() {
+            return false;
+        }
         let (reader, confirmed) = oneshot::channel();
         self.newest_checks.questions.lock().entry(log).or_default().push(reader);
         self.newest_checks.asked.notify_one();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use quipu_protocol::{LogId, NodeId, ReplicaId};
 use quipu_storage::journal::ReplicaKey;
 
@@ -63,6 +63,7 @@ impl Components {
         self.context.spawn("registration", async move { members.register().await });
         self.context.spawn("failover", Arc::clone(&self.leadership).watch_peers());
         self.context.spawn("repair", Arc::clone(&self.repair).run());
+        self.context.spawn("planner", Arc::clone(&self.placement).run_planner());
         self.checkpoints.spawn_tasks();
         self.replicas.allow_wake_ups();
         self.comparisons.spawn_tasks();
@@ -72,10 +73,14 @@ impl Components {
         }
         let parts = Arc::clone(self);
         self.context.spawn("absences", async move {
-            join(parts.readiness.watch_returning(), parts.members.find_lost_groups()).await;
+            let is_silent = || !parts.readiness.had_majority_within(LogId::CATALOG, parts.context.election_limit());
+            let removal = bootstrap::watch_for_removal(&parts.context, is_silent);
+            join3(parts.readiness.watch_returning(), parts.members.find_lost_groups(), removal).await;
         });
-        let Self { context, reconcile_queue, catalog, table, checkpoints, replicas, .. } = &**self;
-        Reconciler::new(context, reconcile_queue, catalog, table, checkpoints, replicas).run().await;
+        let Self { context, catalog, table, checkpoints, leadership, replicas, .. } = &**self;
+        Reconciler::new(context, replicas.reconcile_queue(), catalog, table, checkpoints, leadership, replicas)
+            .run()
+            .await;
         Ok(())
     }
 

@@ -41,6 +41,7 @@ use crate::node::errors::{
 };
 use crate::node::leadership::Leadership;
 use crate::node::members::Members;
+use crate::node::placement::Placement;
 use crate::node::readiness::Readiness;
 use crate::node::reconcile_queue::ReconcileQueue;
 use crate::node::repair::Repair;
@@ -73,7 +74,6 @@ impl Drop for AbortOnDrop {
 /// The components of a node. Each uses only those before it.
 struct Components {
     context: Arc<NodeContext>,
-    reconcile_queue: Arc<ReconcileQueue>,
     catalog: Arc<CatalogClient>,
     table: Arc<ReplicaTable>,
     checkpoints: Arc<Checkpoints>,
@@ -83,6 +83,7 @@ struct Components {
     readiness: Arc<Readiness>,
     reports: Arc<Reports>,
     members: Arc<Members>,
+    placement: Arc<Placement>,
     repair: Arc<Repair>,
 }
 
@@ -115,6 +116,7 @@ impl Components {
             readiness.clone(),
         ));
         let members = Arc::new(Members::new(context.clone(), catalog.clone(), table.clone(), reports.clone()));
+        let placement = Arc::new(Placement::new(context.clone(), catalog.clone(), reports.clone()));
         let repair = Arc::new(Repair::new(
             context.clone(),
             reconcile_queue.clone(),
@@ -126,7 +128,6 @@ impl Components {
         ));
         Self {
             context,
-            reconcile_queue,
             catalog,
             table,
             checkpoints,
@@ -136,6 +137,7 @@ impl Components {
             readiness,
             reports,
             members,
+            placement,
             repair,
         }
     }
@@ -171,6 +173,11 @@ impl RaftNode {
     /// Transfers of leaderships.
     pub fn leadership(&self) -> &Leadership {
         &self.parts.leadership
+    }
+
+    /// Drains of nodes, and moves of replicas.
+    pub fn placement(&self) -> &Placement {
+        &self.parts.placement
     }
 
     /// Replicas that keep this node from being ready.

@@ -5,13 +5,14 @@ mod changes;
 mod disk_watch;
 mod failover;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use quipu_protocol::{LogId, ReplicaId, point};
+use quipu_protocol::{LogId, NodeId, ReplicaId, point};
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::watch;
 
@@ -30,6 +31,20 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Interval between two checks that leadership was transferred.
 const HAND_OVER_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A leadership was not transferred.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TransferError {
+    /// Another node leads the log, or none does.
+    #[error("this node does not lead the log")]
+    NotLeader,
+    /// The node has no replica that votes and stays.
+    #[error("node {0} has no replica of the log that votes and stays: see `quipu log describe`")]
+    NoVoter(NodeId),
+    /// The node may take over later.
+    #[error("node {0} cannot lead the log now: it does not answer, lags, or lacks space")]
+    Unfit(NodeId),
+}
 
 /// Transfers and observes the leaderships of a node.
 #[derive(derive_new::new)]
@@ -91,11 +106,41 @@ impl Leadership {
         else {
             return false;
         };
+        status.role == Role::Leader && self.transfer(group, local, *to).await
+    }
+
+    /// Transfers the leadership of `log` to its replica on `node`. Returns false if that is this node.
+    ///
+    /// # Errors
+    /// If this node does not lead the log, or that replica cannot take over.
+    pub async fn transfer_to(&self, log: LogId, node: NodeId) -> Result<bool, TransferError> {
+        let local = self.context.peers().registry().get(log).ok_or(TransferError::NotLeader)?;
+        let status = local.endpoint.status();
         if status.role != Role::Leader {
-            return false;
+            return Err(TransferError::NotLeader);
         }
+        if self.context.is_me(node) {
+            return Ok(false);
+        }
+        let to = self.catalog.log(log).and_then(|log| log.staying().find(|place| place.node == node));
+        let to = to.map(|place| place.replica).filter(|to| status.membership.is_settled_voter(*to));
+        let to = to.ok_or(TransferError::NoVoter(node))?;
+        // The leader accepts no appends during a transfer.
+        let is_fit = self.following(&local).contains(&to) && self.context.peers().space().low_space(node).is_none();
+        if is_fit && self.transfer(log, &local, to).await { Ok(true) } else { Err(TransferError::Unfit(node)) }
+    }
+
+    /// The leader `local`, and the replicas that have answered it within an election timeout.
+    pub(crate) fn following(&self, local: &LocalReplica) -> BTreeSet<ReplicaId> {
+        let ages = local.endpoint.follower_ages().into_iter();
+        let recent = ages.filter(|(_, age)| *age <= self.context.config().group.election_max);
+        recent.map(|(replica, _)| replica).chain([local.replica]).collect()
+    }
+
+    /// Returns true once the leader `local` has given up its leadership for `to`.
+    pub(crate) async fn transfer(&self, group: LogId, local: &LocalReplica, to: ReplicaId) -> bool {
         let handed = async {
-            if let Err(why) = local.endpoint.hand_over(*to).await {
+            if let Err(why) = local.endpoint.hand_over(to).await {
                 tracing::warn!(group = group.get(), why, "leadership stays");
                 return false;
             }

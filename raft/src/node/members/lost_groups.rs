@@ -152,6 +152,7 @@ mod tests {
             config: LogConfig::default(),
             founders: (1..).take(N).map(place).collect(),
             wanted: replicas.iter().map(|(replica, _)| place(*replica)).collect(),
+            moving: None,
         };
         is_lost(&log, &replicas.map(|(_, standing)| standing))
     }

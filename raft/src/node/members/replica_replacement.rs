@@ -124,6 +124,7 @@ mod tests {
             config: v1::LogConfig::default(),
             founders: (1..).take(wanted.len()).map(place).collect(),
             wanted: wanted.iter().copied().map(place).collect(),
+            moving: None,
         }
     }
 

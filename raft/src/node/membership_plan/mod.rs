@@ -3,6 +3,7 @@
 //! ```text
 //!   wanted, not a member ──▶ learner ──▶ caught up ──▶ voter, in place of its
 //!                                                      node's former replica
+//!   a voter, not wanted ──▶ all wanted ones vote ──▶ hands over if it leads ──▶ leaves
 //! ```
 //!
 //! Pure. Each step is safe to repeat. The next one is computed from the present state, so it
@@ -12,9 +13,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quipu_protocol::{NodeId, ReplicaId};
+use quipu_protocol::{LogId, NodeId, ReplicaId};
 
-use crate::catalog::{CatalogLog, CatalogNode};
+use crate::catalog::{Catalog, CatalogLog, CatalogNode};
 use crate::group::{GroupStatus, MembershipChange};
 
 /// A replica that lacks no more entries than this has caught up.
@@ -62,11 +63,56 @@ pub(crate) fn next_change(wanted: &WantedMembership, status: &GroupStatus) -> Op
     (!learners.is_empty()).then_some(MembershipChange::RemoveLearners { learners })
 }
 
+/// Step of a group's leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Changes the membership.
+    Change(MembershipChange),
+    /// Transfers the leadership, because the next change removes the leader.
+    HandOver(ReplicaId),
+}
+
+/// Like [`next_change`], but waits while the change would stop the group, or leave it with fewer copies.
+/// `following` has the leader, and the replicas that have answered it lately.
+pub(crate) fn next_step(
+    wanted: &WantedMembership,
+    log: Option<&CatalogLog>,
+    status: &GroupStatus,
+    following: &BTreeSet<ReplicaId>,
+) -> Option<Step> {
+    let change = next_change(wanted, status)?;
+    let membership = &status.membership;
+    let voters = match &change {
+        MembershipChange::SetVoters { voters } if !membership.is_joint() => voters,
+        _ => return Some(Step::Change(change)),
+    };
+    // A replica of an idle log seems to have caught up long after its node has died.
+    if 2 * voters.intersection(following).count() <= voters.len() {
+        return None;
+    }
+    let arriving = log.and_then(|log| {
+        let moving = log.moving.as_ref()?;
+        // A cancelled move need not wait for a node that is down: that one had the log before.
+        log.replica_on(moving.to?).filter(|id| !moving.is_cancelled || following.contains(id))
+    });
+    let matched = |id: &ReplicaId| status.matched.get(id).copied().flatten();
+    let is_complete = |id: &ReplicaId| following.contains(id) && matched(id) >= membership.set_at;
+    let only_drops_voters = voters.iter().all(|id| membership.is_voter(*id));
+    if only_drops_voters && arriving.is_some_and(|id| !is_complete(&id)) {
+        return None;
+    }
+    if status.leader.is_some_and(|(leader, _)| !voters.contains(&leader)) {
+        let successors = voters.intersection(following).filter(|id| membership.is_voter(**id));
+        // The new replica first, so that the leaders stay spread as they were.
+        return successors.max_by_key(|id| (Some(**id) == arriving, matched(id))).copied().map(Step::HandOver);
+    }
+    Some(Step::Change(change))
+}
+
 /// True if the group has its wanted membership. No change follows until something else changes.
 pub(crate) fn is_settled(wanted: &WantedMembership, status: &GroupStatus) -> bool {
-    let voters = status.membership.voters.last();
-    let all_vote = voters.is_some_and(|voters| wanted.voters.keys().all(|id| voters.contains(id)));
-    status.membership_committed && all_vote && next_change(wanted, status).is_none()
+    let has_voters = status.membership.voters.last().is_some_and(|voters| wanted.voters.keys().eq(voters));
+    status.membership_committed && has_voters && next_change(wanted, status).is_none()
 }
 
 fn caught_up(status: &GroupStatus, replica: ReplicaId) -> bool {
@@ -78,18 +124,25 @@ fn caught_up(status: &GroupStatus, replica: ReplicaId) -> bool {
 }
 
 /// True if the leader with this `status` can change the membership of `log` now, or is doing so.
-pub(crate) fn has_membership_change(log: Option<&CatalogLog>, status: &GroupStatus) -> bool {
-    log.and_then(|log| next_change(&wanted_in_log(log), status)).is_some() || !status.membership_committed
+pub(crate) fn has_membership_change(catalog: &Catalog, log: LogId, status: &GroupStatus) -> bool {
+    let has_step = |log: &CatalogLog| {
+        let wanted = wanted_in_log(log, catalog.nodes());
+        next_change(&wanted, status).is_some() || (log.moving.is_some() && is_settled(&wanted, status))
+    };
+    catalog.logs().get(&log).map(Box::as_ref).is_some_and(has_step) || !status.membership_committed
 }
 
-pub(crate) fn wanted_in_log(log: &CatalogLog) -> WantedMembership {
-    let voters = log.wanted.iter().map(|place| (place.replica, place.node)).collect();
-    WantedMembership { voters, learners: BTreeMap::new() }
+/// Wanted members of `log`. After a recovery, the `nodes` that have not joined again cannot vote, and no
+/// change waits for them.
+pub(crate) fn wanted_in_log(log: &CatalogLog, nodes: &BTreeMap<NodeId, CatalogNode>) -> WantedMembership {
+    let places = log.staying().map(|place| (place.replica, place.node));
+    let (learners, voters) = places.partition(|(_, node)| nodes.get(node).is_some_and(CatalogNode::lacks_disk));
+    WantedMembership { voters, learners }
 }
 
 pub(crate) fn wanted_in_catalog(nodes: &BTreeMap<NodeId, CatalogNode>) -> WantedMembership {
     let replicas = |voter: bool| -> BTreeMap<ReplicaId, NodeId> {
-        let chosen = nodes.iter().filter(|(_, node)| node.catalog_voter == voter);
+        let chosen = nodes.iter().filter(|(_, node)| (node.catalog_voter && !node.lacks_disk()) == voter);
         chosen.map(|(id, node)| (node.catalog_replica, *id)).collect()
     };
     WantedMembership { voters: replicas(true), learners: replicas(false) }

@@ -1,9 +1,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use quipu_protocol::{Index, NodeId, ReplicaId, Term};
+use quipu_protocol::{Index, LogConfig, NodeId, ReplicaId, Term, Timestamp};
 use quipu_storage::journal::EntryId;
 
-use super::{MembershipChange, WantedMembership, is_settled, next_change};
+use super::{MembershipChange, Step, WantedMembership, is_settled, next_change, next_step};
+use crate::catalog::{CatalogLog, GroupKind, Move, Place};
 use crate::group::{GroupStatus, Membership, Role};
 
 const LAST: u64 = 10_000;
@@ -55,6 +56,34 @@ impl Group {
 
     fn step(&self) -> Option<MembershipChange> {
         next_change(&self.wanted, &self.status)
+    }
+
+    /// Next step of the `leader` in a move to node 4, if these replicas follow it.
+    fn moves(&mut self, leader: u64, following: &[u64]) -> Option<Step> {
+        self.status.leader = Some((id(leader), NodeId::new(leader)));
+        let moving = Move {
+            revision: 1,
+            from: Some(NodeId::new(1)),
+            to: Some(NodeId::new(4)),
+            is_cancelled: false,
+            bytes: 0,
+            began_at: Timestamp::new(0),
+        };
+        let log = CatalogLog {
+            kind: GroupKind::Records,
+            name: "orders".parse().expect("a name"),
+            config: LogConfig::default(),
+            founders: Vec::new(),
+            wanted: self
+                .status
+                .membership
+                .replicas
+                .iter()
+                .map(|(replica, node)| Place { replica: *replica, node: *node })
+                .collect(),
+            moving: Some(Box::new(moving)),
+        };
+        next_step(&self.wanted, Some(&log), &self.status, &set(following))
     }
 
     /// Makes the change as a group would.
@@ -178,4 +207,37 @@ fn changes_always_end_at_the_wanted_membership() {
         assert_eq!(group.status.membership.voters, [set(wanted)], "from {voters:?}");
         assert_eq!(group.status.membership.replicas, places(wanted), "from {voters:?}");
     }
+}
+
+fn sets_voters(voters: &[u64]) -> Option<Step> {
+    Some(Step::Change(MembershipChange::SetVoters { voters: set(voters) }))
+}
+
+#[test]
+fn dead_learner_gets_no_vote_that_would_stop_the_group() {
+    let mut group = Group::new(&[1], &[4]).learner(4, Some(LAST));
+    assert_eq!(group.moves(1, &[1]), None);
+    assert_eq!(group.moves(1, &[1, 4]), sets_voters(&[1, 4]));
+}
+
+#[test]
+fn old_replica_leaves_only_after_the_new_one_has_every_entry_up_to_its_promotion() {
+    let mut group = Group::new(&[1, 2, 3, 4], &[2, 3, 4]);
+    group.status.membership.set_at = Some(entry(LAST));
+    assert_eq!(group.moves(2, &[1, 2, 3]), None, "the new one is silent");
+    assert_eq!(group.moves(2, &[2, 3, 4]), sets_voters(&[2, 3, 4]));
+    group.status.matched.insert(id(4), Some(entry(LAST - 1)));
+    assert_eq!(group.moves(2, &[1, 2, 3, 4]), None);
+}
+
+#[test]
+fn leader_that_leaves_hands_over_to_the_new_replica_first() {
+    assert_eq!(Group::new(&[1, 2, 3, 4], &[2, 3, 4]).moves(1, &[1, 2, 3, 4]), Some(Step::HandOver(id(4))));
+}
+
+#[test]
+fn group_whose_only_voter_should_leave_without_a_successor_is_never_settled() {
+    let group = Group::new(&[1], &[]);
+    assert_eq!(group.step(), None);
+    assert!(!is_settled(&group.wanted, &group.status));
 }

@@ -1,104 +1,158 @@
-//! Changes the memberships of groups that this node leads.
+//! Changes the memberships of groups that this node leads, and reports moves and drains that are done.
+//!
+//! # Invariant
+//! No leader returns to the voters of a plan that the catalog has left behind, although its copy of the
+//! catalog may lag. Before it changes the voters, it updates that copy, and it proposes the change only in
+//! the term in which it did so. Before it reports a move, it confirms that it still leads. So every later
+//! leader knows the reported revision of the move, or a newer one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quipu_protocol::LogId;
+use quipu_formats::stored::catalog_command::Command;
+use quipu_protocol::{LogId, Term};
 
 use super::Scope;
-use crate::catalog::Catalog;
-use crate::group::{Group, Role};
+use crate::catalog;
+use crate::group::{MembershipChange, Role};
+use crate::node::catalog_client::CatalogClient;
 use crate::node::checkpoints::Checkpoints;
 use crate::node::context::NodeContext;
-use crate::node::membership_plan::{is_settled, next_change, wanted_in_catalog, wanted_in_log};
+use crate::node::leadership::Leadership;
+use crate::node::membership_plan::{Step, is_settled, next_step, wanted_in_catalog, wanted_in_log};
 use crate::node::reconcile_queue::ReconcileQueue;
+use crate::peers::LocalReplica;
 
 /// Longest wait for one change. Its effect is visible in any case.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Groups whose membership may have to change.
+#[derive(derive_new::new)]
 pub(super) struct Memberships {
     context: Arc<NodeContext>,
     reconcile_queue: Arc<ReconcileQueue>,
+    catalog: Arc<CatalogClient>,
     checkpoints: Arc<Checkpoints>,
+    leadership: Arc<Leadership>,
     /// Groups whose membership may not be what it should be.
-    unsettled: BTreeSet<LogId>,
+    #[new(default)]
+    unsettled: Mutex<BTreeSet<LogId>>,
     /// Groups whose membership is being changed.
-    busy: Arc<Mutex<BTreeSet<LogId>>>,
+    #[new(default)]
+    busy: Mutex<BTreeSet<LogId>>,
+}
+
+/// Next task of a group's leader.
+#[derive(Clone, Debug, PartialEq)]
+enum Work {
+    /// Waits for a replica, or for a commit.
+    Wait,
+    Step(Step),
+    /// Tells the catalog that a move or a drain is done.
+    Report(Box<Command>),
 }
 
 impl Memberships {
-    pub(crate) fn new(
-        context: &Arc<NodeContext>,
-        reconcile_queue: &Arc<ReconcileQueue>,
-        checkpoints: &Arc<Checkpoints>,
-    ) -> Self {
-        Self {
-            context: Arc::clone(context),
-            reconcile_queue: Arc::clone(reconcile_queue),
-            checkpoints: Arc::clone(checkpoints),
-            unsettled: BTreeSet::new(),
-            busy: Arc::default(),
-        }
-    }
-
     /// Makes the next change in each group that this node leads: in those of `scope`, and in
     /// those that were not finished before.
-    pub(super) fn advance(&mut self, catalog: &Group<Catalog>, scope: &Scope) {
+    pub(super) fn advance(self: &Arc<Self>, scope: &Scope) {
+        let mut unsettled = self.unsettled.lock();
         match scope {
-            Scope::All => {
-                self.unsettled.extend(self.context.peers().registry().all().into_iter().map(|(group, _)| group));
-            }
-            Scope::Groups(groups) => self.unsettled.extend(groups),
+            Scope::All => unsettled.extend(self.context.peers().registry().all().into_iter().map(|(group, _)| group)),
+            Scope::Groups(groups) => unsettled.extend(groups),
         }
-        let mut unsettled = std::mem::take(&mut self.unsettled);
-        unsettled.retain(|group| self.change_next(catalog, *group));
-        self.unsettled = unsettled;
+        if self.catalog.view(|catalog| catalog.emptied_nodes().next()).flatten().is_some() {
+            unsettled.insert(LogId::CATALOG);
+        }
+        unsettled.retain(|group| self.change_next(*group));
     }
 
     /// Makes the next change in `group` if this node leads it. Returns true if more changes may
     /// follow.
-    fn change_next(&self, catalog: &Group<Catalog>, group: LogId) -> bool {
+    fn change_next(self: &Arc<Self>, group: LogId) -> bool {
         let Some(local) = self.context.peers().registry().get(group) else { return false };
         if self.busy.lock().contains(&group) {
             return true;
         }
-        let status = local.endpoint.status();
-        if status.role != Role::Leader {
-            // If this replica becomes the leader, the group is checked again.
-            return false;
+        let Some((term, work)) = self.work_of(group, &local) else { return false };
+        if work == Work::Wait {
+            return true;
         }
-        let wanted = catalog.view(|catalog| match group {
-            LogId::CATALOG => Some(wanted_in_catalog(catalog.nodes())),
-            log => catalog.logs().get(&log).map(|log| wanted_in_log(log)),
-        });
-        let Some(wanted) = wanted else { return false };
-        let Some(step) = next_change(&wanted, &status) else { return !is_settled(&wanted, &status) };
         self.busy.lock().insert(group);
-        let Self { context, reconcile_queue, checkpoints, busy, .. } = self;
-        let context = context.clone();
-        let reconcile_queue = reconcile_queue.clone();
-        let checkpoints = checkpoints.clone();
-        let busy = busy.clone();
+        let this = Arc::clone(self);
         self.context.spawn("membership-step", async move {
-            let take = async {
-                let Ok(_lock) = checkpoints.admit_voters(group, &step).await else { return Ok(false) };
-                tracing::info!(group = group.get(), ?step, "changing a membership");
-                quipu_protocol::point!("membership-step");
-                local.endpoint.change_membership(step).await.map(|()| true)
-            };
-            let taken = context.clock().timeout(STEP_TIMEOUT, take).await;
-            busy.lock().remove(&group);
+            let taken = this.context.clock().timeout(STEP_TIMEOUT, Box::pin(this.run(group, &local, term, work))).await;
+            this.busy.lock().remove(&group);
             match taken {
-                Ok(Ok(true)) => reconcile_queue.request_pass(),
+                Ok(Ok(true)) => this.reconcile_queue.request_pass(),
                 // Retried with the next pass, not at once: the cause may still exist.
-                Ok(Ok(false)) => tracing::debug!(group = group.get(), "a new voter lacks chunks of checkpoints"),
+                Ok(Ok(false)) => tracing::debug!(group = group.get(), "a change of a membership has to wait"),
                 Ok(Err(why)) => tracing::warn!(group = group.get(), why, "changing a membership failed"),
                 Err(_) => tracing::warn!(group = group.get(), "changing a membership takes long"),
             }
         });
         true
+    }
+
+    /// The term in which `local` leads, and its next task. `None` if it has none. If it becomes the
+    /// leader later, the group is checked again.
+    fn work_of(&self, group: LogId, local: &LocalReplica) -> Option<(Term, Work)> {
+        let status = Some(local.endpoint.status()).filter(|status| status.role == Role::Leader)?;
+        let following = self.leadership.following(local);
+        let work = self.catalog.view(|catalog| {
+            let log = catalog.logs().get(&group).map(Box::as_ref);
+            let (wanted, report) = match group {
+                LogId::CATALOG => {
+                    (wanted_in_catalog(catalog.nodes()), catalog.emptied_nodes().next().map(catalog::finish_drain))
+                }
+                _ => (
+                    wanted_in_log(log?, catalog.nodes()),
+                    log?.moving.as_ref().map(|moving| catalog::finish_move(group, moving.revision)),
+                ),
+            };
+            match next_step(&wanted, log, &status, &following) {
+                Some(step) => Some(Work::Step(step)),
+                None if is_settled(&wanted, &status) => report.map(Box::new).map(Work::Report),
+                None => Some(Work::Wait),
+            }
+        });
+        Some((status.term, work??))
+    }
+
+    /// Returns true if the next task can follow at once.
+    async fn run(&self, group: LogId, local: &LocalReplica, term: Term, work: Work) -> Result<bool, String> {
+        let is_still_due = || self.work_of(group, local) == Some((term, work.clone()));
+        match &work {
+            Work::Wait => Ok(false),
+            Work::Step(Step::HandOver(to)) => Ok(self.leadership.transfer(group, local, *to).await),
+            Work::Step(Step::Change(change)) => {
+                // A change that has begun is finished in any case.
+                if matches!(change, MembershipChange::SetVoters { .. })
+                    && !local.endpoint.status().membership.is_joint()
+                {
+                    self.catalog.refresh().await.map_err(|error| error.to_string())?;
+                    if !is_still_due() {
+                        return Ok(false);
+                    }
+                }
+                let Ok(_lock) = self.checkpoints.admit_voters(group, change).await else { return Ok(false) };
+                tracing::info!(group = group.get(), step = ?change, "changing a membership");
+                quipu_protocol::point!("membership-step");
+                local.endpoint.change_membership(change.clone(), term).await.map(|()| true)
+            }
+            Work::Report(report) => {
+                local.endpoint.confirm_leadership().await?;
+                if !is_still_due() {
+                    return Ok(false);
+                }
+                self.catalog
+                    .change_and_wait(Command::clone(report))
+                    .await
+                    .map(|_| true)
+                    .map_err(|error| error.to_string())
+            }
+        }
     }
 }

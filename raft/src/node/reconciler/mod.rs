@@ -20,7 +20,7 @@
 //! - Creating, changing or deleting a log does not cost more if there are more logs. The catalog lists the changed
 //!   ones, and nodes check only those.
 //! - A replica is removed (stopped, retired in the journal, its rows deleted) only after this node has stored a state
-//!   of the catalog that deletes its log, or that has a newer replica on the same disk. A log that is missing in this
+//!   of the catalog that deletes its log, or that has dropped or replaced the replica. A log that is missing in this
 //!   node's catalog is not a deleted one: it may be new.
 //! - Only a group's leader changes its membership. The only exception is `quipu recover`.
 
@@ -41,6 +41,7 @@ use crate::node::catalog_client::CatalogClient;
 use crate::node::checkpoints::Checkpoints;
 use crate::node::context::NodeContext;
 use crate::node::errors::Fatal;
+use crate::node::leadership::Leadership;
 use crate::node::reconcile_queue::ReconcileQueue;
 use crate::node::replicas::Replicas;
 use crate::node::table::ReplicaTable;
@@ -71,7 +72,7 @@ pub(crate) struct Reconciler {
     table: Arc<ReplicaTable>,
     assignments: Assignments,
     removals: Removals,
-    memberships: Memberships,
+    memberships: Arc<Memberships>,
     /// Nodes in the catalog at the last pass.
     nodes: BTreeMap<NodeId, CatalogNode>,
     /// Version of the catalog that the last pass has processed; `None` before the first one.
@@ -87,6 +88,7 @@ impl Reconciler {
         catalog: &Arc<CatalogClient>,
         table: &Arc<ReplicaTable>,
         checkpoints: &Arc<Checkpoints>,
+        leadership: &Arc<Leadership>,
         replicas: &Arc<Replicas>,
     ) -> Self {
         Self {
@@ -96,7 +98,13 @@ impl Reconciler {
             table: Arc::clone(table),
             assignments: Assignments::new(context.clone(), reconcile_queue.clone(), table.clone(), replicas.clone()),
             removals: Removals::new(context.clone(), table.clone(), checkpoints.clone()),
-            memberships: Memberships::new(context, reconcile_queue, checkpoints),
+            memberships: Arc::new(Memberships::new(
+                context.clone(),
+                reconcile_queue.clone(),
+                catalog.clone(),
+                checkpoints.clone(),
+                leadership.clone(),
+            )),
             nodes: BTreeMap::new(),
             version: None,
             all_due: Duration::ZERO,
@@ -134,6 +142,9 @@ impl Reconciler {
             let reason = format!("node {here} has another data directory now, which took this one's place");
             return self.context.progress().fail(Fatal::OldDisk { by: here, reason });
         }
+        if catalog.view(|catalog| catalog.has_removed(here, disk)) {
+            return self.context.progress().fail(Fatal::Removed { node: here });
+        }
         self.update_nodes(catalog);
         // Determined before the catalog is read, which can only be newer then.
         let has_caught_up = catalog.staleness().as_of.is_some();
@@ -150,7 +161,7 @@ impl Reconciler {
             self.context.progress().note_catalog_caught_up();
         }
         self.context.progress().become_ready();
-        self.memberships.advance(catalog, &scope);
+        self.memberships.advance(&scope);
     }
 
     /// Groups that this pass has to check, and the version of the catalog that it processes.
@@ -192,13 +203,20 @@ impl Reconciler {
         let nodes = catalog.view(|catalog| (*catalog.nodes() != self.nodes).then(|| catalog.nodes().clone()));
         let Some(nodes) = nodes else { return };
         let peers = self.context.peers();
+        for (id, disks) in catalog.view(|catalog| catalog.removed().clone()) {
+            peers.refuse_removed(id, &disks);
+            disks.iter().for_each(|disk| self.context.journal().remove_peer(*disk));
+            if !nodes.contains_key(&id) && !self.context.is_me(id) {
+                peers.forget_node(id);
+            }
+        }
         for (id, node) in &nodes {
             peers.update_node(*id, node.incarnation, node.boot_count, node.boot, &node.retired);
             node.retired.iter().for_each(|disk| self.context.journal().remove_peer(*disk));
             let moved = match self.nodes.get(id) {
                 Some(before) => before.address != node.address,
                 // The configured address is newer than the one that the catalog had before.
-                None => !self.context.config().bootstrap.peers.contains_key(id),
+                None => !self.context.config().bootstrap.peers.contains_key(id) || peers.address(*id).is_none(),
             };
             if moved && !self.context.is_me(*id) && !node.address.is_empty() {
                 peers.set_address(*id, &node.address);
@@ -223,7 +241,8 @@ impl Reconciler {
             unlisted.map(|(id, node)| format!("{id}={}", node.address)).collect()
         };
         let missing = unlisted(nodes);
-        if !missing.is_empty() && missing != unlisted(&self.nodes) {
+        // A node with an address to join never creates a cluster.
+        if self.context.config().bootstrap.join.is_none() && !missing.is_empty() && missing != unlisted(&self.nodes) {
             tracing::warn!(
                 "the list of peers lacks members of this cluster: add {}. Otherwise this node may not find its \
                  cluster after the loss of its data directory, or create a second one",

@@ -26,7 +26,7 @@ const MIN_SLEEP_WITHOUT_SPACE: Duration = Duration::from_secs(60);
 /// Work of a sleeping replica.
 enum Work {
     None,
-    /// It has to join its group, to catch up, to save its state or to purge entries.
+    /// It has to join its group, to catch up, to finish a move, to save its state or to purge entries.
     Replicate,
     /// A trim may be due after this time, and is due if that is zero.
     Trim(Duration),
@@ -125,6 +125,11 @@ impl Replicas {
         let key = view.key();
         let membership = view.membership();
         let last = self.context.last_entry(key);
+        // A new replica wakes the log itself, until it votes. So a move to a node that is down costs nothing.
+        let arriving = log.wanted.iter().find(|place| log.is_arriving_at(place.node));
+        if log.moving.is_some() && arriving.is_none_or(|place| membership.is_voter(place.replica)) {
+            return Work::Replicate;
+        }
         if last.is_none() && log.founders.iter().any(|place| place.replica == key.replica) {
             // The log has never been used.
             return Work::None;

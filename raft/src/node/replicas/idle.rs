@@ -175,7 +175,7 @@ impl Replicas {
         let quiet = || {
             let last = group.quiet_at()?;
             let status = group.status();
-            if has_membership_change(self.catalog.log(key.group).as_ref(), &status) {
+            if self.catalog.view(|catalog| has_membership_change(catalog, key.group, &status)) == Some(true) {
                 self.reconcile_queue.push(key.group);
                 return None;
             }

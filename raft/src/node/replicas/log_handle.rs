@@ -233,7 +233,7 @@ impl LogHandle {
         loop {
             let replica = match &self.source {
                 Source::Running(replica) => replica.clone(),
-                Source::Asleep(_, view) if self.replicas.comparisons.has_newest_entries(view.key().group).await => {
+                Source::Asleep(_, view) if self.replicas.comparisons.has_newest_entries(view).await => {
                     return Ok(());
                 }
                 Source::Asleep(..) => self.wake().await.ok_or(BarrierError::Unavailable)?,

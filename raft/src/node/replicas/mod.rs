@@ -123,6 +123,11 @@ impl Replicas {
     pub(crate) fn gauges(&self) -> impl Iterator<Item = Gauge> {
         [self.rounds.gauge()].into_iter().chain(self.wake_admission.gauges(self.context.config()))
     }
+
+    /// The queue through which replicas ask for the reconciler.
+    pub(crate) fn reconcile_queue(&self) -> &Arc<ReconcileQueue> {
+        &self.reconcile_queue
+    }
 }
 
 impl SleepControl for Replicas {

@@ -34,7 +34,7 @@ impl Replicas {
             // Its predecessor has not been removed yet.
             return;
         }
-        if founder.is_none() {
+        if founder.is_none() && !log.is_arriving_at(self.context.config().node) {
             logs.mark_joining(key.group);
         }
         if may_have_missed {

@@ -1,4 +1,5 @@
-//! Derives from the reports of all nodes which groups have no majority, for now or for good.
+//! Derives from the reports of all nodes which groups have no majority, for now or for good, and which
+//! would have none if nodes were stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +8,7 @@ use quipu_protocol::v1::{GroupProblem, GroupProblems, NodeStatus};
 use quipu_protocol::{LogId, NodeId};
 
 use super::Reports;
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, CatalogLog};
 use crate::node::readiness::{MAX_NAMED, problem};
 
 impl Reports {
@@ -44,6 +45,55 @@ impl Reports {
         });
         self.readiness.named(short.len(), first.collect())
     }
+
+    /// Groups with a replica on one of the `stopping` nodes that would have no majority without these.
+    /// Replicas that have not caught up do not count. Lost groups are left out: waiting would not help.
+    pub(crate) async fn needing(&self, stopping: &BTreeSet<NodeId>) -> GroupProblems {
+        let status = self.cluster_status().await;
+        let mut unusable = stopping.clone();
+        let mut absent: BTreeSet<(LogId, NodeId)> = BTreeSet::new();
+        for node in &status.nodes {
+            let id = NodeId::new(node.id);
+            let named = node.absent_replicas.iter().flat_map(|it| &it.first);
+            absent.extend(named.map(|replica| (LogId::new(replica.group), id)));
+            // Any replica may be among those that the report does not name. A node that lacks the catalog
+            // does not know its other replicas.
+            let has_unnamed = node.absent_replicas.as_ref().is_some_and(|it| it.count > it.first.len() as u64);
+            if node.state() == State::Down
+                || has_unnamed
+                || absent.contains(&(LogId::CATALOG, id))
+                || node.disk_stalled_ms > 0
+            {
+                unusable.insert(id);
+            }
+        }
+        let lost: BTreeSet<LogId> =
+            status.lost.iter().flat_map(|it| &it.first).map(|it| LogId::new(it.group)).collect();
+        let short = |group: LogId, sets: Vec<BTreeSet<NodeId>>| {
+            let votes = |node: &&NodeId| !unusable.contains(node) && !absent.contains(&(group, **node));
+            let mut affected = sets.iter().filter(|set| !set.is_disjoint(stopping) && !lost.contains(&group));
+            affected.find_map(|set| {
+                let left = set.iter().filter(votes).count();
+                (2 * left <= set.len()).then_some((group, left, set.len()))
+            })
+        };
+        let membership = self.catalog.replica().map(|catalog| catalog.status().membership).unwrap_or_default();
+        let nodes_of = |set: &BTreeSet<_>| set.iter().filter_map(|id| membership.replicas.get(id)).copied().collect();
+        let needing = self.catalog.view(|catalog| {
+            let of_catalog = membership
+                .voters
+                .iter()
+                .map(nodes_of)
+                .chain([catalog.voters().filter(|node| !catalog.lacks_disk(*node)).collect()])
+                .collect();
+            let of_logs = catalog.logs().iter().filter_map(|(id, log)| short(*id, electorates(catalog, log)));
+            short(LogId::CATALOG, of_catalog).into_iter().chain(of_logs).collect::<Vec<_>>()
+        });
+        let needing = needing.unwrap_or_default();
+        let first = needing.iter().take(MAX_NAMED);
+        let first = first.map(|(group, left, all)| problem(*group, format!("{left} of {all} replicas would be left")));
+        self.readiness.named(needing.len(), first.collect())
+    }
 }
 
 /// Groups that lack a majority without the nodes that are `down` and the replicas that are `absent`,
@@ -65,8 +115,16 @@ fn short_of_majority(
     let logs: Vec<LogId> =
         if down.is_empty() { absent.keys().copied().collect() } else { catalog.logs().keys().copied().collect() };
     let groups = internal.iter().chain(logs.iter().filter(|log| !internal.contains(log)));
-    let of_logs =
-        groups.filter_map(|id| short(*id, catalog.logs().get(id)?.wanted.iter().map(|place| place.node).collect()));
+    let of_logs = groups.filter_map(|id| short(*id, catalog.logs().get(id)?.established().collect()));
     let of_catalog = catalog.cluster().and_then(|_| short(LogId::CATALOG, catalog.voters().collect()));
     of_catalog.into_iter().chain(of_logs).collect()
+}
+
+/// Each set of nodes that may have to form a majority of `log`: before, after and during its move.
+fn electorates(catalog: &Catalog, log: &CatalogLog) -> Vec<BTreeSet<NodeId>> {
+    let without = |node: Option<NodeId>| {
+        log.wanted.iter().map(|place| place.node).filter(|it| Some(*it) != node && !catalog.lacks_disk(*it)).collect()
+    };
+    let ends = log.moving.iter().flat_map(|moving| [moving.to, moving.from]);
+    ends.chain([None]).map(without).collect()
 }

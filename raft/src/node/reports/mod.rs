@@ -4,6 +4,7 @@
 mod cursor_lags;
 mod disk_usage;
 mod majorities;
+mod moves;
 mod observed_logs;
 
 pub use cursor_lags::CursorLag;
@@ -154,6 +155,7 @@ impl Reports {
         let _ = self.context.clock().timeout(self.context.config().group.heartbeat, settled).await;
         let observed = self.observe(group).await;
         let log = self.catalog.log(group);
+        let is_arriving = log.as_ref().is_some_and(|log| log.is_arriving_at(self.context.config().node));
         let content = observed.as_ref().zip(log).map(|(observed, log)| content(&observed.view, &log.config));
         let mut content = content.unwrap_or_default();
         let (replica, state, role, [last, durable, applied]) =
@@ -172,7 +174,8 @@ impl Reports {
                     let replica = view.key().replica;
                     let stored = self.context.journal().replica(view.key()).unwrap_or_default();
                     content.term = stored.vote.map_or(0, |vote| vote.term.get());
-                    let votes = view.membership().is_settled_voter(replica) || !self.table.lock().is_joining(group);
+                    let votes = view.membership().is_settled_voter(replica)
+                        || !(is_arriving || self.table.lock().is_joining(group));
                     let role = if votes { Role::Follower } else { Role::Learner };
                     (replica, State::Asleep, role, [stored.last, stored.durable, view.applied()])
                 }
@@ -279,6 +282,8 @@ impl Reports {
         let leader = self.catalog.replica().and_then(|catalog| catalog.status().leader);
         let (nodes, lost): (Vec<_>, Vec<_>) = join_all(asked).await.into_iter().unzip();
         let lost = self.lost_groups(&lost);
+        let reachable =
+            nodes.iter().filter(|node| node.state() != NodeState::Down).map(|node| NodeId::new(node.id)).collect();
         let origin = |catalog: &Catalog| catalog.origins().last().map(|it| (it.cluster.get(), it.recovered_at.get()));
         let (recovered_from, recovered_at) = self.catalog.view(origin).flatten().unwrap_or_default();
         v1::StatusResponse {
@@ -287,6 +292,7 @@ impl Reports {
             recovered_at,
             without_majority: Some(self.groups_without_majority(&nodes, &lost)),
             lost: Some(lost),
+            moves: self.moves(&reachable).await,
             nodes,
             logs: logs as u64,
             catalog_leader: leader.map_or(0, |(_, node)| node.get()),

@@ -13,13 +13,14 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use openraft::ChangeMembers;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, Precondition, SnapshotResponse, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 use parking_lot::Mutex;
 use quipu_formats::peer::{Heartbeat, Refusal, Retained, Sleep, refusal as refused};
 use quipu_protocol::environment::{BoxFuture, Clock};
-use quipu_protocol::{LogId, ReplicaId, Term};
-use quipu_storage::journal::{LowSpace, ReplicaKey};
+use quipu_protocol::{Index, LogId, ReplicaId, Term};
+use quipu_storage::journal::{EntryId, LowSpace, ReplicaKey};
 use tokio::sync::watch;
 
 use super::appends;
@@ -28,7 +29,7 @@ use crate::machine::Machine;
 use crate::peers::bounds::UNKNOWN_GROUP_WAIT;
 use crate::peers::framing::convert::RaftSnapshot;
 use crate::peers::refusal;
-use crate::types::{Member, TypeConfig, Vote};
+use crate::types::{self, Member, TypeConfig, Vote};
 
 /// Interface of a local replica for its peers, whatever its state machine.
 pub(crate) trait Endpoint: Send + Sync {
@@ -67,8 +68,10 @@ pub(crate) trait Endpoint: Send + Sync {
     fn status(&self) -> GroupStatus;
     /// Upper bound of the time since each replica last followed this one as its leader.
     fn follower_ages(&self) -> BTreeMap<ReplicaId, Duration>;
-    /// Changes the group's membership, as its leader.
-    fn change_membership(&self, change: MembershipChange) -> ReplyFuture<()>;
+    /// Changes the group's membership, as its leader. Voters are changed only within `term`.
+    fn change_membership(&self, change: MembershipChange, term: Term) -> ReplyFuture<()>;
+    /// Confirms with a majority that this replica leads.
+    fn confirm_leadership(&self) -> ReplyFuture<()>;
     /// Transfers leadership to `to`.
     fn hand_over(&self, to: ReplicaId) -> ReplyFuture<()>;
     /// Allows or forbids the replica to start elections.
@@ -190,7 +193,12 @@ impl<M: Machine> Endpoint for Group<M> {
         Self::follower_ages(self)
     }
 
-    fn change_membership(&self, change: MembershipChange) -> ReplyFuture<()> {
+    fn confirm_leadership(&self) -> ReplyFuture<()> {
+        let group = self.clone();
+        Box::pin(async move { group.barrier().await.map_err(|error| error.to_string()) })
+    }
+
+    fn change_membership(&self, change: MembershipChange, term: Term) -> ReplyFuture<()> {
         let (raft, group) = (self.raft().clone(), self.clone());
         Box::pin(self.scope(async move {
             // A new leader refuses changes until a majority has acknowledged it.
@@ -201,7 +209,16 @@ impl<M: Machine> Endpoint for Group<M> {
                 MembershipChange::AddLearner { replica, node } => {
                     raft.add_learner(replica.get(), Member { node }, false).await
                 }
-                MembershipChange::SetVoters { voters } => raft.change_membership(ids(voters), false).await,
+                MembershipChange::SetVoters { voters } => {
+                    let committed_leader_id =
+                        *types::log_id(EntryId { term, index: Index::new(0) }).committed_leader_id();
+                    raft.change_membership_if(
+                        ids(voters),
+                        false,
+                        [Precondition::CommittedLeaderId { committed_leader_id }],
+                    )
+                    .await
+                }
                 MembershipChange::RemoveLearners { learners } => {
                     raft.change_membership(ChangeMembers::RemoveNodes(ids(learners)), false).await
                 }

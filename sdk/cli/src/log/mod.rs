@@ -4,22 +4,24 @@ mod delete;
 mod describe;
 mod end;
 mod json;
+mod placement;
 mod settings;
 
 use std::io::{BufWriter, Write as _};
 
 use clap::{Args, Subcommand};
 use quipu_output::{self as output, counted};
-use quipu_sdk::{Client, Hold, Offset};
+use quipu_sdk::{Client, Environment, Hold, Offset};
 
 use self::delete::DeleteArguments;
 use self::describe::DescribeArguments;
 use self::end::EndArguments;
+use self::placement::{LeadArguments, MoveArguments};
 use self::settings::{AlterArguments, CreateArguments};
 use super::failure::Failure;
 use crate::log_argument::{self, LogArgument};
 
-/// Create, change, list, describe, trim and delete logs.
+/// Create, change, list, describe, move, trim and delete logs.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LogCommand {
     Create(CreateArguments),
@@ -27,6 +29,8 @@ pub(crate) enum LogCommand {
     List(ListArguments),
     Describe(DescribeArguments),
     End(EndArguments),
+    Move(MoveArguments),
+    Lead(LeadArguments),
     Trim(TrimArguments),
     Delete(DeleteArguments),
 }
@@ -72,13 +76,15 @@ pub(crate) struct TrimArguments {
 }
 
 impl LogCommand {
-    pub(crate) async fn run(self, client: &Client) -> Result<(), Failure> {
+    pub(crate) async fn run(self, client: &Client, environment: &Environment) -> Result<(), Failure> {
         match self {
             Self::Create(arguments) => settings::create(arguments, client).await,
             Self::Alter(arguments) => settings::alter(arguments, client).await,
             Self::List(arguments) => list(&arguments, client).await,
             Self::Describe(arguments) => describe::run(arguments, client).await,
             Self::End(arguments) => end::run(arguments, client).await,
+            Self::Move(arguments) => placement::move_log(arguments, client, environment).await,
+            Self::Lead(arguments) => placement::lead(arguments, client).await,
             Self::Trim(arguments) => trim(arguments, client).await,
             Self::Delete(arguments) => delete::run(arguments, client).await,
         }

@@ -31,9 +31,11 @@ pub(crate) struct CreateArguments {
 
 /// Change a log's configuration.
 ///
-/// Settings that are not given stay as they are; none removes a limit. The change reaches every
+/// Settings that are not given stay as they are: the defaults below are those of a new log. The value
+/// none removes a limit. The change reaches every
 /// replica within moments. It does not affect stored records, except that retention may delete them
-/// sooner or later. Succeeds if nothing has to change, and says so.
+/// sooner or later. Replicas are added or dropped afterwards, one at a time: see `quipu node list`.
+/// Succeeds if nothing has to change, and says so.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -56,7 +56,7 @@ fn listed(heading: String, problems: &GroupProblems) -> Vec<String> {
     [heading].into_iter().chain(lines).chain((more > 0).then(|| format!("  and {more} more"))).collect()
 }
 
-pub(super) fn to_json(problems: &GroupProblems) -> Value {
+pub(crate) fn to_json(problems: &GroupProblems) -> Value {
     let first = problems.first.iter().map(|problem| json!({ "name": problem.name, "reason": problem.reason }));
     json!({ "count": problems.count, "first": Value::from_iter(first) })
 }

@@ -13,6 +13,7 @@ fn to_json(status: &ClusterStatus) -> Value {
         "cluster": status.cluster.to_string(),
         "without_majority": groups::to_json(&status.without_majority),
         "lost": groups::to_json(&status.lost),
+        "moves": Value::from_iter(status.moves.iter().map(crate::moves::to_json)),
         "recovered_from": status.recovered.map(|(from, _)| from.to_string()),
     });
     output::without_nulls(json, &["recovered_from"])
@@ -65,6 +66,7 @@ use quipu_sdk::{Client, ClusterStatus, DiskUsage, Environment, NodeId, NodeState
 use serde_json::{Value, json};
 
 use super::failure::Failure;
+pub(crate) use groups::to_json as problems_to_json;
 
 /// Holds that keep at least this many bytes are reported before the disk is full.
 const LARGE_HOLD_BYTES: u64 = 100_000_000;
@@ -81,7 +83,7 @@ const LARGE_HOLD_BYTES: u64 = 100_000_000;
 /// behind if it is negative.
 ///
 /// Lines below the table name the logs for which a node is not up, the logs and internal groups
-/// without a majority, and the logs that are lost.
+/// without a majority, the logs that are lost, and the moves of replicas.
 ///
 /// Further lines report nodes that cannot lead logs, trim logs or accept appends, and the
 /// logs, holds and other files that fill a disk. They also report large logs that keep old records for longer
@@ -126,7 +128,9 @@ fn print(arguments: &StatusArguments, status: &ClusterStatus, environment: &Envi
     for warning in status.nodes.iter().flat_map(|node| security::warnings(node, now)) {
         writeln!(output, "{warning}")?;
     }
-    for problem in groups::problems(status).into_iter().chain(problems(status)) {
+    for problem in
+        groups::problems(status).into_iter().chain(problems(status)).chain(status.moves.iter().map(crate::moves::line))
+    {
         writeln!(output, "{problem}")?;
     }
     for line in status.nodes.iter().filter(|_| arguments.disks).flat_map(disks::account) {

@@ -45,6 +45,7 @@ fn status_of(nodes: impl IntoIterator<Item = NodeStatus>) -> ClusterStatus {
         catalog_leader: Some(NodeId::new(1)),
         without_majority: GroupProblems::default(),
         lost: GroupProblems::default(),
+        moves: Vec::new(),
     }
 }
 

@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use quipu_sdk::{
-    ClusterStatus, JournalCounters, LogDescription, NodeId, NodeState, NodeStatus, ReplicaDescription, ServiceCounters,
+    ClusterStatus, JournalCounters, LogDescription, Move, NodeId, NodeState, NodeStatus, ReplicaDescription,
+    ServiceCounters,
 };
 
 use super::sample::Sample;
@@ -25,6 +26,8 @@ pub(super) struct Figures {
     pub(super) all_logs: u64,
     /// Number of logs that match the filter.
     pub(super) matching_logs: usize,
+    /// Moves of replicas that are in progress.
+    pub(super) moves: Vec<Move>,
 }
 
 /// Figures of a node.
@@ -77,7 +80,7 @@ impl LogFigures {
 impl Figures {
     /// Computes the figures of `now`, with rates since `before`.
     pub(super) fn of(before: Option<&Sample>, now: &Sample) -> Self {
-        let ClusterStatus { cluster, nodes, logs, catalog_leader, .. } = &now.status;
+        let ClusterStatus { cluster, nodes, logs, catalog_leader, moves, .. } = &now.status;
         let node = |node: &NodeStatus| {
             let earlier = before.and_then(|before| {
                 let earlier = before.status.nodes.iter().find(|earlier| earlier.id == node.id)?;
@@ -104,6 +107,7 @@ impl Figures {
             logs: now.logs.iter().map(log).collect(),
             all_logs: *logs,
             matching_logs: now.matching,
+            moves: moves.clone(),
         }
     }
 }
@@ -253,6 +257,7 @@ pub(super) mod tests {
             catalog_leader: Some(NodeId::new(2)),
             without_majority: Default::default(),
             lost: Default::default(),
+            moves: Vec::new(),
         };
         Sample { at, logs_at: at, status, matching: logs.len(), logs }
     }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   title        the cluster, or its outage
+//!   moves        the largest one, if there is any
 //!   nodes        a row for each; the page with the selected one
 //!   logs         the remaining height
 //!   replicas     of the selected log, if the terminal is high enough
@@ -76,6 +77,7 @@ pub(super) struct View<'a> {
 /// Areas of the parts of a frame.
 struct Parts {
     title: Rect,
+    moves: Rect,
     nodes: Rect,
     logs: Rect,
     replicas: Option<Rect>,
@@ -92,6 +94,7 @@ impl Widget for &View<'_> {
         let parts = self.parts(area);
         self.title(figures).render(parts.title, buffer);
         if let Some(figures) = figures {
+            self.moves(figures).render(parts.moves, buffer);
             self.nodes(figures).draw(parts.nodes, buffer);
             self.logs(figures, parts.logs, buffer);
             if let Some(area) = parts.replicas {
@@ -141,8 +144,8 @@ impl View<'_> {
         let blank = u16::from(replicas > 0);
         let heights = [1, 1, nodes, 1].map(Constraint::Length).into_iter();
         let heights = heights.chain([Constraint::Fill(1)]).chain([blank, replicas, 1].map(Constraint::Length));
-        let [title, _, nodes, _, logs, _, replicas, foot] = Layout::vertical(heights).areas(area);
-        Parts { title, nodes, logs, replicas: (replicas.height > 0).then_some(replicas), foot }
+        let [title, moves, nodes, _, logs, _, replicas, foot] = Layout::vertical(heights).areas(area);
+        Parts { title, moves, nodes, logs, replicas: (replicas.height > 0).then_some(replicas), foot }
     }
 
     fn title(&self, figures: Option<&Figures>) -> Line<'static> {
@@ -173,6 +176,16 @@ impl View<'_> {
         }
         say(format!("cluster {}", figures.cluster), Style::new());
         Line::from(spans)
+    }
+
+    fn moves(&self, figures: &Figures) -> Line<'static> {
+        // One that is stuck comes first.
+        let shown = figures.moves.iter().max_by_key(|moving| (!moving.obstacle.is_empty(), moving.bytes));
+        let text = shown.map(|moving| match figures.moves.len() {
+            1 => crate::moves::line(moving),
+            count => format!("1 of {count} moves: {}", crate::moves::line(moving)),
+        });
+        Line::styled(text.unwrap_or_default(), if shown.is_some() { self.palette.warning() } else { Style::new() })
     }
 
     fn nodes(&self, figures: &Figures) -> Grid<'static> {

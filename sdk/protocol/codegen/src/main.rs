@@ -19,7 +19,7 @@ use anyhow::{Context as _, bail};
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
 
-const API: [&str; 12] = [
+const API: [&str; 13] = [
     "quipu/v1/log_config.proto",
     "quipu/v1/error.proto",
     "quipu/v1/users.proto",
@@ -31,6 +31,7 @@ const API: [&str; 12] = [
     "quipu/v1/records.proto",
     "quipu/v1/cluster.proto",
     "quipu/v1/operator.proto",
+    "quipu/v1/placement.proto",
     "quipu/v1/reader_groups.proto",
 ];
 const FORMATS: [&str; 2] = ["quipu/peer/v1/peer.proto", "quipu/stored/v1/stored.proto"];

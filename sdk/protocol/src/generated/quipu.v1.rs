@@ -7077,6 +7077,40 @@ pub struct StatusResponse {
     /// not all are named, there may be more than `count`.
     #[prost(message, optional, tag = "131")]
     pub lost: ::core::option::Option<GroupProblems>,
+    /// Moves in progress, at most 100. Only those of logs that the caller may monitor.
+    #[prost(message, repeated, tag = "132")]
+    pub moves: ::prost::alloc::vec::Vec<Move>,
+}
+/// A replica that is moved, added or dropped. A group has one move at a time.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Move {
+    /// See GroupProblem.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub group: u64,
+    /// Identifies the move. A cancellation changes it.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    /// Node that loses its replica, and node that gets one; 0 for none.
+    #[prost(uint64, tag = "4")]
+    pub from: u64,
+    #[prost(uint64, tag = "5")]
+    pub to: u64,
+    /// True if it reverses another move. Its nodes are then swapped.
+    #[prost(bool, tag = "6")]
+    pub is_cancelled: bool,
+    /// Bytes of the log's batches when the move began, and bytes that the new replica has now.
+    #[prost(uint64, tag = "7")]
+    pub bytes: u64,
+    #[prost(uint64, tag = "8")]
+    pub copied_bytes: u64,
+    /// Time since the move began, ms.
+    #[prost(uint64, tag = "9")]
+    pub elapsed_ms: u64,
+    /// Text for operators if it cannot advance; else empty.
+    #[prost(string, tag = "10")]
+    pub obstacle: ::prost::alloc::string::String,
 }
 /// Logs and internal groups that have a problem.
 #[derive(Eq)]
@@ -7469,7 +7503,7 @@ pub mod cluster_client {
             self.inner.unary(req, path, codec).await
         }
         /// Changes a log's configuration. Each replica applies it once its node has received the
-        /// change. The number of replicas cannot be changed.
+        /// change. Replicas are added or dropped afterwards, one at a time.
         pub async fn alter_log(
             &mut self,
             request: impl tonic::IntoRequest<super::AlterLogRequest>,
@@ -7636,7 +7670,7 @@ pub mod cluster_server {
             tonic::Status,
         >;
         /// Changes a log's configuration. Each replica applies it once its node has received the
-        /// change. The number of replicas cannot be changed.
+        /// change. Replicas are added or dropped afterwards, one at a time.
         async fn alter_log(
             &self,
             request: tonic::Request<super::AlterLogRequest>,
@@ -8427,6 +8461,831 @@ pub mod operator_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "quipu.v1.Operator";
     impl<T> tonic::server::NamedService for OperatorServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribePlacementRequest {
+    /// A log whose nodes are wanted; empty for none.
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribePlacementResponse {
+    /// Sorted by id.
+    #[prost(message, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<NodePlacement>,
+    #[prost(message, repeated, tag = "2")]
+    pub moves: ::prost::alloc::vec::Vec<Move>,
+    /// Groups that need a move which cannot begin now.
+    #[prost(message, optional, tag = "3")]
+    pub blocked: ::core::option::Option<GroupProblems>,
+    /// Id of the requested log, and the nodes with a replica of it.
+    #[prost(uint64, tag = "4")]
+    pub log_id: u64,
+    #[prost(uint64, repeated, tag = "5")]
+    pub nodes_of_log: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodePlacement {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(enumeration = "NodePhase", tag = "3")]
+    pub phase: i32,
+    /// True if it answers its peers.
+    #[prost(bool, tag = "4")]
+    pub is_reachable: bool,
+    /// Number of its replicas, of logs and coordinators. One that moves counts on both nodes.
+    #[prost(uint64, tag = "5")]
+    pub replicas: u64,
+    /// True if it should vote in the catalog.
+    #[prost(bool, tag = "6")]
+    pub is_catalog_voter: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeNodeRequest {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// Any but DRAINED. Refused if no other node can take one of the node's replicas.
+    #[prost(enumeration = "NodePhase", tag = "2")]
+    pub phase: i32,
+    /// An active node that is preferred for its replicas; 0 for none.
+    #[prost(uint64, tag = "3")]
+    pub successor: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlacementChanged {
+    /// False if there was nothing to change.
+    #[prost(bool, tag = "1")]
+    pub changed: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MayStopRequest {
+    /// At least one.
+    #[prost(uint64, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MayStopResponse {
+    /// Groups with a replica on one of the nodes that would have no majority. None means yes.
+    #[prost(message, optional, tag = "1")]
+    pub without_majority: ::core::option::Option<GroupProblems>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MoveLogRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    /// Id of the log; 0 for the present log of that name.
+    #[prost(uint64, tag = "2")]
+    pub log_id: u64,
+    /// A node with a replica.
+    #[prost(uint64, tag = "3")]
+    pub from: u64,
+    /// An active node without one, which answers and has the space.
+    #[prost(uint64, tag = "4")]
+    pub to: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelMoveRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    /// See Move. Nothing is changed if the log has no such move.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeadLogRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    /// Id of the log; 0 for the present log of that name.
+    #[prost(uint64, tag = "2")]
+    pub log_id: u64,
+    /// A node whose replica votes, and has answered the leader lately.
+    #[prost(uint64, tag = "3")]
+    pub node: u64,
+}
+/// Part of a node in its cluster, whether it runs or not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum NodePhase {
+    /// Gets replicas.
+    Active = 0,
+    /// Its replicas and its vote in the catalog are moved to active nodes.
+    Draining = 1,
+    /// Has no replica and no vote, and gets none.
+    Drained = 2,
+    /// Is being drained, and leaves the cluster then.
+    Removing = 3,
+}
+impl NodePhase {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Active => "NODE_PHASE_ACTIVE",
+            Self::Draining => "NODE_PHASE_DRAINING",
+            Self::Drained => "NODE_PHASE_DRAINED",
+            Self::Removing => "NODE_PHASE_REMOVING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "NODE_PHASE_ACTIVE" => Some(Self::Active),
+            "NODE_PHASE_DRAINING" => Some(Self::Draining),
+            "NODE_PHASE_DRAINED" => Some(Self::Drained),
+            "NODE_PHASE_REMOVING" => Some(Self::Removing),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod placement_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// The nodes of a cluster, and the places of its replicas. Changes return once the catalog has them.
+    /// The cluster then carries them out, whichever nodes fail meanwhile. All calls may be repeated.
+    #[derive(Debug, Clone)]
+    pub struct PlacementClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl PlacementClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> PlacementClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> PlacementClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            PlacementClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the nodes and the moves, with every change that was acknowledged before.
+        pub async fn describe_placement(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribePlacementRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribePlacementResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Placement/DescribePlacement",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Placement", "DescribePlacement"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Drains a node, removes it, or makes it active again.
+        pub async fn change_node(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlacementChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Placement/ChangeNode",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Placement", "ChangeNode"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Tells which groups would lose their majority if nodes were stopped now. Changes nothing.
+        pub async fn may_stop(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MayStopRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MayStopResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Placement/MayStop",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Placement", "MayStop"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Moves a log's replica to another node.
+        pub async fn move_log(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MoveLogRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlacementChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Placement/MoveLog",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Placement", "MoveLog"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reverses a move.
+        pub async fn cancel_move(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CancelMoveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlacementChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Placement/CancelMove",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Placement", "CancelMove"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Transfers a log's leadership, and returns once its leader has given it up. Needs that leader.
+        pub async fn lead_log(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LeadLogRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlacementChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Placement/LeadLog",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Placement", "LeadLog"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod placement_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with PlacementServer.
+    #[async_trait]
+    pub trait Placement: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the nodes and the moves, with every change that was acknowledged before.
+        async fn describe_placement(
+            &self,
+            request: tonic::Request<super::DescribePlacementRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribePlacementResponse>,
+            tonic::Status,
+        >;
+        /// Drains a node, removes it, or makes it active again.
+        async fn change_node(
+            &self,
+            request: tonic::Request<super::ChangeNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlacementChanged>,
+            tonic::Status,
+        >;
+        /// Tells which groups would lose their majority if nodes were stopped now. Changes nothing.
+        async fn may_stop(
+            &self,
+            request: tonic::Request<super::MayStopRequest>,
+        ) -> std::result::Result<tonic::Response<super::MayStopResponse>, tonic::Status>;
+        /// Moves a log's replica to another node.
+        async fn move_log(
+            &self,
+            request: tonic::Request<super::MoveLogRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlacementChanged>,
+            tonic::Status,
+        >;
+        /// Reverses a move.
+        async fn cancel_move(
+            &self,
+            request: tonic::Request<super::CancelMoveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlacementChanged>,
+            tonic::Status,
+        >;
+        /// Transfers a log's leadership, and returns once its leader has given it up. Needs that leader.
+        async fn lead_log(
+            &self,
+            request: tonic::Request<super::LeadLogRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlacementChanged>,
+            tonic::Status,
+        >;
+    }
+    /// The nodes of a cluster, and the places of its replicas. Changes return once the catalog has them.
+    /// The cluster then carries them out, whichever nodes fail meanwhile. All calls may be repeated.
+    #[derive(Debug)]
+    pub struct PlacementServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> PlacementServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for PlacementServer<T>
+    where
+        T: Placement,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/quipu.v1.Placement/DescribePlacement" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribePlacementSvc<T: Placement>(pub Arc<T>);
+                    impl<
+                        T: Placement,
+                    > tonic::server::UnaryService<super::DescribePlacementRequest>
+                    for DescribePlacementSvc<T> {
+                        type Response = super::DescribePlacementResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribePlacementRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Placement>::describe_placement(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribePlacementSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Placement/ChangeNode" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeNodeSvc<T: Placement>(pub Arc<T>);
+                    impl<
+                        T: Placement,
+                    > tonic::server::UnaryService<super::ChangeNodeRequest>
+                    for ChangeNodeSvc<T> {
+                        type Response = super::PlacementChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeNodeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Placement>::change_node(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeNodeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Placement/MayStop" => {
+                    #[allow(non_camel_case_types)]
+                    struct MayStopSvc<T: Placement>(pub Arc<T>);
+                    impl<T: Placement> tonic::server::UnaryService<super::MayStopRequest>
+                    for MayStopSvc<T> {
+                        type Response = super::MayStopResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::MayStopRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Placement>::may_stop(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = MayStopSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Placement/MoveLog" => {
+                    #[allow(non_camel_case_types)]
+                    struct MoveLogSvc<T: Placement>(pub Arc<T>);
+                    impl<T: Placement> tonic::server::UnaryService<super::MoveLogRequest>
+                    for MoveLogSvc<T> {
+                        type Response = super::PlacementChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::MoveLogRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Placement>::move_log(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = MoveLogSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Placement/CancelMove" => {
+                    #[allow(non_camel_case_types)]
+                    struct CancelMoveSvc<T: Placement>(pub Arc<T>);
+                    impl<
+                        T: Placement,
+                    > tonic::server::UnaryService<super::CancelMoveRequest>
+                    for CancelMoveSvc<T> {
+                        type Response = super::PlacementChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CancelMoveRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Placement>::cancel_move(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CancelMoveSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Placement/LeadLog" => {
+                    #[allow(non_camel_case_types)]
+                    struct LeadLogSvc<T: Placement>(pub Arc<T>);
+                    impl<T: Placement> tonic::server::UnaryService<super::LeadLogRequest>
+                    for LeadLogSvc<T> {
+                        type Response = super::PlacementChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LeadLogRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Placement>::lead_log(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LeadLogSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for PlacementServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "quipu.v1.Placement";
+    impl<T> tonic::server::NamedService for PlacementServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

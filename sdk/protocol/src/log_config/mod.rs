@@ -96,43 +96,43 @@ macro_rules! optional {
 
 log_settings! {
     replicas: Option<u32> {
-        number: 1;
+        number: 1, in alterations 1;
         range: 1 => 1_000, Count;
         default: 0, "3, or the number of nodes if that is less";
         help: "Number of nodes that keep a copy.";
     }
     max_batch_bytes: Option<u32> {
-        number: 2, in alterations 1;
+        number: 2, in alterations 2;
         range: 1 << 10 => 64 << 20, Bytes;
         default: 1 << 20, "1 MiB, unless log.max_batch_bytes of the nodes says otherwise";
         help: "Largest batch that an append may carry, in bytes.";
     }
     retention_bytes: Option<u64> {
-        number: 3, in alterations 2;
+        number: 3, in alterations 3;
         range: 1 => u64::MAX, Bytes;
         default: 0, "unlimited";
         help: "Bytes of batches to keep, as stored. Older records are deleted, but never the newest entry.";
     }
     retention_ms: Option<u64> {
-        number: 4, in alterations 3;
+        number: 4, in alterations 4;
         range: 1 => u64::MAX, Milliseconds;
         default: 0, "unlimited";
         help: "Time to keep records, in milliseconds. Time without a leader and jumps of clocks do not count.";
     }
     codecs: Codecs {
-        number: 5, in alterations 4;
+        number: 5, in alterations 5;
         range: 1 => Codecs::KNOWN as u64, Codecs;
         default: 0, "any";
         help: "Codecs that batches may have: none, gzip, snappy, lz4 and zstd, separated by commas. Clients do not compress batches that would not get smaller: include none.";
     }
     max_timestamp_before_ms: Option<u64> {
-        number: 6, in alterations 5;
+        number: 6, in alterations 6;
         range: 1 => u64::MAX, Milliseconds;
         default: 0, "unlimited";
         help: "Maximum time by which a record's timestamp may be behind the leader's clock, in milliseconds.";
     }
     max_timestamp_after_ms: Option<u64> {
-        number: 7, in alterations 6;
+        number: 7, in alterations 7;
         range: 1 => u64::MAX, Milliseconds;
         default: 0, "unlimited";
         help: "Maximum time by which a record's timestamp may be ahead of the leader's clock, in milliseconds.";

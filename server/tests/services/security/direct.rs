@@ -118,6 +118,12 @@ async fn every_call_without_the_permission_is_denied_and_audited() {
         report_fence ReportFenceRequest {}
         renew_session WriterHeartbeatRequest {}
         close_session CloseWriterSessionRequest {}
+        describe_placement DescribePlacementRequest {}
+        change_node ChangeNodeRequest {}
+        may_stop MayStopRequest {}
+        move_log MoveLogRequest { log: LOG }
+        cancel_move CancelMoveRequest { log: LOG }
+        lead_log LeadLogRequest { log: LOG }
         change_log_filter ChangeLogFilterRequest {}
         create_user CreateUserRequest {}
         delete_user DeleteUserRequest {}

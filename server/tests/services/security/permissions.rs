@@ -28,7 +28,7 @@ const ALLOWED: [(&[Action], &str); 9] = [
         &Action::ALL,
         "Records/Offsets Records/DescribeWriter Cluster/ListLogs Cluster/DescribeLog Cluster/Status \
          Checkpoints/ListCheckpoints Resync/CountBytes Resync/ListSessions ReaderGroups/Describe ReaderGroups/List \
-         WriterSessions/Watch",
+         WriterSessions/Watch Placement/DescribePlacement Placement/MayStop",
     ),
     (
         &[Append],
@@ -51,7 +51,7 @@ const ALLOWED: [(&[Action], &str); 9] = [
          Cursors/ReleaseHold",
     ),
     (&[Create], "Cluster/CreateLog"),
-    (&[Alter], "Cluster/AlterLog"),
+    (&[Alter], "Cluster/AlterLog Placement/LeadLog"),
     (&[Delete], "Records/Trim Cluster/DeleteLog Checkpoints/DeleteCheckpoint"),
     (&[], "Access/Grant Access/Revoke"),
 ];

@@ -159,6 +159,8 @@ pub mod refusal {
         Stopped = 6,
         /// The answering node does not lead the catalog.
         NotLeader = 7,
+        /// The caller was removed from the cluster.
+        Removed = 8,
         /// The node is running with another data directory.
         DiskInUse = 90,
     }
@@ -177,6 +179,7 @@ pub mod refusal {
                 Self::NoSuchReplica => "REASON_NO_SUCH_REPLICA",
                 Self::Stopped => "REASON_STOPPED",
                 Self::NotLeader => "REASON_NOT_LEADER",
+                Self::Removed => "REASON_REMOVED",
                 Self::DiskInUse => "REASON_DISK_IN_USE",
             }
         }
@@ -191,6 +194,7 @@ pub mod refusal {
                 "REASON_NO_SUCH_REPLICA" => Some(Self::NoSuchReplica),
                 "REASON_STOPPED" => Some(Self::Stopped),
                 "REASON_NOT_LEADER" => Some(Self::NotLeader),
+                "REASON_REMOVED" => Some(Self::Removed),
                 "REASON_DISK_IN_USE" => Some(Self::DiskInUse),
                 _ => None,
             }
@@ -234,7 +238,7 @@ pub struct CatalogReply {
     /// Version of the catalog after the command.
     #[prost(uint64, tag = "1")]
     pub version: u64,
-    #[prost(oneof = "catalog_reply::Outcome", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "catalog_reply::Outcome", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub outcome: ::core::option::Option<catalog_reply::Outcome>,
 }
 /// Nested message and enum types in `CatalogReply`.
@@ -262,6 +266,9 @@ pub mod catalog_reply {
         /// Answer to a ChangeAccess command: false if it has changed nothing.
         #[prost(bool, tag = "10")]
         AccessChanged(bool),
+        /// Answer to the commands for nodes and moves.
+        #[prost(message, tag = "11")]
+        PlacementChanged(::quipu_protocol::v1::PlacementChanged),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

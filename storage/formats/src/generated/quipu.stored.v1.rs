@@ -374,7 +374,10 @@ pub struct CatalogCommand {
     /// See LogCommand.
     #[prost(uint32, tag = "21")]
     pub rules: u32,
-    #[prost(oneof = "catalog_command::Command", tags = "2, 3, 4, 5, 6, 7, 20, 70, 80")]
+    #[prost(
+        oneof = "catalog_command::Command",
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 20, 70, 80"
+    )]
     pub command: ::core::option::Option<catalog_command::Command>,
 }
 /// Nested message and enum types in `CatalogCommand`.
@@ -393,6 +396,16 @@ pub mod catalog_command {
         AlterLog(super::AlterLog),
         #[prost(message, tag = "7")]
         DeleteLog(super::DeleteLog),
+        #[prost(message, tag = "8")]
+        ChangeNode(super::ChangeNode),
+        #[prost(message, tag = "9")]
+        FinishDrain(super::FinishDrain),
+        #[prost(message, tag = "10")]
+        BeginMove(super::BeginMove),
+        #[prost(message, tag = "11")]
+        CancelMove(super::MoveRevision),
+        #[prost(message, tag = "12")]
+        FinishMove(super::MoveRevision),
         #[prost(message, tag = "20")]
         ReplaceReplica(super::ReplaceReplica),
         #[prost(message, tag = "70")]
@@ -433,6 +446,78 @@ pub struct Node {
     /// Incarnations of its former disks, which are never accepted again.
     #[prost(uint64, repeated, tag = "8")]
     pub retired: ::prost::alloc::vec::Vec<u64>,
+    #[prost(enumeration = "::quipu_protocol::v1::NodePhase", tag = "9")]
+    pub phase: i32,
+    /// See ChangeNode.
+    #[prost(uint64, tag = "10")]
+    pub successor: u64,
+}
+/// A node that was removed, and the incarnations of its disks, which are never accepted again.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemovedNode {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(uint64, repeated, tag = "2")]
+    pub disks: ::prost::alloc::vec::Vec<u64>,
+}
+/// See quipu.v1.ChangeNodeRequest.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeNode {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(enumeration = "::quipu_protocol::v1::NodePhase", tag = "2")]
+    pub phase: i32,
+    #[prost(uint64, tag = "3")]
+    pub successor: u64,
+    /// See CreateLog.
+    #[prost(uint64, repeated, tag = "4")]
+    pub reachable: ::prost::alloc::vec::Vec<u64>,
+}
+/// Reports that a node has left the voters of the catalog. Changes nothing if it should have a
+/// replica or a vote.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinishDrain {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+}
+/// Gives a group a replica on one node, takes one from another, or both.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BeginMove {
+    #[prost(uint64, tag = "1")]
+    pub log: u64,
+    /// Nodes; 0 for none.
+    #[prost(uint64, tag = "2")]
+    pub from: u64,
+    #[prost(uint64, tag = "3")]
+    pub to: u64,
+    /// Size of the log.
+    #[prost(uint64, tag = "4")]
+    pub bytes: u64,
+}
+/// Names a move. A command for a move that is over, or was cancelled since, changes nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MoveRevision {
+    #[prost(uint64, tag = "1")]
+    pub log: u64,
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+}
+/// See quipu.v1.Move.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Move {
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    #[prost(uint64, tag = "2")]
+    pub from: u64,
+    #[prost(uint64, tag = "3")]
+    pub to: u64,
+    #[prost(bool, tag = "4")]
+    pub is_cancelled: bool,
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+    /// Stamp of its command, ms since 1970.
+    #[prost(int64, tag = "6")]
+    pub began_at: i64,
 }
 /// Registers a new node, a new disk or address of a node, or another start of a known
 /// node.
@@ -532,6 +617,8 @@ pub struct Catalog {
     /// Clusters from which this one was recovered, oldest first.
     #[prost(message, repeated, tag = "30")]
     pub origins: ::prost::alloc::vec::Vec<Origin>,
+    #[prost(message, repeated, tag = "10")]
+    pub removed: ::prost::alloc::vec::Vec<RemovedNode>,
 }
 /// A cluster from which another one was recovered.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -572,6 +659,9 @@ pub struct Log {
     /// Replicas that it should have now.
     #[prost(message, repeated, tag = "5")]
     pub wanted: ::prost::alloc::vec::Vec<Member>,
+    /// Unset if there is none.
+    #[prost(message, optional, tag = "6")]
+    pub moving: ::core::option::Option<Move>,
     /// Content of the group.
     #[prost(enumeration = "LogKind", tag = "70")]
     pub kind: i32,

@@ -71,12 +71,13 @@ impl Assignments {
         }
     }
 
-    /// Applies the present configuration of a log to its replica.
+    /// Applies the present configuration of a log to its replica. A sleeping one checks if a move needs it.
     fn apply_settings(&self, catalog: &Group<Catalog>, key: ReplicaKey) {
-        let Some(config) = catalog.view(|catalog| Some(catalog.logs().get(&key.group)?.config)) else { return };
+        let entry = |catalog: &Catalog| catalog.logs().get(&key.group).map(|log| (log.config, log.moving.is_some()));
+        let Some((config, is_moving)) = catalog.view(entry) else { return };
         match self.table.state(key) {
             Some(LogState::Running(replica)) => replica.follow(config),
-            Some(LogState::Asleep(_)) if Retention::of(&config) != Retention::default() => {
+            Some(LogState::Asleep(_)) if is_moving || Retention::of(&config) != Retention::default() => {
                 self.table.lock().schedule_check(key.group, self.context.clock().monotonic());
             }
             Some(LogState::Starting) => self.reconcile_queue.push_for_next_pass(key.group),
@@ -87,14 +88,16 @@ impl Assignments {
     /// Removes a replica from the node's table at once. Its shutdown continues in the background,
     /// so that nothing else has to wait.
     fn stop(&self, catalog: &Group<Catalog>, removals: &Removals, id: LogId) {
-        let is_deleted = catalog.view(|catalog| catalog.is_deleted(id));
+        let node = self.context.config().node;
+        let is_replaced =
+            catalog.view(|catalog| catalog.logs().get(&id).is_some_and(|log| log.replica_on(node).is_some()));
         let mut logs = self.table.lock();
         let Some(here) = logs.get(id) else { return };
         if here.state.is_changing() {
             return self.reconcile_queue.push_for_next_pass(id);
         }
         logs.remove(id);
-        if is_deleted {
+        if !is_replaced {
             logs.forget_absence(id);
         }
         drop(logs);

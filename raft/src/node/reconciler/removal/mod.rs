@@ -5,8 +5,9 @@
 //!                        (journal)                        (Kv)             (journal)
 //! ```
 //!
-//! These are replicas of deleted logs, and replicas that were replaced by a newer one on the
-//! same disk. A node may have been down when a log was deleted, or may have crashed halfway.
+//! These are replicas of deleted logs, replicas that were moved away, and those that a newer one
+//! on the same disk has replaced.
+//! A node may have been down when a log was deleted, or may have crashed halfway.
 //! Therefore its journal is checked as well. Its rows are checked once after a start, because a
 //! crash may restore rows that had been removed, and a replica is retired even if its rows cannot be.
 //!
@@ -62,6 +63,7 @@ impl Removals {
             return;
         }
         self.checkpoints.chunks().check_soon(key.group);
+        let checkpoints = Arc::clone(&self.checkpoints);
         let keys = Arc::clone(&self.keys);
         let peers = Arc::clone(self.context.peers());
         let journal = self.context.journal().clone();
@@ -73,6 +75,8 @@ impl Removals {
             }
             peers.forget_replica(key);
             let forgotten = forget(&catalog, &journal, &*kv, key).await;
+            // The chunks of a log that lives on elsewhere can go only now.
+            checkpoints.chunks().check_soon(key.group);
             let mut keys = keys.lock();
             keys.under_way.remove(&key);
             match forgotten {
@@ -115,11 +119,10 @@ impl Removals {
 }
 
 /// True if `key`, which has data on this disk of the node `here`, is obsolete: its log was
-/// deleted, or a newer replica has replaced it.
+/// deleted, or does not want it any more.
 fn is_obsolete(catalog: &Catalog, here: NodeId, disk: Incarnation, key: ReplicaKey) -> bool {
-    let place = catalog.logs().get(&key.group).and_then(|log| log.replica_on(here));
-    let replaced = catalog.has_disk(here, disk) && place.is_some_and(|newer| key.replica < newer);
-    catalog.is_deleted(key.group) || replaced
+    let is_unwanted = catalog.logs().get(&key.group).is_some_and(|log| log.replica_on(here) != Some(key.replica));
+    catalog.is_deleted(key.group) || (catalog.has_disk(here, disk) && catalog.has_allotted(key.replica) && is_unwanted)
 }
 
 async fn forget(catalog: &Group<Catalog>, journal: &Journal, kv: &dyn Kv, key: ReplicaKey) -> io::Result<()> {

@@ -1,0 +1,195 @@
+//! Moves of replicas between nodes.
+//!
+//! ```text
+//!                  BeginMove                       FinishMove
+//!   wanted: A B C ──────────▶ A B C D, from C to D ──────────▶ A B D
+//!                                   │ CancelMove
+//!                                   ▼
+//!                             A B C D, from D to C ──────────▶ A B C
+//! ```
+//!
+//! Both replicas run for as long as the move lasts. The group's leader finishes it, once its voters are
+//! the wanted replicas without the one that leaves. Only then are that replica's data removed.
+//!
+//! # Invariant
+//! A report counts only for the revision that it names. So a report from before a cancellation removes
+//! no replica.
+
+use quipu_formats::stored;
+use quipu_protocol::{ApiError, LogId, NodeId, Timestamp};
+
+use crate::catalog::changes::Affected;
+use crate::catalog::{Catalog, CatalogLog, MAX_MOVES, Place};
+
+/// A replica that is moved, added or dropped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Move {
+    /// Version of the catalog that has begun or reversed it.
+    pub revision: u64,
+    /// Node that loses its replica.
+    pub from: Option<NodeId>,
+    /// Node that gets one.
+    pub to: Option<NodeId>,
+    /// True if it reverses another move.
+    pub is_cancelled: bool,
+    /// Size of the log at its beginning, in bytes.
+    pub bytes: u64,
+    /// Time of its beginning.
+    pub began_at: Timestamp,
+}
+
+impl CatalogLog {
+    /// The replicas that should vote once its move has ended.
+    pub fn staying(&self) -> impl Iterator<Item = Place> {
+        let from = self.moving.as_ref().and_then(|moving| moving.from);
+        self.wanted.iter().copied().filter(move |place| Some(place.node) != from)
+    }
+
+    /// The nodes that had it before its move, or before the move that was cancelled.
+    pub(crate) fn established(&self) -> impl Iterator<Item = NodeId> {
+        let new = self.moving.as_ref().and_then(|moving| if moving.is_cancelled { moving.from } else { moving.to });
+        self.wanted.iter().map(|place| place.node).filter(move |node| Some(*node) != new)
+    }
+
+    /// True if a move creates its replica on `node`. No other replica depends on that one yet.
+    pub(crate) fn is_arriving_at(&self, node: NodeId) -> bool {
+        self.moving.as_ref().is_some_and(|moving| moving.to == Some(node) && !moving.is_cancelled)
+    }
+}
+
+impl Catalog {
+    /// The moves in progress.
+    pub fn moves(&self) -> impl Iterator<Item = (LogId, &Move)> {
+        self.moving.iter().filter_map(|id| Some((*id, self.logs.get(id)?.moving.as_deref()?)))
+    }
+
+    /// Number of replicas that `log` should have when it does not move.
+    pub(crate) fn replicas_due(&self, log: &CatalogLog) -> usize {
+        if log.is_internal() { self.voters().count() } else { log.config.replicas.unwrap_or_default() as usize }
+    }
+
+    /// Returns false if the move is in progress or done already.
+    pub(super) fn begin_move(&mut self, request: &stored::BeginMove, now: Timestamp) -> Result<bool, ApiError> {
+        let id = LogId::new(request.log);
+        let from = node_or_none(request.from);
+        let to = node_or_none(request.to);
+        if !self.check_move(id, from, to)? {
+            return Ok(false);
+        }
+        let arriving = to.map(|node| Place { replica: self.next_replica(), node });
+        self.changed(Affected::One(id));
+        let moving =
+            Move { revision: self.version, from, to, is_cancelled: false, bytes: request.bytes, began_at: now };
+        self.change_places(id, |log| {
+            log.wanted.extend(arriving);
+            log.moving = Some(Box::new(moving));
+        });
+        Ok(true)
+    }
+
+    /// Returns true if the move can begin, and false if it is in progress or done already.
+    pub(crate) fn check_move(&self, id: LogId, from: Option<NodeId>, to: Option<NodeId>) -> Result<bool, ApiError> {
+        let log = self.logs.get(&id).ok_or_else(|| ApiError::unknown_log(&format!("with id {id}")))?;
+        let name = self.group_name(id);
+        let refuse = |field, reason: String| Err(ApiError::invalid_argument(field, reason));
+        let has_replica = |node: &NodeId| log.replica_on(*node).is_some();
+        let nodes = || log.wanted.iter().map(|place| place.node.to_string()).collect::<Vec<_>>().join(", ");
+        match &log.moving {
+            Some(moving) if (moving.from, moving.to) == (from, to) => return Ok(false),
+            Some(_) => return refuse("log", format!("{name} is being moved: wait for that move, or cancel it")),
+            None if to.is_some_and(|to| has_replica(&to)) && from.is_some_and(|from| !has_replica(&from)) => {
+                return Ok(false);
+            }
+            None => {}
+        }
+        if let Some(from) = from.filter(|from| !has_replica(from)) {
+            return refuse("from", format!("node {from} has no replica of {name}: its nodes are {}", nodes()));
+        }
+        if let Some(to) = to {
+            self.check_active("to", to)?;
+            if has_replica(&to) {
+                return refuse("to", format!("node {to} has a replica of {name} already: its nodes are {}", nodes()));
+            }
+        }
+        let due = self.replicas_due(log);
+        let fits = match (from, to) {
+            (Some(_), Some(_)) => true,
+            (Some(_), None) => log.wanted.len() > due.max(1),
+            (None, Some(_)) => log.wanted.len() < due,
+            (None, None) => false,
+        };
+        if !fits {
+            return refuse("log", format!("{name} has {} replicas, and should have {due}", log.wanted.len()));
+        }
+        if self.moving.len() >= MAX_MOVES {
+            return Err(ApiError::too_large("max_moves", MAX_MOVES as u64, MAX_MOVES as u64 + 1));
+        }
+        Ok(true)
+    }
+
+    /// Reverses a move. Returns false if there is no such move.
+    pub(super) fn cancel_move(&mut self, named: &stored::MoveRevision) -> bool {
+        let Some((id, moving)) = self.named_move(named) else { return false };
+        self.changed(Affected::One(id));
+        let Move { from, to, is_cancelled, .. } = moving;
+        let reversed = Move { revision: self.version, from: to, to: from, is_cancelled: !is_cancelled, ..moving };
+        self.change_places(id, |log| log.moving = Some(Box::new(reversed)));
+        true
+    }
+
+    /// Returns false if there is no such move.
+    pub(super) fn finish_move(&mut self, named: &stored::MoveRevision) -> bool {
+        let Some((id, moving)) = self.named_move(named) else { return false };
+        self.end_move(id, moving.from);
+        self.changed(Affected::One(id));
+        true
+    }
+
+    /// Ends the move of `id`, and drops its replica on `node`.
+    pub(super) fn end_move(&mut self, id: LogId, node: Option<NodeId>) {
+        self.change_places(id, |log| {
+            log.moving = None;
+            log.wanted.retain(|place| Some(place.node) != node);
+            if log.is_internal() {
+                log.config.replicas = u32::try_from(log.wanted.len()).ok();
+            }
+        });
+    }
+
+    fn named_move(&self, named: &stored::MoveRevision) -> Option<(LogId, Move)> {
+        let id = LogId::new(named.log);
+        let moving = self.logs.get(&id)?.moving.as_deref().filter(|moving| moving.revision == named.revision)?;
+        Some((id, moving.clone()))
+    }
+
+    /// Changes the places of a log, and what is derived from them.
+    fn change_places(&mut self, id: LogId, change: impl FnOnce(&mut CatalogLog)) {
+        let Some(log) = self.logs.get_mut(&id) else { return };
+        self.loads.remove(log);
+        change(log);
+        self.loads.add(log);
+        match log.moving {
+            Some(_) => self.moving.insert(id),
+            None => self.moving.remove(&id),
+        };
+    }
+}
+
+impl Move {
+    pub(super) fn to_stored(&self) -> stored::Move {
+        let Self { revision, from, to, is_cancelled, bytes, began_at } = *self;
+        let [from, to] = [from, to].map(|node| node.map_or(0, NodeId::get));
+        stored::Move { revision, from, to, is_cancelled, bytes, began_at: began_at.get() }
+    }
+
+    pub(super) fn from_stored(moving: stored::Move) -> Self {
+        let stored::Move { revision, from, to, is_cancelled, bytes, began_at } = moving;
+        let [from, to] = [from, to].map(node_or_none);
+        Self { revision, from, to, is_cancelled, bytes, began_at: Timestamp::new(began_at) }
+    }
+}
+
+/// The node with this number; `None` for 0.
+pub(super) fn node_or_none(number: u64) -> Option<NodeId> {
+    (number != 0).then(|| NodeId::new(number))
+}

@@ -1,0 +1,110 @@
+//! `quipu log move` and `quipu log lead`.
+
+use std::io::Write as _;
+
+use clap::Args;
+use quipu_sdk::{Client, Environment, LogRef, NodeId, PlacementDescription};
+
+use crate::failure::Failure;
+use crate::log_argument::{self, LogArgument};
+use crate::moves::{self, Progress};
+use crate::node::number;
+
+/// Move a replica of a log to another node.
+///
+/// The new replica copies the log and votes before the old one is removed. Clients continue meanwhile. A log
+/// has one move at a time. To change the number of replicas, use `quipu log alter --replicas`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quipu log move orders --from 1 --to 4
+  quipu log move orders --cancel")]
+pub(crate) struct MoveArguments {
+    #[arg(help = log_argument::HELP)]
+    name: String,
+    /// Node that loses its replica.
+    #[arg(long, value_name = "N", value_parser = number, required_unless_present = "cancel")]
+    from: Option<NodeId>,
+    /// Node that gets one.
+    #[arg(long, value_name = "N", value_parser = number, required_unless_present = "cancel")]
+    to: Option<NodeId>,
+    /// Reverse the move in progress. A drain begins another one, unless its node is resumed.
+    #[arg(long, conflicts_with_all = ["from", "to"])]
+    cancel: bool,
+    /// End once the cluster has accepted the request. It carries it out in any case, also if this command
+    /// is interrupted.
+    #[arg(long)]
+    no_wait: bool,
+}
+
+/// Make a node the leader of a log.
+///
+/// The node needs a replica that votes. It leads until the next failure or restart, also after the log has
+/// slept.
+#[derive(Debug, Args)]
+pub(crate) struct LeadArguments {
+    #[arg(help = log_argument::HELP)]
+    name: String,
+    /// Number of the node.
+    #[arg(long, value_name = "N", value_parser = number)]
+    node: NodeId,
+}
+
+pub(super) async fn move_log(
+    arguments: MoveArguments,
+    client: &Client,
+    environment: &Environment,
+) -> Result<(), Failure> {
+    let log: LogArgument = arguments.name.parse()?;
+    let name = &log.name;
+    let route = arguments.from.zip(arguments.to);
+    let before = client.placement().describe(Some(name)).await?;
+    let id = LogRef::from(&log).id().or(before.log_id).unwrap_or_default();
+    let moving = before.moves.iter().find(|moving| moving.group == id.get());
+    let is_moving = match (route, moving) {
+        (Some((from, to)), _) => {
+            client.placement().move_log(LogRef::new(name, id), from, to).await? || moving.is_some()
+        }
+        (None, Some(moving)) if moving.is_cancelled || client.placement().cancel(moving).await? => true,
+        (None, _) => return Err(Failure::Refused(format!("{name} is not being moved: see quipu log describe {name}"))),
+    };
+    if let Some((from, to)) =
+        route.filter(|(from, to)| !before.nodes_of_log.contains(from) && before.nodes_of_log.contains(to) && !is_moving)
+    {
+        return Ok(writeln!(
+            std::io::stdout(),
+            "nothing to move: {name} has a replica on node {to} already, and none on node {from}"
+        )?);
+    }
+    if arguments.no_wait {
+        return Ok(writeln!(std::io::stdout(), "{name} is being moved: see quipu node list")?);
+    }
+    let route_on_wire = route.map(|(from, to)| (from.get(), to.get()));
+    let mut nodes = Vec::new();
+    let look = |placement: &PlacementDescription| {
+        if placement.log_id != Some(id) {
+            return Err(Failure::Refused(format!("{name} was deleted during the move")));
+        }
+        nodes.clone_from(&placement.nodes_of_log);
+        let moving = placement.moves.iter().find(|moving| moving.group == id.get());
+        Ok(match moving.filter(|it| it.is_cancelled || Some((it.from, it.to)) == route_on_wire) {
+            Some(moving) => Progress::Waiting(moves::line(moving)),
+            None => Progress::Done,
+        })
+    };
+    moves::wait(client, environment, Some(name), look).await?;
+    let has_failed = route.is_some_and(|(from, to)| nodes.contains(&from) || !nodes.contains(&to));
+    nodes.sort_unstable();
+    let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+    let place = format!("{name} is on {} {}", if nodes.len() == 1 { "node" } else { "nodes" }, nodes.join(", "));
+    if has_failed {
+        return Err(Failure::Refused(format!("the move was cancelled: {place}")));
+    }
+    Ok(writeln!(std::io::stdout(), "{place}")?)
+}
+
+pub(super) async fn lead(arguments: LeadArguments, client: &Client) -> Result<(), Failure> {
+    let log: LogArgument = arguments.name.parse()?;
+    client.placement().lead(&log, arguments.node).await?;
+    Ok(writeln!(std::io::stdout(), "node {} leads {}", arguments.node, log.name)?)
+}

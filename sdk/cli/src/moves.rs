@@ -1,0 +1,128 @@
+//! Text for moves of replicas, and the wait for them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use quipu_sdk::{ByteCount, Client, Environment, LogName, Move, PlacementDescription, TimeSpan};
+use serde_json::{Value, json};
+
+use crate::failure::Failure;
+use crate::report;
+
+/// Pause between two questions to the cluster.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Number of blocked groups that are named.
+const NAMED_BLOCKED: usize = 10;
+
+/// For example `orders moves from node 1 to node 4: 12 MB of 80 MB, 6 MB/s, 11 seconds left`.
+pub(crate) fn line(moving: &Move) -> String {
+    let Move { name, from, to, .. } = moving;
+    let route = match (from, to) {
+        (0, _) => format!("{name} gets a replica on node {to}"),
+        (_, 0) => format!("{name} drops its replica on node {from}"),
+        _ => format!("{name} moves from node {from} to node {to}"),
+    };
+    format!("{route}: {}", progress(moving))
+}
+
+/// For example `12 MB of 80 MB, 6 MB/s, 11 seconds left`.
+pub(crate) fn progress(moving: &Move) -> String {
+    let Move { to, bytes, copied_bytes, elapsed_ms, obstacle, .. } = moving;
+    let speed = copied_bytes.saturating_mul(1_000).checked_div(*elapsed_ms).filter(|speed| *speed > 0);
+    match speed {
+        _ if !obstacle.is_empty() => format!("waits, because {obstacle}"),
+        _ if moving.is_cancelled => "reverses a cancelled move".to_owned(),
+        _ if *to == 0 || copied_bytes >= bytes => "changes its voters".to_owned(),
+        None => format!("{} to copy", ByteCount(*bytes)),
+        Some(speed) => {
+            let left = TimeSpan(Duration::from_millis((bytes - copied_bytes).saturating_mul(1_000) / speed));
+            format!("{} of {}, {}/s, {left} left", ByteCount(*copied_bytes), ByteCount(*bytes), ByteCount(speed))
+        }
+    }
+}
+
+pub(crate) fn to_json(moving: &Move) -> Value {
+    let node = |node: u64| (node != 0).then_some(node);
+    json!({
+        "log": moving.name,
+        "from": node(moving.from),
+        "to": node(moving.to),
+        "cancelled": moving.is_cancelled,
+        "bytes": moving.bytes,
+        "copied_bytes": moving.copied_bytes,
+        "elapsed_ms": moving.elapsed_ms,
+        "obstacle": Some(&moving.obstacle).filter(|obstacle| !obstacle.is_empty()),
+    })
+}
+
+/// Lines for the groups whose move cannot begin.
+pub(crate) fn blocked(placement: &PlacementDescription) -> impl Iterator<Item = String> {
+    let named = placement.blocked.first.iter().take(NAMED_BLOCKED);
+    let unnamed = placement.blocked.count.saturating_sub(named.len() as u64);
+    let lines = named.map(|group| format!("{} cannot move yet: {}", group.name, group.reason));
+    lines.chain((unnamed > 0).then(|| format!("{unnamed} more cannot move yet")))
+}
+
+/// State of a wait.
+pub(crate) enum Progress {
+    /// It continues, with this text on a terminal.
+    Waiting(String),
+    Done,
+}
+
+/// Asks for the placement until `look` is done. Reports each obstacle once. Outlasts an unavailable cluster,
+/// as the moves do.
+pub(crate) async fn wait(
+    client: &Client,
+    environment: &Environment,
+    log: Option<&LogName>,
+    mut look: impl FnMut(&PlacementDescription) -> Result<Progress, Failure>,
+) -> Result<(), Failure> {
+    let style =
+        ProgressStyle::with_template("{spinner:.cyan} {wide_msg}").unwrap_or_else(|_| ProgressStyle::default_spinner());
+    let spinner = ProgressBar::new_spinner().with_style(style).with_finish(ProgressFinish::AndClear);
+    let mut reported = BTreeSet::new();
+    loop {
+        let obstacles: Vec<String> = match client.placement().describe(log).await {
+            Ok(placement) => {
+                let Progress::Waiting(text) = look(&placement)? else { return Ok(()) };
+                spinner.set_message(text);
+                let is_meant = |moving: &&Move| log.is_none_or(|log| log.as_str() == moving.name);
+                let stuck =
+                    placement.moves.iter().filter(is_meant).filter(|moving| !moving.obstacle.is_empty()).map(line);
+                stuck.chain(blocked(&placement).filter(|_| log.is_none())).collect()
+            }
+            Err(error) if error.is_retryable() => vec![format!("still waiting: {error}")],
+            Err(error) => return Err(error.into()),
+        };
+        for obstacle in obstacles.iter().filter(|obstacle| !reported.contains(*obstacle)) {
+            spinner.suspend(|| report(obstacle));
+        }
+        reported = obstacles.into_iter().collect();
+        spinner.tick();
+        environment.clock.sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_has_the_speed_and_the_remaining_time_or_the_obstacle() {
+        let moving = Move {
+            name: "orders".to_owned(),
+            from: 1,
+            to: 4,
+            bytes: 80_000_000,
+            copied_bytes: 12_000_000,
+            elapsed_ms: 2_000,
+            ..Move::default()
+        };
+        assert_eq!(line(&moving), "orders moves from node 1 to node 4: 12 MB of 80 MB, 6 MB/s, 11 seconds left");
+        let stuck = Move { from: 0, obstacle: "node 4 does not answer".to_owned(), ..moving };
+        assert_eq!(line(&stuck), "orders gets a replica on node 4: waits, because node 4 does not answer");
+    }
+}

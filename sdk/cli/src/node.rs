@@ -1,0 +1,224 @@
+//! `quipu node`: lists, drains and removes nodes, and tells if they may stop.
+
+use std::io::Write as _;
+
+use clap::{Args, Subcommand};
+use quipu_output::{self as output, Table, counted};
+use quipu_sdk::{Client, Environment, GroupProblems, NodeId, NodePhase, NodePlacement, PlacementDescription};
+use serde_json::{Value, json};
+
+use crate::failure::Failure;
+use crate::moves::{self, POLL_INTERVAL, Progress};
+use crate::report;
+
+/// List, drain, remove and replace nodes, and ask if they may stop.
+///
+/// To add a node, start it with `quipu serve --join ADDRESS`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum NodeCommand {
+    /// List the nodes, and the moves of replicas between them.
+    ///
+    /// A node is active (it gets replicas), draining, drained or removing. `replicas` counts those of
+    /// logs and coordinators; one that moves counts on both nodes.
+    List {
+        /// Print one line of JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Move all replicas and leaders off a node.
+    ///
+    /// Ends with 0 once nothing depends on the node. It stays a member, and gets no replicas until
+    /// `quipu node resume`. Refuses at once if no other node can take a replica, and names the logs.
+    Drain(LeaveArguments),
+    /// End the drain or the removal of a node, so that it gets replicas again.
+    ///
+    /// Moves that have begun are finished.
+    Resume {
+        /// Number of the node.
+        #[arg(value_parser = number)]
+        node: NodeId,
+    },
+    /// Drain a node, and remove it from the cluster.
+    ///
+    /// The node may be dead: its logs are then copied from their other replicas. A removed node stops, and
+    /// its data directory is never accepted again.
+    Remove(LeaveArguments),
+    /// Remove a node, and move its replicas to a chosen one.
+    ///
+    /// That one has to be a member: start it with `quipu serve --join` first. Logs that it has already, or
+    /// has no space for, go to other nodes.
+    #[command(after_help = "Example:\n  quipu node replace 1 --with 4")]
+    Replace {
+        #[command(flatten)]
+        leave: LeaveArguments,
+        /// Number of the node that takes its place.
+        #[arg(long, value_name = "N", value_parser = number)]
+        with: NodeId,
+    },
+    /// Tell if nodes may stop without any log losing its majority.
+    ///
+    /// Changes nothing. Ends with 0 for yes. Ends with 1 for no, and names the logs. Nodes that are down, and
+    /// replicas that have not caught up, do not count for a majority. The answer reserves nothing: ask once
+    /// for all nodes that will stop together.
+    #[command(after_help = "Example:\n  quipu node may-stop 2 --wait && systemctl restart quipu")]
+    MayStop {
+        /// Numbers of the nodes.
+        #[arg(required = true, value_name = "NODE", value_parser = number)]
+        nodes: Vec<NodeId>,
+        /// Wait until the answer is yes.
+        #[arg(long)]
+        wait: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LeaveArguments {
+    /// Number of the node.
+    #[arg(value_parser = number)]
+    node: NodeId,
+    /// End once the cluster has accepted the request. It carries it out in any case, also if this command
+    /// is interrupted. Otherwise the command waits without a time limit.
+    #[arg(long)]
+    no_wait: bool,
+}
+
+/// End of a drain.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Goal {
+    Drained,
+    Removed,
+}
+
+/// Parses the number of a node.
+pub(crate) fn number(text: &str) -> Result<NodeId, &'static str> {
+    text.parse().ok().filter(|number| *number >= 1).map(NodeId::new).ok_or("expected the number of a node, from 1")
+}
+
+impl NodeCommand {
+    pub(crate) async fn run(self, client: &Client, environment: &Environment) -> Result<(), Failure> {
+        let placement = client.placement();
+        match self {
+            Self::List { json } => list(&placement.describe(None).await?, json),
+            Self::Drain(leave) => {
+                placement.drain(leave.node).await?;
+                leave.wait_until(Goal::Drained, client, environment).await
+            }
+            Self::Resume { node } => {
+                placement.resume(node).await?;
+                Ok(writeln!(std::io::stdout(), "node {node} is active")?)
+            }
+            Self::Remove(leave) => {
+                placement.remove(leave.node, None).await?;
+                leave.wait_until(Goal::Removed, client, environment).await
+            }
+            Self::Replace { leave, with } => {
+                placement.remove(leave.node, Some(with)).await?;
+                leave.wait_until(Goal::Removed, client, environment).await
+            }
+            Self::MayStop { nodes, wait } => may_stop(&nodes, wait, client, environment).await,
+        }
+    }
+}
+
+impl LeaveArguments {
+    async fn wait_until(&self, goal: Goal, client: &Client, environment: &Environment) -> Result<(), Failure> {
+        let id = self.node;
+        let done = if goal == Goal::Drained { "drained" } else { "removed" };
+        if self.no_wait {
+            return Ok(writeln!(std::io::stdout(), "node {id} is being {done}: see quipu node list")?);
+        }
+        let look = |placement: &PlacementDescription| {
+            let Some(node) = placement.nodes.iter().find(|node| node.id == id.get()) else { return Ok(Progress::Done) };
+            match node.phase() {
+                NodePhase::Drained if goal == Goal::Drained => Ok(Progress::Done),
+                NodePhase::Active | NodePhase::Drained => Err(Failure::Refused(format!(
+                    "node {id} was not {done}: another command has made it {}",
+                    phase(node)
+                ))),
+                _ if node.replicas == 0 => Ok(Progress::Waiting(format!("node {id} leaves the voters of the catalog"))),
+                NodePhase::Draining | NodePhase::Removing => {
+                    let largest = placement.moves.iter().filter(|it| it.from == node.id).max_by_key(|it| it.bytes);
+                    let largest = largest
+                        .map(|moving| format!("; {}: {}", moving.name, moves::progress(moving)))
+                        .unwrap_or_default();
+                    Ok(Progress::Waiting(format!("{} left{largest}", counted(node.replicas, "replica", "replicas"))))
+                }
+            }
+        };
+        moves::wait(client, environment, None, look).await?;
+        Ok(writeln!(std::io::stdout(), "node {id} is {done}")?)
+    }
+}
+
+fn list(placement: &PlacementDescription, json: bool) -> Result<(), Failure> {
+    if json {
+        let node = |node: &NodePlacement| {
+            json!({
+                "id": node.id,
+                "address": node.address,
+                "phase": phase(node),
+                "reachable": node.is_reachable,
+                "replicas": node.replicas,
+                "catalog_voter": node.is_catalog_voter,
+            })
+        };
+        return Ok(output::print_json(&json!({
+            "nodes": Value::from_iter(placement.nodes.iter().map(node)),
+            "moves": Value::from_iter(placement.moves.iter().map(moves::to_json)),
+            "blocked": crate::status::problems_to_json(&placement.blocked),
+        }))?);
+    }
+    let mut table = Table::new(["node", "address", "phase", "answers", " replicas", "catalog"]);
+    for node in &placement.nodes {
+        let answers = if node.is_reachable { "yes" } else { "no" };
+        let catalog = if node.is_catalog_voter { "voter" } else { "learner" };
+        table.row([&node.id, &node.address, &phase(node), &answers, &node.replicas, &catalog]);
+    }
+    let mut output = output::for_people();
+    table.write(&mut output, "")?;
+    for line in placement.moves.iter().map(moves::line).chain(moves::blocked(placement)) {
+        writeln!(output, "{line}")?;
+    }
+    Ok(())
+}
+
+fn phase(node: &NodePlacement) -> &'static str {
+    match node.phase() {
+        NodePhase::Active => "active",
+        NodePhase::Draining => "draining",
+        NodePhase::Drained => "drained",
+        NodePhase::Removing => "removing",
+    }
+}
+
+async fn may_stop(nodes: &[NodeId], wait: bool, client: &Client, environment: &Environment) -> Result<(), Failure> {
+    let numbers: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+    let subject = format!("{} {}", if nodes.len() == 1 { "node" } else { "nodes" }, numbers.join(", "));
+    let mut reported = None;
+    loop {
+        let failure = match client.placement().may_stop(nodes).await {
+            Ok(groups) if groups.count == 0 => return Ok(writeln!(std::io::stdout(), "{subject} may stop")?),
+            Ok(groups) => Failure::Refused(format!("{subject} may not stop: {}", without_majority(&groups))),
+            Err(error) if error.is_retryable() => error.into(),
+            Err(error) => return Err(error.into()),
+        };
+        if !wait {
+            return Err(failure);
+        }
+        let message = failure.message().unwrap_or_default().to_owned();
+        if reported.replace(message.clone()).is_none_or(|before| before != message) {
+            report(&message);
+        }
+        environment.clock.sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn without_majority(groups: &GroupProblems) -> String {
+    let lines = groups.first.iter().map(|group| format!("\n  {}: {}", group.name, group.reason));
+    let unnamed = groups.count.saturating_sub(groups.first.len() as u64);
+    let lines: String = lines.chain((unnamed > 0).then(|| format!("\n  and {unnamed} more"))).collect();
+    format!(
+        "{} would have no majority{lines}",
+        counted(groups.count, "log or internal group", "logs and internal groups")
+    )
+}

@@ -1,0 +1,134 @@
+//! Nodes that come and go, and replicas that move.
+
+use std::sync::Arc;
+
+use quipu_protocol::v1::placement_client::PlacementClient;
+use quipu_protocol::v1::{self, GroupProblems, Move, NodePhase, NodePlacement};
+use quipu_protocol::{LogId, LogName, NodeId};
+
+use crate::cluster::{Cluster, Target};
+use crate::{Client, LogRef, PlacementError};
+
+/// Number of transfers of a leadership after which a node counts as unable to win an election.
+const MAX_TRANSFERS: usize = 4;
+
+/// Drains and removes nodes, and moves replicas.
+///
+/// A change returns once the cluster has accepted it. The cluster then carries it out, whichever nodes fail
+/// meanwhile: [`describe`](Self::describe) shows how far it is. Each change returns false if there was nothing
+/// to change, and may be repeated.
+#[derive(Clone)]
+pub struct Placement {
+    cluster: Arc<Cluster>,
+}
+
+/// The nodes of a cluster, and its moves.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PlacementDescription {
+    /// The nodes, sorted by id.
+    pub nodes: Vec<NodePlacement>,
+    /// The moves in progress.
+    pub moves: Vec<Move>,
+    /// Groups that need a move which cannot begin now.
+    pub blocked: GroupProblems,
+    /// Id of the log that was asked for.
+    pub log_id: Option<LogId>,
+    /// Nodes with a replica of that log.
+    pub nodes_of_log: Vec<NodeId>,
+}
+
+impl Client {
+    /// Returns the operations on nodes, and on the places of replicas.
+    pub fn placement(&self) -> Placement {
+        Placement { cluster: Arc::clone(self.cluster()) }
+    }
+}
+
+impl Placement {
+    /// Describes the nodes and the moves, and names the nodes of `log`. Includes every change that was
+    /// acknowledged before.
+    pub async fn describe(&self, log: Option<&LogName>) -> Result<PlacementDescription, PlacementError> {
+        let request = || v1::DescribePlacementRequest { log: log.map(ToString::to_string).unwrap_or_default() };
+        let call = |channel| async { PlacementClient::new(channel).describe_placement(request()).await };
+        let answer = self.cluster.call(Target::Any, call).await.map_err(PlacementError::of_query)?;
+        let v1::DescribePlacementResponse { nodes, moves, blocked, log_id, nodes_of_log } = answer.value;
+        let nodes_of_log = nodes_of_log.into_iter().map(NodeId::new).collect();
+        let log_id = log.map(|_| LogId::new(log_id));
+        Ok(PlacementDescription { nodes, moves, blocked: blocked.unwrap_or_default(), log_id, nodes_of_log })
+    }
+
+    /// Moves all replicas of `node`, and its vote in the catalog, to other nodes. It stays a member.
+    pub async fn drain(&self, node: NodeId) -> Result<bool, PlacementError> {
+        self.change_node(node, NodePhase::Draining, None).await
+    }
+
+    /// Drains `node`, and then removes it from the cluster. It may be down. Its replicas go to its
+    /// `successor` where that is possible.
+    pub async fn remove(&self, node: NodeId, successor: Option<NodeId>) -> Result<bool, PlacementError> {
+        self.change_node(node, NodePhase::Removing, successor).await
+    }
+
+    /// Ends the drain or the removal of `node`, so that it gets replicas again. Moves that have begun are
+    /// finished.
+    pub async fn resume(&self, node: NodeId) -> Result<bool, PlacementError> {
+        self.change_node(node, NodePhase::Active, None).await
+    }
+
+    /// Returns the groups that would have no majority if `nodes` were stopped now. None means yes.
+    pub async fn may_stop(&self, nodes: &[NodeId]) -> Result<GroupProblems, PlacementError> {
+        let request = || v1::MayStopRequest { nodes: nodes.iter().map(|node| node.get()).collect() };
+        let call = |channel| async { PlacementClient::new(channel).may_stop(request()).await };
+        let answer = self.cluster.call(Target::Any, call).await.map_err(PlacementError::of_query)?;
+        Ok(answer.value.without_majority.unwrap_or_default())
+    }
+
+    /// Moves the replica of `log` on `from` to the node `to`. The old one is removed after the new one votes.
+    pub async fn move_log(&self, log: impl Into<LogRef<'_>>, from: NodeId, to: NodeId) -> Result<bool, PlacementError> {
+        let log: LogRef<'_> = log.into();
+        let request = || v1::MoveLogRequest {
+            log: log.name().to_string(),
+            log_id: log.id_on_wire(),
+            from: from.get(),
+            to: to.get(),
+        };
+        let call = |channel| async { PlacementClient::new(channel).move_log(request()).await };
+        Ok(self.cluster.call(Target::Any, call).await.map_err(PlacementError::of)?.value.changed)
+    }
+
+    /// Reverses a move. Returns false if it has ended, or was reversed since it was described.
+    pub async fn cancel(&self, moving: &Move) -> Result<bool, PlacementError> {
+        let request = || v1::CancelMoveRequest { log: moving.name.clone(), revision: moving.revision };
+        let call = |channel| async { PlacementClient::new(channel).cancel_move(request()).await };
+        Ok(self.cluster.call(Target::Any, call).await.map_err(PlacementError::of)?.value.changed)
+    }
+
+    /// Makes `node` the leader of `log`, and returns once it is. It leads until the next failure.
+    pub async fn lead(&self, log: impl Into<LogRef<'_>>, node: NodeId) -> Result<bool, PlacementError> {
+        let log: LogRef<'_> = log.into();
+        let request = || v1::LeadLogRequest { log: log.name().to_string(), log_id: log.id_on_wire(), node: node.get() };
+        let call = |channel| async { PlacementClient::new(channel).lead_log(request()).await };
+        // Only the new leader itself answers that there is nothing to change.
+        for transfers in 0..MAX_TRANSFERS {
+            let answer = self.cluster.call(Target::Leader(log.name().clone()), &call).await;
+            if !answer.map_err(PlacementError::of)?.value.changed {
+                return Ok(transfers > 0);
+            }
+        }
+        Err(PlacementError::NotElected { node })
+    }
+
+    async fn change_node(
+        &self,
+        node: NodeId,
+        phase: NodePhase,
+        successor: Option<NodeId>,
+    ) -> Result<bool, PlacementError> {
+        let request = v1::ChangeNodeRequest {
+            node: node.get(),
+            phase: phase.into(),
+            successor: successor.map_or(0, NodeId::get),
+        };
+        let call = |channel| async move { PlacementClient::new(channel).change_node(request).await };
+        Ok(self.cluster.call(Target::Any, call).await.map_err(PlacementError::of)?.value.changed)
+    }
+}

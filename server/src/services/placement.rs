@@ -1,0 +1,73 @@
+//! Drains and removals of nodes, moves of replicas, and transfers of leaderships.
+
+use quipu_protocol::{LogId, LogName, NodeId, v1};
+use quipu_raft::{BarrierError, PlacementError, TransferError};
+
+use super::log::Log;
+use super::permit::Permit;
+use super::{error_mapping, parse, parse_optional};
+
+pub(super) async fn describe_placement(
+    permit: &Permit,
+    request: v1::DescribePlacementRequest,
+) -> Result<v1::DescribePlacementResponse, v1::Error> {
+    let log = parse_optional::<LogName>("log", &request.log)?;
+    let mut answer = permit.node().placement().describe(log.as_ref()).await.map_err(converted)?;
+    answer.moves.retain(|moving| permit.caller().sees_group(&moving.name));
+    answer.blocked.iter_mut().for_each(|blocked| blocked.first.retain(|it| permit.caller().sees_group(&it.name)));
+    Ok(answer)
+}
+
+pub(super) async fn change_node(
+    permit: &Permit,
+    request: v1::ChangeNodeRequest,
+) -> Result<v1::PlacementChanged, v1::Error> {
+    let unknown = |_| v1::Error::invalid_argument("phase", format!("{} is unknown", request.phase));
+    let phase = request.phase.try_into().map_err(unknown)?;
+    let successor = (request.successor != 0).then(|| NodeId::new(request.successor));
+    answer(permit.node().placement().change_node(NodeId::new(request.node), phase, successor).await)
+}
+
+pub(super) async fn may_stop(permit: &Permit, request: v1::MayStopRequest) -> Result<v1::MayStopResponse, v1::Error> {
+    let nodes = request.nodes.into_iter().map(NodeId::new).collect();
+    let mut groups = permit.node().placement().may_stop(&nodes).await.map_err(converted)?;
+    groups.first.retain(|group| permit.caller().sees_group(&group.name));
+    Ok(v1::MayStopResponse { without_majority: Some(groups) })
+}
+
+pub(super) async fn move_log(permit: &Permit, request: v1::MoveLogRequest) -> Result<v1::PlacementChanged, v1::Error> {
+    let name = parse("log", &request.log)?;
+    let id = (request.log_id != 0).then(|| LogId::new(request.log_id));
+    answer(permit.node().placement().move_log(&name, id, NodeId::new(request.from), NodeId::new(request.to)).await)
+}
+
+pub(super) async fn cancel_move(
+    permit: &Permit,
+    request: v1::CancelMoveRequest,
+) -> Result<v1::PlacementChanged, v1::Error> {
+    let name = parse("log", &request.log)?;
+    answer(permit.node().placement().cancel_move(&name, request.revision).await)
+}
+
+pub(super) async fn lead_log(permit: &Permit, request: v1::LeadLogRequest) -> Result<v1::PlacementChanged, v1::Error> {
+    let log = Log::open(permit, request.log_id).await?;
+    // Refers the caller to the leader, if that is another node.
+    log.replica()?.group().barrier().await.map_err(|error| log.unanswered(error))?;
+    match permit.node().leadership().transfer_to(log.id(), NodeId::new(request.node)).await {
+        Ok(changed) => Ok(v1::PlacementChanged { changed }),
+        Err(TransferError::NotLeader) => Err(log.unanswered(BarrierError::NotLeader { leader: None })),
+        Err(error @ TransferError::NoVoter(_)) => Err(v1::Error::invalid_argument("node", error)),
+        Err(error @ TransferError::Unfit(_)) => Err(v1::Error::unavailable(error)),
+    }
+}
+
+fn answer(changed: Result<bool, PlacementError>) -> Result<v1::PlacementChanged, v1::Error> {
+    changed.map(|changed| v1::PlacementChanged { changed }).map_err(converted)
+}
+
+fn converted(error: PlacementError) -> v1::Error {
+    match error {
+        PlacementError::Refused(error) => error,
+        PlacementError::Catalog(error) => error_mapping::of_catalog(error),
+    }
+}
