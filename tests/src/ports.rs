@@ -1,7 +1,8 @@
 //! Ports that neither other tests nor outgoing connections use.
 
 use std::fs::File;
-use std::net::TcpListener;
+
+use tokio::net::TcpSocket;
 
 use crate::binary::scratch;
 
@@ -69,7 +70,9 @@ impl Ports {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "asks the operating system whether a real port is free")]
+/// Binds without listening. A process that another test starts meanwhile has the socket until its `exec`, and
+/// a listener there would keep the node from its port.
 fn is_free(port: u16) -> bool {
-    TcpListener::bind(("127.0.0.1", port)).is_ok()
+    let socket = TcpSocket::new_v4().and_then(|socket| socket.set_reuseaddr(true).map(|()| socket));
+    socket.is_ok_and(|socket| socket.bind(([127, 0, 0, 1], port).into()).is_ok())
 }
