@@ -9,6 +9,10 @@ mod outside;
 
 use std::process::ExitCode;
 
+/// The allocator of `quipu`. That of the C library takes a tenth of a run.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     cli::run()
 }

@@ -13,7 +13,7 @@
 mod registers;
 mod text;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -226,6 +226,8 @@ impl Outcome {
 #[derive(Clone, Debug, Default)]
 pub struct History {
     operations: Arc<Mutex<Vec<Operation>>>,
+    /// Ids of the calls without an answer.
+    pending: Arc<Mutex<BTreeSet<u64>>>,
 }
 
 impl History {
@@ -233,6 +235,7 @@ impl History {
     pub fn invoke(&self, now: Duration, client: u64, log: &str, call: Call) -> u64 {
         let mut operations = self.operations.lock();
         let id = operations.len() as u64;
+        self.pending.lock().insert(id);
         operations.push(Operation {
             id,
             client,
@@ -255,6 +258,7 @@ impl History {
         assert_eq!(operation.outcome, Outcome::Pending, "operation {id} was answered before");
         operation.completed = Some(now);
         operation.outcome = outcome;
+        self.pending.lock().remove(&id);
     }
 
     /// All calls so far.
@@ -264,7 +268,7 @@ impl History {
 
     /// Number of calls without an answer.
     pub fn pending(&self) -> usize {
-        self.operations.lock().iter().filter(|operation| operation.outcome == Outcome::Pending).count()
+        self.pending.lock().len()
     }
 
     /// Gives all calls in progress of a crashed client an unknown outcome, and returns them.
@@ -274,6 +278,7 @@ impl History {
         let abandoned = waiting.map(|operation| {
             operation.completed = Some(now);
             operation.outcome = Outcome::Unknown { why: "the client crashed".to_owned() };
+            self.pending.lock().remove(&operation.id);
             operation.id
         });
         abandoned.collect()
@@ -283,7 +288,7 @@ impl History {
     pub fn created(&self) -> Vec<String> {
         let operations = self.operations.lock();
         let created = operations.iter().filter(|operation| operation.outcome == Outcome::Created);
-        let names: std::collections::BTreeSet<String> = created.map(|operation| operation.log.clone()).collect();
+        let names: BTreeSet<String> = created.map(|operation| operation.log.clone()).collect();
         names.into_iter().collect()
     }
 }
