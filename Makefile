@@ -71,6 +71,12 @@ bench-burst: optimized ## wake 10,000 logs at once on one core, beside another c
 	$(CARGO) build --profile dist --bin quipu --bin quipu-bench
 	scripts/bench-burst "$(TARGET)/dist/quipu"
 
+.PHONY: bench-recovery
+bench-recovery: optimized ## measure a move of 2 GiB, idle and beside appends, and a lost disk with 10,000 logs
+	$(CARGO) build --profile dist --bin quipu --bin quipu-bench
+	scripts/bench-recovery "$(TARGET)/dist/quipu" move
+	scripts/bench-recovery "$(TARGET)/dist/quipu" lost-disk
+
 .PHONY: bench-postgres
 bench-postgres: optimized ## compare Quipu with other standbys of PostgreSQL (options in BENCH, such as "--rounds 5")
 	@QUIPU_REQUIRE_POSTGRES=1 scripts/set-up postgresql

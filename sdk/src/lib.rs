@@ -99,9 +99,10 @@ pub use logs::{
 pub use nodes::{ClusterStatus, LogFilterChange, NodeSecurity, NodeState, NodeStatus};
 pub use placement::{Placement, PlacementDescription};
 pub use producer::{Append, Delivery, Producer};
+pub use quipu_protocol::v1::rebalance_step::Goal as RebalanceGoal;
 pub use quipu_protocol::v1::{
-    DiskAccount, GroupProblem, GroupProblems, JournalCounters, LowSpace, Move, NodePhase, NodePlacement,
-    ServiceCounters,
+    DiskAccount, GroupProblem, GroupProblems, JournalCounters, LowSpace, Move, NodeBalance, NodeLoad, NodePhase,
+    NodePlacement, PlacementPolicy, RebalancePlan, RebalanceStep, ServiceCounters,
 };
 pub use quipu_protocol::{
     ByteCount, Checkpoint, CheckpointId, ClusterId, CursorName, CursorRefusal, Digest, DiskHold, DiskUsage, Generation,

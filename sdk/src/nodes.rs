@@ -26,6 +26,8 @@ pub struct ClusterStatus {
     pub lost: GroupProblems,
     /// Moves of replicas that are in progress.
     pub moves: Vec<Move>,
+    /// Groups that would have no majority after the loss of one zone.
+    pub zone_risks: GroupProblems,
 }
 
 /// Status of a node.

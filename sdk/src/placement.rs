@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quipu_protocol::v1::placement_client::PlacementClient;
-use quipu_protocol::v1::{self, GroupProblems, Move, NodePhase, NodePlacement};
+use quipu_protocol::v1::{self, GroupProblems, Move, NodePhase, NodePlacement, PlacementPolicy, RebalancePlan};
 use quipu_protocol::{LogId, LogName, NodeId};
 
 use crate::cluster::{Cluster, Target};
@@ -35,6 +35,8 @@ pub struct PlacementDescription {
     pub log_id: Option<LogId>,
     /// Nodes with a replica of that log.
     pub nodes_of_log: Vec<NodeId>,
+    /// Rules by which the cluster moves replicas without a command. All fields are set.
+    pub policy: PlacementPolicy,
 }
 
 impl Client {
@@ -51,10 +53,11 @@ impl Placement {
         let request = || v1::DescribePlacementRequest { log: log.map(ToString::to_string).unwrap_or_default() };
         let call = |channel| async { PlacementClient::new(channel).describe_placement(request()).await };
         let answer = self.cluster.call(Target::Any, call).await.map_err(PlacementError::of_query)?;
-        let v1::DescribePlacementResponse { nodes, moves, blocked, log_id, nodes_of_log } = answer.value;
+        let v1::DescribePlacementResponse { nodes, moves, blocked, log_id, nodes_of_log, policy } = answer.value;
+        let policy = policy.unwrap_or_default();
         let nodes_of_log = nodes_of_log.into_iter().map(NodeId::new).collect();
         let log_id = log.map(|_| LogId::new(log_id));
-        Ok(PlacementDescription { nodes, moves, blocked: blocked.unwrap_or_default(), log_id, nodes_of_log })
+        Ok(PlacementDescription { nodes, moves, blocked: blocked.unwrap_or_default(), log_id, nodes_of_log, policy })
     }
 
     /// Moves all replicas of `node`, and its vote in the catalog, to other nodes. It stays a member.
@@ -102,7 +105,7 @@ impl Placement {
         Ok(self.cluster.call(Target::Any, call).await.map_err(PlacementError::of)?.value.changed)
     }
 
-    /// Makes `node` the leader of `log`, and returns once it is. It leads until the next failure.
+    /// Makes `node` the leader of `log`, and returns once it is. It becomes the preferred leader.
     pub async fn lead(&self, log: impl Into<LogRef<'_>>, node: NodeId) -> Result<bool, PlacementError> {
         let log: LogRef<'_> = log.into();
         let request = || v1::LeadLogRequest { log: log.name().to_string(), log_id: log.id_on_wire(), node: node.get() };
@@ -115,6 +118,24 @@ impl Placement {
             }
         }
         Err(PlacementError::NotElected { node })
+    }
+
+    /// Changes the fields of the policy that are set in `change`.
+    pub async fn change_policy(&self, change: PlacementPolicy) -> Result<bool, PlacementError> {
+        let call = |channel| async move { PlacementClient::new(channel).change_policy(change).await };
+        Ok(self.cluster.call(Target::Any, call).await.map_err(PlacementError::of)?.value.changed)
+    }
+
+    /// Returns the steps that would balance the cluster. Changes nothing.
+    pub async fn plan_rebalance(&self) -> Result<RebalancePlan, PlacementError> {
+        let call = |channel| async { PlacementClient::new(channel).plan_rebalance(v1::RebalanceRequest {}).await };
+        Ok(self.cluster.call(Target::Any, call).await.map_err(PlacementError::of_query)?.value)
+    }
+
+    /// Begins to balance now, whatever the policy says. A node that starts or fails interrupts that.
+    pub async fn rebalance(&self) -> Result<bool, PlacementError> {
+        let call = |channel| async { PlacementClient::new(channel).rebalance(v1::RebalanceRequest {}).await };
+        Ok(self.cluster.call(Target::Any, call).await.map_err(PlacementError::of)?.value.changed)
     }
 
     async fn change_node(

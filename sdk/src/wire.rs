@@ -138,6 +138,7 @@ impl FromMessage<v1::StatusResponse> for ClusterStatus {
             without_majority: answer.without_majority.unwrap_or_default(),
             lost: answer.lost.unwrap_or_default(),
             moves: answer.moves,
+            zone_risks: answer.zone_risks.unwrap_or_default(),
         }
     }
 }

@@ -521,6 +521,7 @@ fn node_config(config: &ServerConfig) -> NodeConfig {
         bootstrap: BootstrapOptions {
             peers: config.peers().clone(),
             join: config.join().map(ToOwned::to_owned),
+            zone: config.zone().unwrap_or_default().to_owned(),
             replaces_disk: settings.replaces_lost_disk == 1,
             founding_delay: Duration::from_millis(settings.founding_delay_ms),
         },

@@ -17,6 +17,16 @@ pub const ALL: &[(&str, &str)] = &[
     ("committed-never-changes", "A committed entry is the same on every replica, for ever."),
     ("leader-has-all-that-is-committed", "A new leader has all entries that were committed before."),
     ("committed-is-durable-on-a-majority", "Committed entries are fsynced on a majority of the group's voters."),
+    (
+        "new-voters-have-the-log",
+        "A learner gets its vote only after it has all entries from before it became a member.",
+    ),
+    ("moves-keep-their-copies", "No voter is deleted, and no log has fewer voters than it ever asked for."),
+    ("drained-nodes-have-no-vote", "A drained or removed node votes in no group."),
+    (
+        "moves-and-drains-end",
+        "Without faults, all moves and drains end, and a removed node can join with an empty disk.",
+    ),
     ("bounds-hold", "No queue, window or cache of a node exceeds its bound."),
     ("tasks-are-bounded", "A node has no more tasks than its replicas, peers, connections and requests need."),
     (

@@ -126,9 +126,12 @@ fn logs_of(job: &mut Job) -> [Option<&mut usize>; 2] {
         | Job::Promote { log, .. }
         | Job::Repeat { log, .. } => [Some(log), None],
         Job::Pipeline { from, log, .. } => [Some(from), Some(log)],
-        Job::Create { .. } | Job::Visit { .. } | Job::Recreate { .. } | Job::Group { .. } | Job::RevokeKeys => {
-            [None, None]
-        }
+        Job::Create { .. }
+        | Job::Visit { .. }
+        | Job::Recreate { .. }
+        | Job::Group { .. }
+        | Job::RevokeKeys
+        | Job::Operate { .. } => [None, None],
     }
 }
 

@@ -22,7 +22,7 @@ pub(super) enum Affected {
     One(LogId),
     /// All logs: the nodes changed.
     All,
-    /// No log: the access rules changed.
+    /// No log: the access rules or the policy changed.
     NoLog,
 }
 

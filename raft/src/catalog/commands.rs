@@ -22,6 +22,7 @@ pub fn register(from: &peer::Introduction) -> Command {
         incarnation: from.incarnation,
         boot_count: from.boot_count,
         boot: from.boot,
+        zone: from.zone.clone(),
         replaces_disk: from.replaces_disk,
     })
 }
@@ -95,7 +96,12 @@ pub fn finish_drain(node: NodeId) -> Command {
 /// Takes the replica of `log` from one node, gives it one on another, or both. It has so many `bytes`.
 pub fn begin_move(log: LogId, from: Option<NodeId>, to: Option<NodeId>, bytes: u64) -> Command {
     let [from, to] = [from, to].map(|node| node.map_or(0, NodeId::get));
-    Command::BeginMove(stored::BeginMove { log: log.get(), from, to, bytes })
+    Command::BeginMove(stored::BeginMove { log: log.get(), from, to, bytes, by_operator: false })
+}
+
+/// Like [`begin_move`], for a place that an operator has chosen.
+pub fn move_by_operator(log: LogId, from: NodeId, to: NodeId, bytes: u64) -> Command {
+    Command::BeginMove(stored::BeginMove { log: log.get(), from: from.get(), to: to.get(), bytes, by_operator: true })
 }
 
 /// Reverses the move of `log`, if it has this `revision`.

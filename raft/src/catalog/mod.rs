@@ -11,6 +11,7 @@
 //!   CreateCoordinators ──▶ groups that keep reader groups, with the logs
 //!   BeginMove, CancelMove, FinishMove ──▶ the replicas that a log wants
 //!   ChangeNode, FinishDrain ──▶ nodes that are drained or removed, and the voters
+//!   ChangePolicy, SetDead, SetBalancing, PreferLeader ──▶ what the planner does by itself
 //!   ChangeAccess ──▶ users, permissions, revoked keys, join tokens
 //! ```
 //!
@@ -27,9 +28,9 @@ mod state;
 pub use access::{AccessRules, Actor, JoinToken, MAX_PERMISSIONS, User};
 pub use commands::{
     allocate_producers, alter_log, begin_move, bootstrap, cancel_move, change_node, create_coordinators, create_log,
-    create_log_of, delete_log, encode, finish_drain, finish_move, register, replace_replica,
+    create_log_of, delete_log, encode, finish_drain, finish_move, move_by_operator, register, replace_replica,
 };
-pub use state::{Catalog, CatalogLog, CatalogNode, GroupKind, Move, Origin, Place, Survived};
+pub use state::{Catalog, CatalogLog, CatalogNode, GroupKind, Move, Origin, Place, Policy, Survived, Zone};
 pub(crate) use state::{bootstrap_nodes, logs_matching};
 
 use crate::machine::CompactionPoint;

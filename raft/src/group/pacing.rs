@@ -120,6 +120,30 @@ impl<M: Machine> Group<M> {
         if leads { Standing::Leading } else { Standing::Following { leader: followed, missed } }
     }
 
+    /// True if this replica leads, and `replica` is a member without a vote.
+    pub(crate) fn leads_learner(&self, replica: ReplicaId) -> bool {
+        let metrics = self.inner.server_metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        metrics.state == ServerState::Leader && membership.learner_ids().any(|id| id == replica.get())
+    }
+
+    /// True if this replica has a vote.
+    pub(crate) fn votes(&self) -> bool {
+        self.inner.server_metrics.borrow_watched().state != ServerState::Learner
+    }
+
+    /// Completes when the status may have changed since this call.
+    pub(crate) fn status_changes(&self) -> impl Future<Output = ()> + use<M> {
+        let mut metrics = self.inner.metrics.clone();
+        // Marks the present value as seen.
+        let _ = unconstrained(metrics.changed()).now_or_never();
+        async move {
+            if metrics.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
     /// Sends heartbeats, as a leader.
     pub(crate) fn send_heartbeats(&self) {
         // A replica whose queue is full, or that has stopped, must not delay the others.

@@ -107,6 +107,11 @@ pub trait Machine: Sized + Send + Sync + 'static {
         let _ = applied;
     }
 
+    /// Bytes of all records that were ever appended; `None` for a state without records.
+    fn appended_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Progress of the state, to compare it with that of another replica. It never decreases. For
     /// a log, it is the log's end.
     fn reach(&self) -> u64 {

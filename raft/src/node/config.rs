@@ -52,6 +52,8 @@ pub struct BootstrapOptions {
     pub peers: BTreeMap<NodeId, String>,
     /// Address of a member through which a new node joins. With one, it never creates a cluster.
     pub join: Option<String>,
+    /// Zone that the node names when it registers; empty for none.
+    pub zone: String,
     /// True if the operator has confirmed that the node's former disk is lost. The new disk
     /// then replaces it even while another node's disk is still being replaced.
     pub replaces_disk: bool,
@@ -130,6 +132,7 @@ impl NodeConfig {
             bootstrap: BootstrapOptions {
                 peers: BTreeMap::new(),
                 join: None,
+                zone: String::new(),
                 replaces_disk: false,
                 founding_delay: Self::FOUNDING_DELAY,
             },

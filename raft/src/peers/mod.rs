@@ -24,6 +24,7 @@
 //!   node's present disk.
 
 pub(crate) mod bounds;
+mod copy_pace;
 mod disk_history;
 mod framing;
 mod inbound;
@@ -52,6 +53,7 @@ use bounds::{
     MAX_CALLS, MAX_CHANNELS, MAX_HANDLED, MAX_HANDLED_BYTES, MAX_LANES, MAX_MESSAGE_BYTES, MAX_QUEUED_BYTES,
     MAX_UNFINISHED_BYTES,
 };
+use copy_pace::CopyPace;
 use disk_history::{DiskHistory, LostCommits};
 use framing::readings::ReportedClocks;
 use inbound::load;
@@ -80,6 +82,7 @@ pub(crate) struct Peers {
     deadlines: Deadlines,
     clock: NodeClock,
     space: PeerSpace,
+    copy_pace: CopyPace,
     /// Last commit of this node's own journal, which is reported to the peers.
     journal: LastCommit,
     /// Random number that identifies this start.
@@ -119,6 +122,7 @@ impl Peers {
         }
         Arc::new(Self {
             space: PeerSpace::new(Arc::clone(&environment.clock), deadlines.data),
+            copy_pace: CopyPace::default(),
             registry: Registry::new(Arc::clone(&environment.clock)),
             environment,
             deadlines,
@@ -224,6 +228,10 @@ impl Peers {
         retired: &BTreeSet<Incarnation>,
     ) {
         self.disk_history.lock().update_node(node, incarnation, count, boot, retired);
+    }
+
+    pub(crate) fn copy_pace(&self) -> &CopyPace {
+        &self.copy_pace
     }
 
     /// Refuses the `disks` of a removed node from now on.

@@ -27,9 +27,11 @@ mod log_argument;
 mod log_level;
 mod moves;
 mod node;
+mod policy;
 mod profile;
 mod profile_file;
 mod read;
+mod rebalance;
 mod record;
 mod resync;
 pub mod signals;
@@ -41,6 +43,7 @@ mod stdout;
 mod tail;
 mod top;
 mod transfer_bar;
+mod units;
 mod user;
 mod writer;
 
@@ -77,6 +80,7 @@ enum Command {
     Group(group::GroupCommand),
     #[command(subcommand)]
     Node(node::NodeCommand),
+    Rebalance(rebalance::RebalanceArguments),
     Status(status::StatusArguments),
     Top(top::TopArguments),
     #[command(subcommand)]
@@ -117,6 +121,7 @@ impl ClientCommand {
         match self.0 {
             Command::Log(command) => command.run(&client()?, environment).await,
             Command::Node(command) => command.run(&client()?, environment).await,
+            Command::Rebalance(arguments) => rebalance::run(&arguments, &client()?, environment).await,
             Command::Append(arguments) => append::run(arguments, connection.timeout(), &client()?).await,
             Command::Read(arguments) => read::run(arguments, &client()?, environment).await,
             Command::Tail(arguments) => tail::run(arguments, &connection.following_client(environment)?).await,

@@ -65,6 +65,13 @@ pub(crate) fn blocked(placement: &PlacementDescription) -> impl Iterator<Item = 
     lines.chain((unnamed > 0).then(|| format!("{unnamed} more cannot move yet")))
 }
 
+/// A line of progress on a terminal, which vanishes at the end.
+pub(crate) fn spinner() -> ProgressBar {
+    let style =
+        ProgressStyle::with_template("{spinner:.cyan} {wide_msg}").unwrap_or_else(|_| ProgressStyle::default_spinner());
+    ProgressBar::new_spinner().with_style(style).with_finish(ProgressFinish::AndClear)
+}
+
 /// State of a wait.
 pub(crate) enum Progress {
     /// It continues, with this text on a terminal.
@@ -80,9 +87,7 @@ pub(crate) async fn wait(
     log: Option<&LogName>,
     mut look: impl FnMut(&PlacementDescription) -> Result<Progress, Failure>,
 ) -> Result<(), Failure> {
-    let style =
-        ProgressStyle::with_template("{spinner:.cyan} {wide_msg}").unwrap_or_else(|_| ProgressStyle::default_spinner());
-    let spinner = ProgressBar::new_spinner().with_style(style).with_finish(ProgressFinish::AndClear);
+    let spinner = spinner();
     let mut reported = BTreeSet::new();
     loop {
         let obstacles: Vec<String> = match client.placement().describe(log).await {

@@ -4,11 +4,14 @@ use std::io::Write as _;
 
 use clap::{Args, Subcommand};
 use quipu_output::{self as output, Table, counted};
-use quipu_sdk::{Client, Environment, GroupProblems, NodeId, NodePhase, NodePlacement, PlacementDescription};
+use quipu_sdk::{
+    ByteCount, Client, Environment, GroupProblems, NodeId, NodePhase, NodePlacement, PlacementDescription,
+};
 use serde_json::{Value, json};
 
 use crate::failure::Failure;
 use crate::moves::{self, POLL_INTERVAL, Progress};
+use crate::policy::{self, PolicyArguments};
 use crate::report;
 
 /// List, drain, remove and replace nodes, and ask if they may stop.
@@ -19,7 +22,8 @@ pub(crate) enum NodeCommand {
     /// List the nodes, and the moves of replicas between them.
     ///
     /// A node is active (it gets replicas), draining, drained or removing. `replicas` counts those of
-    /// logs and coordinators; one that moves counts on both nodes.
+    /// logs and coordinators; one that moves counts on both nodes. `leaders` counts those whose preferred
+    /// leader it is. A dead node has been silent for so long that others get its replicas.
     List {
         /// Print one line of JSON.
         #[arg(long)]
@@ -69,6 +73,7 @@ pub(crate) enum NodeCommand {
         #[arg(long)]
         wait: bool,
     },
+    Policy(PolicyArguments),
 }
 
 #[derive(Debug, Args)]
@@ -115,6 +120,7 @@ impl NodeCommand {
                 placement.remove(leave.node, Some(with)).await?;
                 leave.wait_until(Goal::Removed, client, environment).await
             }
+            Self::Policy(arguments) => policy::run(&arguments, client).await,
             Self::MayStop { nodes, wait } => may_stop(&nodes, wait, client, environment).await,
         }
     }
@@ -158,7 +164,11 @@ fn list(placement: &PlacementDescription, json: bool) -> Result<(), Failure> {
                 "address": node.address,
                 "phase": phase(node),
                 "reachable": node.is_reachable,
+                "dead": node.is_dead,
+                "zone": Some(&node.zone).filter(|zone| !zone.is_empty()),
                 "replicas": node.replicas,
+                "leaders": node.leaders,
+                "bytes": node.is_reachable.then_some(node.bytes),
                 "catalog_voter": node.is_catalog_voter,
             })
         };
@@ -168,11 +178,27 @@ fn list(placement: &PlacementDescription, json: bool) -> Result<(), Failure> {
             "blocked": crate::status::problems_to_json(&placement.blocked),
         }))?);
     }
-    let mut table = Table::new(["node", "address", "phase", "answers", " replicas", "catalog"]);
+    let mut table =
+        Table::new(["node", "address", "zone", "phase", "answers", " replicas", " leaders", " size", "catalog"]);
     for node in &placement.nodes {
-        let answers = if node.is_reachable { "yes" } else { "no" };
+        let (answers, size) = match (node.is_reachable, node.is_dead) {
+            (true, _) => ("yes", ByteCount(node.bytes).to_string()),
+            (false, false) => ("no", "-".to_owned()),
+            (false, true) => ("no: dead", "-".to_owned()),
+        };
+        let zone = if node.zone.is_empty() { "-" } else { &node.zone };
         let catalog = if node.is_catalog_voter { "voter" } else { "learner" };
-        table.row([&node.id, &node.address, &phase(node), &answers, &node.replicas, &catalog]);
+        table.row([
+            &node.id,
+            &node.address,
+            &zone,
+            &phase(node),
+            &answers,
+            &node.replicas,
+            &node.leaders,
+            &size,
+            &catalog,
+        ]);
     }
     let mut output = output::for_people();
     table.write(&mut output, "")?;

@@ -45,6 +45,10 @@ pub(crate) struct ConfigArguments {
     /// others can reach it at --listen. Default: none.
     #[arg(long, value_name = "ADDRESS")]
     join: Option<String>,
+    /// Rack or availability zone of this node. The replicas of each log are spread over the zones.
+    /// Default: none, as if the node had a zone of its own.
+    #[arg(long, value_name = "NAME")]
+    zone: Option<String>,
     /// Directory for all data of the node. Created if it does not exist, and used by one process at
     /// a time. No default.
     #[arg(long, value_name = "DIRECTORY")]
@@ -91,6 +95,9 @@ impl ConfigArguments {
         }
         if let Some(address) = self.join {
             draft = draft.join(address);
+        }
+        if let Some(zone) = self.zone {
+            draft = draft.zone(zone);
         }
         if let Some(directory) = self.data_dir {
             draft = draft.data_directory(directory);

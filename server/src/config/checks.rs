@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use quipu_protocol::NodeId;
 
 use super::draft::Draft;
-use super::keys::{HTTP, JOIN, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT, PEERS};
+use super::keys::{HTTP, JOIN, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT, PEERS, ZONE};
 use super::settings::{INTERNAL, SETTINGS, Setting, Settings};
 use super::{ConfigError, MAX_NODES, ServerConfig};
 
@@ -24,6 +24,13 @@ impl Draft {
         }
         if let Some(join) = &self.join {
             check_address(JOIN, join, Port::Known)?;
+        }
+        let is_name = |zone: &str| {
+            (1..=63).contains(&zone.len()) && zone.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+        };
+        if let Some(zone) = self.zone.as_deref().filter(|zone| !is_name(zone)) {
+            let expected = "1 to 63 letters, digits, dots, hyphens and underscores, such as eu-west-1a";
+            return Err(ConfigError::BadValue { key: ZONE.to_owned(), found: format!("{zone:?}"), expected });
         }
         if let Some(metrics) = &self.metrics {
             check_address(METRICS, metrics, Port::MayBeZero)?;
@@ -78,6 +85,7 @@ impl Draft {
             certs_directory: self.certs_directory,
             otlp_endpoint: self.otlp_endpoint.as_deref().map(without_scheme).map(ToOwned::to_owned),
             join: self.join,
+            zone: self.zone,
             peers: self.peers,
             data_directory: self.data_directory,
             settings: self.settings,

@@ -8,7 +8,7 @@ use toml::{Table, Value};
 
 use super::ConfigError;
 use super::keys::{
-    CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, JOIN, LISTEN, METRICS, NODE_ID, OTHERS, OTLP_ENDPOINT, PEERS,
+    CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, JOIN, LISTEN, METRICS, NODE_ID, OTHERS, OTLP_ENDPOINT, PEERS, ZONE,
 };
 use super::nearest::nearest;
 use super::origin::{Entry, Origin};
@@ -27,6 +27,7 @@ pub struct Draft {
     pub(super) certs_directory: Option<PathBuf>,
     pub(super) otlp_endpoint: Option<String>,
     pub(super) join: Option<String>,
+    pub(super) zone: Option<String>,
     pub(super) peers: BTreeMap<NodeId, String>,
     pub(super) data_directory: Option<PathBuf>,
     pub(super) settings: Settings,
@@ -61,7 +62,7 @@ impl Draft {
         for (key, value) in text.parse::<Table>()? {
             match (key.as_str(), value) {
                 (PEERS, Value::Table(peers)) => self = self.peers(peers_of_table(&peers)?),
-                (NODE_ID | LISTEN | HTTP | METRICS | DATA_DIR | JOIN | PEERS, value) => {
+                (NODE_ID | LISTEN | HTTP | METRICS | DATA_DIR | JOIN | ZONE | PEERS, value) => {
                     self = self.top_level(&key, value)?;
                 }
                 (_, Value::Table(section)) if is_section(&key) => {
@@ -82,6 +83,7 @@ impl Draft {
             (NODE_ID, value) => Err(bad(key, &value, "a number from 1")),
             (LISTEN, Value::String(address)) => Ok(self.listen(address)),
             (JOIN, Value::String(address)) => Ok(self.join(address)),
+            (ZONE, Value::String(zone)) => Ok(self.zone(zone)),
             (HTTP, Value::String(address)) => Ok(self.http(address)),
             (METRICS, Value::String(address)) => Ok(self.metrics(address)),
             (DATA_DIR, Value::String(path)) => Ok(self.data_directory(path)),
@@ -188,6 +190,13 @@ impl Draft {
         self.says(JOIN)
     }
 
+    /// Sets the zone: nodes that may fail together name the same one.
+    #[must_use]
+    pub fn zone(mut self, zone: impl Into<String>) -> Self {
+        self.zone = Some(zone.into());
+        self.says(ZONE)
+    }
+
     /// Sets the addresses of all nodes, including this one.
     #[must_use]
     pub fn peers(mut self, peers: BTreeMap<NodeId, String>) -> Self {
@@ -253,6 +262,7 @@ impl Draft {
             (METRICS, self.metrics.clone()),
             (DATA_DIR, self.data_directory.as_ref().map(|path| path.display().to_string())),
             (JOIN, self.join.clone()),
+            (ZONE, self.zone.clone()),
             (PEERS, (!peers.is_empty()).then(|| peers.join(","))),
             (CERTS_DIR, self.certs_directory.as_ref().map(|path| path.display().to_string())),
         ];

@@ -12,7 +12,7 @@ use std::ffi::{OsStr, OsString};
 use super::draft::Draft;
 use super::keys::{
     self, CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, JOIN, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT, PEERS, PREFIX,
-    variable_of,
+    ZONE, variable_of,
 };
 use super::nearest::nearest;
 use super::origin::Origin;
@@ -100,6 +100,7 @@ impl Draft {
         match key {
             LISTEN => Ok(self.listen(text)),
             JOIN => Ok(self.join(text)),
+            ZONE => Ok(self.zone(text)),
             HTTP => Ok(self.http(text)),
             METRICS => Ok(self.metrics(text)),
             OTLP_ENDPOINT => Ok(self.otlp_endpoint(text)),

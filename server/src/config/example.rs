@@ -36,6 +36,9 @@ pub fn example() -> String {
          # node then never creates a cluster, and [peers] needs only its own entry.\n\
          # join = \"10.0.0.2:7001\"\n\
          \n\
+         # Rack or availability zone of this node. Replicas are spread over the zones.\n\
+         # zone = \"eu-west-1a\"\n\
+         \n\
          # Addresses of all nodes of the cluster, including this one, for other nodes and\n\
          # for clients.\n\
          [peers]\n\

@@ -10,10 +10,12 @@ pub(super) const METRICS: &str = "metrics";
 pub(super) const CERTS_DIR: &str = "security.certs_dir";
 pub(super) const DATA_DIR: &str = "data_dir";
 pub(super) const JOIN: &str = "join";
+pub(super) const ZONE: &str = "zone";
 pub(super) const PEERS: &str = "peers";
 pub(super) const OTLP_ENDPOINT: &str = "telemetry.otlp_endpoint";
 /// All of them, in order of the example file.
-pub(super) const OTHERS: [&str; 9] = [NODE_ID, LISTEN, HTTP, METRICS, DATA_DIR, JOIN, PEERS, CERTS_DIR, OTLP_ENDPOINT];
+pub(super) const OTHERS: [&str; 10] =
+    [NODE_ID, LISTEN, HTTP, METRICS, DATA_DIR, JOIN, ZONE, PEERS, CERTS_DIR, OTLP_ENDPOINT];
 
 /// Beginning of all variables.
 pub(super) const PREFIX: &str = "QUIPU_";

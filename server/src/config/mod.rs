@@ -54,6 +54,7 @@ pub struct ServerConfig {
     certs_directory: Option<PathBuf>,
     otlp_endpoint: Option<String>,
     join: Option<String>,
+    zone: Option<String>,
     peers: BTreeMap<NodeId, String>,
     data_directory: Option<PathBuf>,
     settings: Settings,
@@ -98,6 +99,11 @@ impl ServerConfig {
     /// Address of a member through which a new node joins, `host:port`; `None` without one.
     pub fn join(&self) -> Option<&str> {
         self.join.as_deref()
+    }
+
+    /// Its rack or availability zone; `None` if it names none.
+    pub fn zone(&self) -> Option<&str> {
+        self.zone.as_deref()
     }
 
     /// Addresses of all nodes of the cluster, including this one.

@@ -136,6 +136,9 @@ calls! {
         move_log(v1::MoveLogRequest) -> v1::PlacementChanged;
         cancel_move(v1::CancelMoveRequest) -> v1::PlacementChanged;
         lead_log(v1::LeadLogRequest) -> v1::PlacementChanged;
+        change_policy(v1::PlacementPolicy) -> v1::PlacementChanged;
+        plan_rebalance(v1::RebalanceRequest) -> v1::RebalancePlan;
+        rebalance(v1::RebalanceRequest) -> v1::PlacementChanged;
     }
 }
 

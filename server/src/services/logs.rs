@@ -110,7 +110,7 @@ pub(super) async fn status(permit: &Permit, request: v1::StatusRequest) -> Resul
     let mut answer = permit.node().reports().cluster_status().await;
     answer.nodes.iter_mut().for_each(|node| node.largest_logs.retain(|usage| permit.caller().sees(&usage.log)));
     let absent = answer.nodes.iter_mut().flat_map(|node| &mut node.absent_replicas);
-    for problems in absent.chain(&mut answer.without_majority).chain(&mut answer.lost) {
+    for problems in absent.chain(&mut answer.without_majority).chain(&mut answer.lost).chain(&mut answer.zone_risks) {
         problems.first.retain(|problem| permit.caller().sees_group(&problem.name));
     }
     answer.moves.retain(|moving| permit.caller().sees_group(&moving.name));

@@ -162,6 +162,10 @@ permissions! {
         |it| Rule::from(Need::Manage).urgent(format!("{:.255}", it.log));
     placement::lead_log(v1::LeadLogRequest) -> v1::PlacementChanged =
         |it| log(&[Alter], &it.log)?.urgent(format!("{} to node {}", it.log, it.node));
+    placement::change_policy(v1::PlacementPolicy) -> v1::PlacementChanged =
+        |it| Rule::from(Need::Manage).urgent(format!("{it:?}"));
+    placement::plan_rebalance(v1::RebalanceRequest) -> v1::RebalancePlan = |_| Rule::from(Need::Manage).costs(Cost::Answer);
+    placement::rebalance(v1::RebalanceRequest) -> v1::PlacementChanged = |_| Rule::from(Need::Manage).urgent("all nodes".to_owned());
 
     operator::change_log_filter(v1::ChangeLogFilterRequest) -> v1::ChangeLogFilterResponse =
         |it| Rule::from(Need::Operate).urgent(it.filter.clone());

@@ -53,12 +53,28 @@ pub(super) async fn lead_log(permit: &Permit, request: v1::LeadLogRequest) -> Re
     let log = Log::open(permit, request.log_id).await?;
     // Refers the caller to the leader, if that is another node.
     log.replica()?.group().barrier().await.map_err(|error| log.unanswered(error))?;
-    match permit.node().leadership().transfer_to(log.id(), NodeId::new(request.node)).await {
-        Ok(changed) => Ok(v1::PlacementChanged { changed }),
+    let node = NodeId::new(request.node);
+    match permit.node().leadership().transfer_to(log.id(), node).await {
+        Ok(changed) => answer(permit.node().placement().prefer_leader(log.id(), node).await.map(|_| changed)),
         Err(TransferError::NotLeader) => Err(log.unanswered(BarrierError::NotLeader { leader: None })),
         Err(error @ TransferError::NoVoter(_)) => Err(v1::Error::invalid_argument("node", error)),
         Err(error @ TransferError::Unfit(_)) => Err(v1::Error::unavailable(error)),
     }
+}
+
+pub(super) async fn change_policy(
+    permit: &Permit,
+    change: v1::PlacementPolicy,
+) -> Result<v1::PlacementChanged, v1::Error> {
+    answer(permit.node().placement().change_policy(change).await)
+}
+
+pub(super) async fn plan_rebalance(permit: &Permit, _: v1::RebalanceRequest) -> Result<v1::RebalancePlan, v1::Error> {
+    permit.node().placement().plan_rebalance().await.map_err(converted)
+}
+
+pub(super) async fn rebalance(permit: &Permit, _: v1::RebalanceRequest) -> Result<v1::PlacementChanged, v1::Error> {
+    answer(permit.node().placement().rebalance().await)
 }
 
 fn answer(changed: Result<bool, PlacementError>) -> Result<v1::PlacementChanged, v1::Error> {

@@ -34,7 +34,7 @@ const APPEND_ONE: usize = 0;
 const APPEND: &str = "/quipu.v1.Records/Append";
 const READ: &str = "/quipu.v1.Records/Read";
 /// Later calls, so that the ones above keep their numbers.
-const MORE: [&str; 40] = [
+const MORE: [&str; 43] = [
     "/quipu.v1.Records/OffsetAt",
     "/quipu.v1.Cluster/AlterLog",
     "/quipu.v1.Cluster/DeleteLog",
@@ -75,6 +75,9 @@ const MORE: [&str; 40] = [
     "/quipu.v1.Placement/MoveLog",
     "/quipu.v1.Placement/CancelMove",
     "/quipu.v1.Placement/LeadLog",
+    "/quipu.v1.Placement/ChangePolicy",
+    "/quipu.v1.Placement/PlanRebalance",
+    "/quipu.v1.Placement/Rebalance",
 ];
 const HEARTBEAT: &str = "/quipu.v1.ReaderGroups/Heartbeat";
 const DESCRIBE_WRITER: &str = "/quipu.v1.Records/DescribeWriter";

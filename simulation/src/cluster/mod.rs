@@ -564,11 +564,12 @@ fn address(node: u64) -> String {
 /// The configuration of a node of `scenario`.
 pub(crate) fn node_config(scenario: &Scenario, node: u64) -> Result<ServerConfig, ConfigError> {
     let peers = (1..=scenario.nodes).map(|number| (NodeId::new(number), address(number))).collect();
-    with_settings(Draft::new().node(node).peers(peers), scenario)
+    let zone = node.checked_rem(scenario.zones).map(|zone| format!("zone-{zone}"));
+    with_settings(zone.into_iter().fold(Draft::new().node(node).peers(peers), Draft::zone), scenario)
 }
 
 fn with_settings(draft: Draft, scenario: &Scenario) -> Result<ServerConfig, ConfigError> {
-    // No simulated cluster grows, so that no node that is alone has anybody to wait for.
+    // No simulated cluster grows from one node, so a node that is alone need not wait for callers.
     let draft = draft.set("raft.founding_delay_ms", 0)?;
     scenario.settings.iter().try_fold(draft, |draft, (key, value)| draft.set(key, *value))?.validate()
 }

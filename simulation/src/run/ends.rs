@@ -95,12 +95,16 @@ impl Run<'_> {
         for number in self.cluster.nodes.keys().copied().collect::<Vec<_>>() {
             let Process::Ended { how, why } = self.cluster.nodes[&number].process() else { continue };
             tracing::debug!(node = number, ?how, why, "a node has ended");
-            if how == Stop::Failed && !self.may_stop.contains(&number) {
+            let is_removed = self.is_removal(number, &why);
+            if how == Stop::Failed && !is_removed && !self.may_stop.contains(&number) {
                 self.violated("nothing-stops-without-a-cause", format!("node {number} ended: {why}"));
             }
             self.always.ended_unseen(number);
             self.cluster.stop(number, how);
             self.replace_spoiled_tail(number);
+            if is_removed {
+                self.recycle(number);
+            }
             let wait = Duration::from_millis(200 + self.cluster.draw() % RESTART_WITHIN_MS);
             self.restarts.insert(number, self.now() + wait);
         }

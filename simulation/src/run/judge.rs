@@ -22,7 +22,7 @@ use crate::environment::clock::now;
 use crate::history::{Call, Copies, Outcome, UNSEEN};
 use crate::scenario::{BurstPlan, LogPlan, names};
 use crate::violation::Violation;
-use crate::workloads::{Context, Shared, burst, checkpoints, create, filling, groups, pipeline, read, wal};
+use crate::workloads::{Context, Shared, burst, checkpoints, create, filling, groups, pipeline, placement, read, wal};
 
 /// Client number of the judge.
 const NUMBER: u64 = 0;
@@ -56,6 +56,8 @@ pub(super) enum JudgeTask {
     PrepareBurst(BurstPlan),
     /// Use all of them at once.
     Burst(BurstPlan),
+    /// Wait for the drains, and make all nodes active again.
+    SettleNodes,
     /// Fill disks, or free them.
     FullDisks(filling::Task),
 }
@@ -173,6 +175,12 @@ async fn execute(context: &Context, question: JudgeTask) -> JudgeResult {
         JudgeTask::Burst(plan) => JudgeResult::LongestAppend(Box::pin(burst::run(context, plan)).await),
         JudgeTask::FullDisks(task) => {
             Box::pin(filling::execute(context, task)).await;
+            JudgeResult::Done
+        }
+        JudgeTask::SettleNodes => {
+            while Box::pin(placement::settle(context)).await.is_none() {
+                context.environment.clock.sleep(4 * RETRY_DELAY).await;
+            }
             JudgeResult::Done
         }
         JudgeTask::Copies => JudgeResult::Copies(all_copies(context).await),

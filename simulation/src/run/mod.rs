@@ -21,6 +21,7 @@ mod followers;
 mod full_disks;
 mod judge;
 mod observations;
+mod placement;
 mod probe;
 mod readiness;
 mod recovered_copy;
@@ -132,6 +133,11 @@ pub(crate) struct Run<'a> {
     access: Arc<Mutex<AccessHistory>>,
     database: Arc<Mutex<Database>>,
     verdicts: Judge,
+    backlogs: placement::Backlogs,
+    /// Replicas that a move was to drop.
+    moved_away: BTreeSet<quipu_protocol::ReplicaId>,
+    /// Highest version of the catalog that was observed.
+    catalog_version: u64,
     observe_every: Duration,
     observed_at: Duration,
     durable_at: Duration,
@@ -220,6 +226,9 @@ impl<'a> Run<'a> {
             access: Arc::clone(&shared.access),
             database: Arc::clone(&shared.database),
             verdicts,
+            backlogs: BTreeMap::new(),
+            catalog_version: 0,
+            moved_away: BTreeSet::new(),
             observe_every: OBSERVE_EVERY,
             observed_at: Duration::ZERO,
             durable_at: Duration::ZERO,
@@ -254,6 +263,7 @@ impl<'a> Run<'a> {
             let pending = self.history.pending();
             self.violated("calls-end", format!("{pending} calls were not answered within {FINISHING_LIMIT:?}"));
         }
+        self.settle_placement();
         if !self.until(WHOLE_LIMIT, Self::is_whole) {
             let missing = self.what_is_missing();
             self.violated("all-replicas-come-back", format!("not within {WHOLE_LIMIT:?}: {missing}"));

@@ -88,6 +88,9 @@ impl Run<'_> {
                 self.recorder.violated(now, violation, Some(node.number));
             }
         }
+        if self.scenario.has_operator() {
+            self.check_placement();
+        }
         if let CopyStatus::Resyncing { node, boot, targets } = &self.copy_status
             && self.is_resynced(*node, *boot, targets)
         {

@@ -228,6 +228,13 @@ pub enum Job {
     },
     /// Revokes the keys that rotations have replaced.
     RevokeKeys,
+    /// Drains and removes nodes, moves logs, and changes the policy.
+    Operate {
+        /// Longest pause between two requests, in milliseconds.
+        pause_ms: u64,
+        /// Time of the run at which it stops, in milliseconds.
+        until_ms: u64,
+    },
     /// Runs receivers of PostgreSQL's WAL, and kills them.
     Receive {
         /// Index of the log in the scenario.

@@ -8,6 +8,7 @@ mod burst;
 mod clients;
 mod full_disks;
 pub(crate) mod names;
+mod placement;
 mod security;
 mod specials;
 mod wal;
@@ -35,6 +36,9 @@ pub struct Scenario {
     pub seed: u64,
     /// Number of nodes.
     pub nodes: u64,
+    /// Number of zones, which the nodes name in turn; 0 for none.
+    #[serde(default)]
+    pub zones: u64,
     /// The logs that are created at the beginning.
     pub logs: Vec<LogPlan>,
     /// The nodes' settings that differ from their defaults.
@@ -171,6 +175,7 @@ impl Scenario {
         Self {
             seed,
             nodes,
+            zones: 0,
             logs,
             settings,
             timing,
@@ -205,6 +210,7 @@ impl Scenario {
         .with_wal()
         .with_full_disks()
         .with_a_recovered_copy()
+        .with_an_operator()
         .or_burst()
     }
 

@@ -17,6 +17,7 @@ pub(crate) mod groups;
 mod hold;
 mod late;
 pub(crate) mod pipeline;
+pub(crate) mod placement;
 pub(crate) mod read;
 pub(crate) mod recreate;
 mod remember;
@@ -293,6 +294,7 @@ async fn do_job(context: Context, job: Job) {
         Job::Resync { log, pause_ms } => resync::run(context, log, pause_ms).await,
         Job::Replica { log, plan } => Box::pin(replica::run(context, log, plan)).await,
         Job::Access { log, pause_ms } => Box::pin(access::run(context, log, pause_ms)).await,
+        Job::Operate { pause_ms, until_ms } => Box::pin(placement::run(context, pause_ms, until_ms)).await,
         Job::RevokeKeys => Box::pin(access::revoke_keys(context)).await,
         Job::Receive { log, plan } => Box::pin(wal::run(context, log, plan)).await,
         Job::Promote { log, after_ms } => Box::pin(wal::promote(context, log, after_ms)).await,
@@ -316,11 +318,11 @@ async fn do_job(context: Context, job: Job) {
 /// Creates the record with this value, filled up to `bytes` bytes.
 pub(crate) fn record(value: u64, bytes: usize) -> Record {
     let mut content = vec![0; bytes.max(NUMBER_BYTES)];
+    // Neither constant nor random, so that compressing it does something. It repeats after 768 bytes.
+    let period: Vec<u8> =
+        (0..=u8::MAX).flat_map(|step| [value.to_le_bytes()[0] ^ step; 3]).take(content.len()).collect();
+    content.chunks_mut(period.len()).for_each(|chunk| chunk.copy_from_slice(&period[..chunk.len()]));
     content[..NUMBER_BYTES].copy_from_slice(&value.to_le_bytes());
-    // Neither constant nor random, so that compressing it does something.
-    for (position, byte) in content.iter_mut().enumerate().skip(NUMBER_BYTES) {
-        *byte = (value ^ (position as u64 / 3)).to_le_bytes()[0];
-    }
     Record { timestamp: Timestamp::new(0), key: None, value: Some(Bytes::from(content)), headers: Vec::new() }
 }
 

@@ -57,6 +57,10 @@ impl Machine for Catalog {
             Some(Command::BeginMove(request)) => placed(self.begin_move(&request, Timestamp::new(command.stamp))),
             Some(Command::CancelMove(named)) => placed(Ok(self.cancel_move(&named))),
             Some(Command::FinishMove(named)) => placed(Ok(self.finish_move(&named))),
+            Some(Command::ChangePolicy(change)) => placed(self.change_policy(change)),
+            Some(Command::PreferLeader(request)) => placed(Ok(self.prefer_leader(&request))),
+            Some(Command::SetDead(report)) => placed(Ok(self.set_dead(&report))),
+            Some(Command::SetBalancing(is_balancing)) => placed(Ok(self.set_balancing(is_balancing))),
             Some(Command::ChangeAccess(stored::ChangeAccess {
                 request_id,
                 user,
@@ -142,7 +146,8 @@ impl Catalog {
         };
         match outcome {
             Ok(changed) => {
-                if changed {
+                self.set_balancing(false);
+                if self.set_zone(id, &registration.zone) || changed {
                     self.changed(Affected::All);
                 }
                 let catalog_replica = self.nodes[&id].catalog_replica.get();
@@ -168,6 +173,8 @@ impl Catalog {
             retired: BTreeSet::new(),
             phase: v1::NodePhase::Active,
             successor: None,
+            zone: registration.zone.clone(),
+            is_dead: false,
         };
         self.nodes.insert(id, node);
         self.choose_voters(|_| true, None);
@@ -300,6 +307,7 @@ impl Catalog {
                 self.loads.remove(log);
                 self.logs.remove(&id);
                 self.moving.remove(&id);
+                self.hand_placed.remove(&id);
                 self.owners.remove(id);
                 for origin in &mut self.origins {
                     origin.logs.remove(&id);

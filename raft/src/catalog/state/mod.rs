@@ -6,7 +6,9 @@ mod origins;
 mod owners;
 mod phases;
 mod placement;
+mod policy;
 mod recovery;
+mod zones;
 
 pub(crate) use apply::bootstrap_nodes;
 
@@ -33,6 +35,8 @@ use placement::Loads;
 pub use moves::Move;
 pub(super) use origins::MAX_ORIGINS;
 pub use origins::{Origin, Survived};
+pub use policy::Policy;
+pub use zones::Zone;
 
 /// The catalog's state.
 ///
@@ -58,6 +62,11 @@ pub struct Catalog {
     pub(super) coordinators: BTreeSet<LogId>,
     /// Logs with a move. Derived from `logs`.
     pub(super) moving: BTreeSet<LogId>,
+    pub(super) policy: Policy,
+    /// See [`Self::is_balancing`].
+    pub(super) is_balancing: bool,
+    /// See [`Self::is_hand_placed`].
+    pub(super) hand_placed: BTreeSet<LogId>,
     /// Load of each node. Derived from `logs`.
     pub(super) loads: Loads,
     pub(super) owners: Owners,
@@ -92,6 +101,10 @@ pub struct CatalogNode {
     pub phase: NodePhase,
     /// Node that is preferred for its replicas while it is drained.
     pub successor: Option<NodeId>,
+    /// Its zone; empty for none.
+    pub zone: String,
+    /// True if it has been silent for so long that other nodes get its replicas.
+    pub is_dead: bool,
 }
 
 /// Kind of a group that the catalog creates.
@@ -115,7 +128,7 @@ pub struct CatalogLog {
     /// Replicas that it was created with, which write its first entry. The first one campaigns at
     /// once, so that it becomes the first leader.
     pub founders: Vec<Place>,
-    /// Replicas that should run now, including both of a move.
+    /// Replicas that should run now, including both of a move. The first one is its preferred leader.
     pub wanted: Vec<Place>,
     /// The move in progress.
     pub moving: Option<Box<Move>>,
@@ -143,6 +156,9 @@ impl Default for Catalog {
             removed: BTreeMap::new(),
             logs: BTreeMap::new(),
             moving: BTreeSet::new(),
+            policy: Policy::default(),
+            is_balancing: false,
+            hand_placed: BTreeSet::new(),
             names: BTreeMap::new(),
             coordinators: BTreeSet::new(),
             loads: Loads::default(),
@@ -377,6 +393,9 @@ impl Catalog {
             access: self.access.to_stored(),
             origins: self.origins.iter().map(Origin::to_stored).collect(),
             removed: self.removed.iter().map(removed).collect(),
+            policy: Some(self.policy.into()),
+            is_balancing: self.is_balancing,
+            hand_placed: self.hand_placed.iter().map(|log| log.get()).collect(),
         };
         snapshot.encode_to_vec().into()
     }
@@ -399,6 +418,9 @@ impl Catalog {
             next_producer: snapshot.next_producer,
             time: Timestamp::new(snapshot.time),
             version: snapshot.version,
+            policy: Policy::default().with(snapshot.policy.unwrap_or_default()).map_err(|error| bad(error.message))?,
+            is_balancing: snapshot.is_balancing,
+            hand_placed: snapshot.hand_placed.into_iter().map(LogId::new).collect(),
             access: Arc::new(AccessRules::from_stored(snapshot.access.unwrap_or_default()).map_err(bad)?),
             ..Self::default()
         };
@@ -443,6 +465,8 @@ impl CatalogNode {
             boot: self.boot,
             retired: self.retired.iter().map(|it| it.get()).collect(),
             phase: self.phase.into(),
+            zone: self.zone.clone(),
+            is_dead: self.is_dead,
             successor: self.successor.map_or(0, NodeId::get),
         }
     }
@@ -452,6 +476,8 @@ impl CatalogNode {
             phase: node.phase(),
             successor: moves::node_or_none(node.successor),
             address: node.address,
+            zone: node.zone,
+            is_dead: node.is_dead,
             incarnation: Incarnation::new(node.incarnation),
             boot_count: BootCount::new(node.boot_count),
             boot: node.boot,

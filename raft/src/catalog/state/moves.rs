@@ -51,6 +51,10 @@ impl CatalogLog {
         self.wanted.iter().map(|place| place.node).filter(move |node| Some(*node) != new)
     }
 
+    fn position_of(&self, node: NodeId) -> Option<usize> {
+        self.wanted.iter().position(|place| place.node == node)
+    }
+
     /// True if a move creates its replica on `node`. No other replica depends on that one yet.
     pub(crate) fn is_arriving_at(&self, node: NodeId) -> bool {
         self.moving.as_ref().is_some_and(|moving| moving.to == Some(node) && !moving.is_cancelled)
@@ -76,6 +80,7 @@ impl Catalog {
         if !self.check_move(id, from, to)? {
             return Ok(false);
         }
+        self.hand_placed.extend(request.by_operator.then_some(id));
         let arriving = to.map(|node| Place { replica: self.next_replica(), node });
         self.changed(Affected::One(id));
         let moving =
@@ -131,6 +136,7 @@ impl Catalog {
     pub(super) fn cancel_move(&mut self, named: &stored::MoveRevision) -> bool {
         let Some((id, moving)) = self.named_move(named) else { return false };
         self.changed(Affected::One(id));
+        self.hand_placed.insert(id);
         let Move { from, to, is_cancelled, .. } = moving;
         let reversed = Move { revision: self.version, from: to, to: from, is_cancelled: !is_cancelled, ..moving };
         self.change_places(id, |log| log.moving = Some(Box::new(reversed)));
@@ -148,12 +154,27 @@ impl Catalog {
     /// Ends the move of `id`, and drops its replica on `node`.
     pub(super) fn end_move(&mut self, id: LogId, node: Option<NodeId>) {
         self.change_places(id, |log| {
-            log.moving = None;
+            // The new replica takes the position of the old one, so that the leaders stay spread as they were.
+            let to = log.moving.take().filter(|moving| !moving.is_cancelled).and_then(|moving| moving.to);
+            if let [Some(old), Some(new)] = [node, to].map(|node| log.position_of(node?)) {
+                log.wanted.swap(old, new);
+            }
             log.wanted.retain(|place| Some(place.node) != node);
             if log.is_internal() {
                 log.config.replicas = u32::try_from(log.wanted.len()).ok();
             }
         });
+    }
+
+    /// Returns false if the node is the preferred leader already, or has no replica.
+    pub(super) fn prefer_leader(&mut self, request: &stored::PreferLeader) -> bool {
+        let id = LogId::new(request.log);
+        let position = self.logs.get(&id).and_then(|log| log.position_of(NodeId::new(request.node)));
+        let Some(position @ 1..) = position else { return false };
+        self.hand_placed.extend(request.by_operator.then_some(id));
+        self.change_places(id, |log| log.wanted.swap(0, position));
+        self.changed(Affected::One(id));
+        true
     }
 
     fn named_move(&self, named: &stored::MoveRevision) -> Option<(LogId, Move)> {

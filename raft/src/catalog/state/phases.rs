@@ -27,6 +27,11 @@ impl CatalogNode {
     pub fn is_active(&self) -> bool {
         self.phase == NodePhase::Active
     }
+
+    /// True if the planner may give it replicas.
+    pub(crate) fn is_usable(&self) -> bool {
+        self.is_active() && !self.is_dead && !self.lacks_disk()
+    }
 }
 
 impl Catalog {
@@ -95,8 +100,28 @@ impl Catalog {
         }
         self.nodes.entry(id).and_modify(|node| (node.phase, node.successor) = (phase, successor));
         self.choose_voters(|node| reachable.contains(&node), successor);
+        self.is_balancing = false;
         self.changed(Affected::All);
         Ok(true)
+    }
+
+    /// Returns false if the catalog has that already.
+    pub(super) fn set_dead(&mut self, report: &stored::SetDead) -> bool {
+        let node = self.nodes.get_mut(&NodeId::new(report.node)).filter(|node| node.is_dead != report.is_dead);
+        let Some(node) = node else { return false };
+        node.is_dead = report.is_dead;
+        self.is_balancing = false;
+        self.choose_voters(|node| report.reachable.contains(&node.get()), None);
+        self.changed(Affected::All);
+        true
+    }
+
+    /// Returns false if the node is in that zone already.
+    pub(super) fn set_zone(&mut self, id: NodeId, zone: &str) -> bool {
+        let Some(node) = self.nodes.get_mut(&id).filter(|node| node.zone != zone) else { return false };
+        zone.clone_into(&mut node.zone);
+        self.choose_voters(|_| true, None);
+        true
     }
 
     /// Checks that other nodes can take everything from `id`.
@@ -108,7 +133,9 @@ impl Catalog {
         }
         let mut homeless = self.logs.values().filter(|log| {
             let places = others.iter().filter(|node| reachable.contains(node) || log.replica_on(**node).is_some());
-            !log.is_internal() && log.replica_on(id).is_some() && places.count() < self.replicas_due(log)
+            // A log that leaves another node, or gets more replicas, may need this node later.
+            let places = if log.replica_on(id).is_some() { places.count() } else { others.len() };
+            !log.is_internal() && places < self.replicas_due(log)
         });
         let names: Vec<&str> = homeless.by_ref().take(NAMED_LOGS).map(|log| log.name.as_str()).collect();
         let more = match homeless.count() {
@@ -124,12 +151,13 @@ impl Catalog {
         Err(ApiError::invalid_argument("node", reason))
     }
 
-    /// Chooses the catalog's voters among the active nodes: those that answer first, and among these the
+    /// Chooses the catalog's voters among the active nodes: those that answer first, in different zones, and among these the
     /// present voters, the `successor`, and the lowest numbers.
     pub(super) fn choose_voters(&mut self, answers: impl Fn(NodeId) -> bool, successor: Option<NodeId>) {
-        let mut voters: Vec<NodeId> = self.active_nodes().collect();
-        voters.sort_by_key(|id| (!answers(*id), !self.nodes[id].catalog_voter, Some(*id) != successor, *id));
-        voters.truncate(catalog_voters(voters.len()));
+        let voters = self.spread(catalog_voters(self.active_nodes().count()), |id, neighbours| {
+            let node = &self.nodes[&id];
+            (node.is_dead || !answers(id), neighbours, !node.catalog_voter, Some(id) != successor)
+        });
         for (id, node) in &mut self.nodes {
             node.catalog_voter = voters.contains(id);
         }

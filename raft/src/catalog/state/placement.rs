@@ -27,7 +27,12 @@ impl Catalog {
         self.loads.of(node).replicas
     }
 
-    /// Selects `replicas` nodes for a new log: reachable ones first, then those with the fewest
+    /// Number of groups whose preferred leader is on `node`.
+    pub fn leaders_on(&self, node: NodeId) -> u64 {
+        self.loads.of(node).leads
+    }
+
+    /// Selects `replicas` nodes for a new log: reachable ones first, then in different zones, then those with the fewest
     /// replicas, then by number. Only active nodes count, and those without a disk come last.
     /// The first one of the result leads the log. It is the reachable one that leads the fewest logs.
     ///
@@ -37,10 +42,9 @@ impl Catalog {
         let lacks_disk = |node: &NodeId| self.nodes[node].lacks_disk();
         let silent = |node: &NodeId| !reachable.contains(node);
 
-        let mut nodes: Vec<NodeId> = self.active_nodes().collect();
-        assert!(replicas <= nodes.len(), "{replicas} replicas on {} nodes", nodes.len());
-        nodes.sort_by_key(|node| (lacks_disk(node), silent(node), load(node).replicas, *node));
-        nodes.truncate(replicas);
+        let mut nodes = self
+            .spread(replicas, |node, neighbours| (lacks_disk(&node), silent(&node), neighbours, load(&node).replicas));
+        assert!(replicas == nodes.len(), "{replicas} replicas on {} nodes", nodes.len());
         nodes.sort_by_key(|node| (silent(node), load(node).leads, *node));
         nodes
     }
@@ -62,7 +66,7 @@ impl Loads {
         for place in &log.wanted {
             self.add_replica(place.node);
         }
-        if let Some(first) = log.founders.first() {
+        if let Some(first) = log.wanted.first() {
             self.0.entry(first.node).or_default().leads += 1;
         }
     }
@@ -77,7 +81,7 @@ impl Loads {
         for place in &log.wanted {
             self.0.entry(place.node).or_default().replicas -= 1;
         }
-        if let Some(first) = log.founders.first() {
+        if let Some(first) = log.wanted.first() {
             self.0.entry(first.node).or_default().leads -= 1;
         }
         self.0.retain(|_, load| *load != Load::default());

@@ -57,7 +57,7 @@ impl Catalog {
             self.end_move(id, if from == Some(here.node) { to } else { from });
         }
         if let Some(node) = self.nodes.get_mut(&here.node) {
-            (node.phase, node.successor) = (NodePhase::Active, None);
+            (node.phase, node.successor, node.is_dead) = (NodePhase::Active, None, false);
         }
         let others: Vec<NodeId> = self.nodes.keys().copied().filter(|node| *node != here.node).collect();
         for node in others {

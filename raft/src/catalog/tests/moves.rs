@@ -47,7 +47,11 @@ fn both_replicas_are_wanted_until_the_move_is_reported() {
     is_refused(story.moves("orders", 2, 4), "is being moved");
     let report = finish_move(story.id("orders"), story.revision("orders"));
     assert_eq!([story.changes(report.clone()), story.changes(report)], [Ok(true), Ok(false)]);
-    assert_eq!(nodes_of(&story.log("orders").wanted), [2, 3, 4]);
+    assert_eq!(
+        nodes_of(&story.log("orders").wanted),
+        [4, 2, 3],
+        "the new replica is the preferred leader, as the old one was"
+    );
     assert_eq!(story.moves("orders", 1, 4), Ok(false), "it is done already");
 }
 

@@ -497,6 +497,10 @@ impl Machine for LogMachine {
         self.rows.saved(applied.index);
     }
 
+    fn appended_bytes(&self) -> Option<u64> {
+        Some(self.bytes())
+    }
+
     fn reach(&self) -> u64 {
         self.end.get()
     }

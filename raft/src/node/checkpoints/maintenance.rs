@@ -340,6 +340,9 @@ impl Pass<'_> {
             fetched => Some(fetched?),
         };
         self.lost.extend(data.is_none().then_some(hash));
+        let context = &self.fetcher.owner.context;
+        let bytes = data.as_ref().map_or(0, Bytes::len) as u64;
+        context.peers().copy_pace().admit(&*context.environment().clock, bytes, || Some(false)).await;
         Ok(data)
     }
 

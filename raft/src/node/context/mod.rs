@@ -301,6 +301,7 @@ fn introduction(config: &NodeConfig, identity: &stored::Identity, boot: u64) -> 
         founders: identity.founders.iter().map(founder).collect(),
         starts: identity.starts.iter().map(start).collect(),
         replaces_disk: config.bootstrap.replaces_disk,
+        zone: config.bootstrap.zone.clone(),
         recovered_from: identity.recovered_from.clone(),
         format_version: FORMAT_VERSION,
     }

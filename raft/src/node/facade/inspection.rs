@@ -163,6 +163,11 @@ impl RaftNode {
         self.parts.catalog.view(names).unwrap_or_default()
     }
 
+    /// Looks at this node's copy of the catalog; `None` before it runs.
+    pub fn view_catalog<T>(&self, look: impl FnOnce(&Catalog) -> T) -> Option<T> {
+        self.parts.catalog.view(look)
+    }
+
     /// The coordinators and the audit log, as far as they exist.
     pub fn internal_groups(&self) -> Vec<LogId> {
         self.parts.catalog.view(Catalog::internal_groups).unwrap_or_default()

@@ -63,7 +63,7 @@ impl Components {
         self.context.spawn("registration", async move { members.register().await });
         self.context.spawn("failover", Arc::clone(&self.leadership).watch_peers());
         self.context.spawn("repair", Arc::clone(&self.repair).run());
-        self.context.spawn("planner", Arc::clone(&self.placement).run_planner());
+        self.context.spawn("planner", Arc::clone(&self.placement).run());
         self.checkpoints.spawn_tasks();
         self.replicas.allow_wake_ups();
         self.comparisons.spawn_tasks();

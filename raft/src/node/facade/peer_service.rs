@@ -118,7 +118,7 @@ impl PeersRpc for PeersService {
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
         let request = of_its_sender(request, |it| &it.from)?;
         let outcome = match self.admit(request.from.as_ref(), request.to) {
-            Ok(()) => status_reply::Outcome::Report(self.parts.reports.report(&request.groups).await),
+            Ok(()) => status_reply::Outcome::Report(self.parts.reports.answer(&request).await),
             Err(refusal) => status_reply::Outcome::Refusal(refusal),
         };
         Ok(Response::new(StatusReply { outcome: Some(outcome) }))

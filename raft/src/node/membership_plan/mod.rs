@@ -118,7 +118,10 @@ pub(crate) fn is_settled(wanted: &WantedMembership, status: &GroupStatus) -> boo
 fn caught_up(status: &GroupStatus, replica: ReplicaId) -> bool {
     let last = status.last.map_or(0, |id| id.index.get());
     match status.matched.get(&replica) {
-        Some(Some(matched)) => last.saturating_sub(matched.index.get()) <= CAUGHT_UP_ENTRIES,
+        // A few entries can be large, so it needs all from before it became a member.
+        Some(Some(matched)) => {
+            Some(*matched) >= status.membership.set_at && last.saturating_sub(matched.index.get()) <= CAUGHT_UP_ENTRIES
+        }
         _ => false,
     }
 }

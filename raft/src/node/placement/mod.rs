@@ -1,4 +1,4 @@
-//! Requests of operators for nodes and moves, and the planner that carries out drains.
+//! Requests of operators for nodes and moves, and the planner that drains, restores and balances.
 //!
 //! ```text
 //!   drain, remove, replicas ─▶ catalog ─▶ planner ─┐
@@ -8,14 +8,19 @@
 //! Everything that is in progress is in the catalog, so it survives the death of any node. The
 //! reconciler starts the new replica, changes the voters and removes the old one.
 
+mod balance;
+mod balancer;
 mod plan;
 mod planner;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 use quipu_formats::peer::catalog_reply::Outcome;
+use quipu_formats::stored;
 use quipu_formats::stored::catalog_command::Command;
 use quipu_protocol::v1::{self, NodePhase};
 use quipu_protocol::{ByteCount, LogId, LogName, NodeId};
@@ -24,9 +29,9 @@ use crate::catalog::{self, Catalog, CatalogLog};
 use crate::node::catalog_client::{CatalogClient, unexpected};
 use crate::node::context::NodeContext;
 use crate::node::errors::PlacementError;
+use crate::node::leadership::Leadership;
 use crate::node::readiness::{MAX_NAMED, problem};
-use crate::node::reports::Reports;
-use plan::Space;
+use crate::node::reports::{Reports, Survey};
 
 /// Largest number of logs whose sizes a description asks for.
 const MEASURED_LOGS: usize = 8;
@@ -37,7 +42,11 @@ const MEASURED_LOGS: usize = 8;
 pub struct Placement {
     context: Arc<NodeContext>,
     catalog: Arc<CatalogClient>,
+    leadership: Arc<Leadership>,
     reports: Arc<Reports>,
+    /// Held while a plan for the balancing is computed.
+    #[new(default)]
+    planning: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Placement {
@@ -47,22 +56,27 @@ impl Placement {
     /// If there is no such log, or the catalog's leader does not answer.
     pub async fn describe(&self, log: Option<&LogName>) -> Result<v1::DescribePlacementResponse, PlacementError> {
         self.catalog.refresh().await?;
-        let space = self.reports.space_of_nodes().await;
-        let moves = self.reports.moves(&space.keys().copied().collect()).await;
-        let blocked = Some(self.blocked(&space).await);
+        let survey = self.reports.survey().await;
+        let moves = self.reports.moves(&survey.keys().copied().collect()).await;
+        let blocked = Some(self.blocked(&survey).await);
         self.read(|catalog| {
             let log = log.map(|name| find(catalog, name, None)).transpose()?;
             let nodes = catalog.nodes().iter().map(|(id, node)| v1::NodePlacement {
                 id: id.get(),
                 address: node.address.clone(),
                 phase: node.phase.into(),
-                is_reachable: space.contains_key(id),
+                is_reachable: survey.contains_key(id),
                 replicas: catalog.replicas_on(*id),
                 is_catalog_voter: node.catalog_voter,
+                zone: node.zone.clone(),
+                leaders: catalog.leaders_on(*id),
+                is_dead: node.is_dead,
+                bytes: survey.get(id).map_or(0, |facts| facts.bytes),
             });
             let nodes_of_log = log.iter().flat_map(|(_, log)| &log.wanted).map(|place| place.node.get()).collect();
             let log_id = log.map_or(0, |(id, _)| id.get());
-            Ok(v1::DescribePlacementResponse { nodes: nodes.collect(), moves, blocked, log_id, nodes_of_log })
+            let policy = Some(catalog.policy().into());
+            Ok(v1::DescribePlacementResponse { nodes: nodes.collect(), policy, moves, blocked, log_id, nodes_of_log })
         })
     }
 
@@ -77,7 +91,7 @@ impl Placement {
         successor: Option<NodeId>,
     ) -> Result<bool, PlacementError> {
         self.catalog.refresh().await?;
-        let reachable = self.reports.space_of_nodes().await.into_keys();
+        let reachable = self.reports.survey().await.into_keys();
         self.change(catalog::change_node(node, phase, successor, reachable)).await
     }
 
@@ -113,18 +127,21 @@ impl Placement {
                 return Err(v1::Error::invalid_argument("log", format!("{name} stays on the voters of the catalog")));
             }
             catalog.node_named("from", from)?;
-            Ok(catalog.check_move(id, Some(from), Some(to))?.then_some(id))
+            if !catalog.check_move(id, Some(from), Some(to))? {
+                return Ok(None);
+            }
+            check_zones(catalog, log, from, to).map(|()| Some(id))
         })?;
         let Some(id) = id else { return Ok(false) };
         let refused = |field, reason: String| PlacementError::Refused(v1::Error::invalid_argument(field, reason));
-        let space = self.reports.space_of_nodes().await;
-        let Some(free) = space.get(&to).copied() else {
+        let survey = self.reports.survey().await;
+        let Some(free) = survey.get(&to).map(|facts| facts.space) else {
             return Err(refused("to", format!("node {to} does not answer: start it, or choose another one")));
         };
-        let Some(bytes) = self.size_of(id, &space).await else {
+        let Some(bytes) = self.size_of(id, &survey).await else {
             return Err(refused("log", format!("no node with a replica of {name} answers")));
         };
-        if !self.read(|catalog| Ok(plan::has_space(catalog, &space, to, bytes)))? {
+        if !self.read(|catalog| Ok(plan::has_space(catalog, &survey, to, bytes)))? {
             let reason = format!(
                 "{name} has {}, and node {to} has space for {}, less other moves to it: free some, or choose another node",
                 ByteCount(bytes),
@@ -132,7 +149,7 @@ impl Placement {
             );
             return Err(refused("to", reason));
         }
-        self.change(catalog::begin_move(id, Some(from), Some(to), bytes)).await
+        self.change(catalog::move_by_operator(id, from, to, bytes)).await
     }
 
     /// Reverses the move of the log `name`. Returns false unless it has one with this `revision`.
@@ -145,21 +162,38 @@ impl Placement {
         self.change(catalog::cancel_move(id, revision)).await
     }
 
+    /// Makes `node` the preferred leader of `log`. Returns false if it is that already.
+    ///
+    /// # Errors
+    /// If the catalog's leader does not answer.
+    pub async fn prefer_leader(&self, log: LogId, node: NodeId) -> Result<bool, PlacementError> {
+        self.change(Command::PreferLeader(stored::PreferLeader { log: log.get(), node: node.get(), by_operator: true }))
+            .await
+    }
+
+    /// Changes the fields of the policy that are set. Returns false if they have these values already.
+    ///
+    /// # Errors
+    /// If a value is out of its range, or the catalog's leader does not answer.
+    pub async fn change_policy(&self, change: v1::PlacementPolicy) -> Result<bool, PlacementError> {
+        self.change(Command::ChangePolicy(change)).await
+    }
+
     /// Groups that need a move which cannot begin. Sizes are asked for only if nothing moves, and only
     /// those of the first groups.
-    async fn blocked(&self, space: &Space) -> v1::GroupProblems {
+    async fn blocked(&self, survey: &Survey) -> v1::GroupProblems {
         let waiting = self.catalog.view(|catalog| {
             let waiting = catalog.logs().iter().filter(|(_, log)| plan::is_waiting(catalog, log));
             (waiting.map(|(id, _)| *id).collect::<Vec<_>>(), catalog.moves().next().is_none())
         });
         let (waiting, is_idle) = waiting.unwrap_or_default();
         let measured = waiting.iter().take(if is_idle { MEASURED_LOGS } else { 0 });
-        let sizes = join_all(measured.map(|id| self.size_of(*id, space))).await;
+        let sizes = join_all(measured.map(|id| self.size_of(*id, survey))).await;
         let blocked = self.catalog.view(|catalog| {
             let mut blocked = waiting.iter().enumerate().filter_map(|(position, id)| {
                 let log = catalog.logs().get(id).filter(|log| plan::is_waiting(catalog, log))?;
                 let bytes = sizes.get(position).copied().flatten().unwrap_or(0);
-                Some((*id, plan::next_move(catalog, log, space, bytes).err()?))
+                Some((*id, plan::next_move(catalog, log, survey, bytes).err()?))
             });
             let named = blocked.by_ref().take(MAX_NAMED);
             let first: Vec<_> = named
@@ -170,10 +204,10 @@ impl Placement {
         blocked.unwrap_or_default()
     }
 
-    /// Size of a log, as its nodes among those with `space` report it.
-    async fn size_of(&self, id: LogId, space: &Space) -> Option<u64> {
+    /// Size of a log, as its nodes in the `survey` report it.
+    async fn size_of(&self, id: LogId, survey: &Survey) -> Option<u64> {
         let nodes = self.catalog.log(id)?.wanted.into_iter().map(|place| place.node);
-        self.reports.bytes_of(id, nodes.filter(|node| space.contains_key(node))).await
+        self.reports.bytes_of(id, nodes.filter(|node| survey.contains_key(node))).await
     }
 
     fn read<T>(&self, look: impl FnOnce(&Catalog) -> Result<T, v1::Error>) -> Result<T, PlacementError> {
@@ -188,6 +222,21 @@ impl Placement {
             other => Err(unexpected(&other).into()),
         }
     }
+}
+
+/// Refuses a move after which `log` would no longer survive the loss of a zone.
+fn check_zones(catalog: &Catalog, log: &CatalogLog, from: NodeId, to: NodeId) -> Result<(), v1::Error> {
+    let before: Vec<NodeId> = log.established().collect();
+    let after: Vec<NodeId> = before.iter().map(|node| if *node == from { to } else { *node }).collect();
+    let (None, Some((zone, count @ 2..))) = (catalog.fatal_zone(&before), catalog.fatal_zone(&after)) else {
+        return Ok(());
+    };
+    let reason = format!(
+        "zone {zone} would have {count} of the {} replicas of {}: choose a node in another zone",
+        after.len(),
+        log.name
+    );
+    Err(v1::Error::invalid_argument("to", reason))
 }
 
 /// The log `name`, if it has this `id` or none is given.

@@ -2,21 +2,18 @@
 //!
 //! | the group has | move |
 //! |---|---|
-//! | too many replicas | drop one: from a node without a disk, one that has to lose it, a silent one, or the fullest |
+//! | too many replicas | drop one: from a node without a disk, one that has to lose it, a silent one, in a crowded zone, or the fullest |
 //! | one on a node that has to lose it | move it |
 //! | too few | add one |
 //!
 //! An internal group belongs on the voters of the catalog, and a log on any active nodes. A new replica goes
-//! to a node that answers and has the space: the successor, else the one with the fewest replicas.
-
-use std::collections::BTreeMap;
+//! to a node that answers and has the space: the successor, else one in another zone, else the one with the
+//! fewest replicas. A dead node loses a replica only if another node could take it.
 
 use quipu_protocol::{ByteCount, NodeId};
 
 use crate::catalog::{Catalog, CatalogLog};
-
-/// The nodes that answer, with the bytes that each can take.
-pub(super) type Space = BTreeMap<NodeId, u64>;
+use crate::node::reports::Survey;
 
 /// Nodes of a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +27,8 @@ pub(super) struct Route {
 pub(super) enum Obstacle {
     #[error("too few of its nodes answer: see which with `quipu log describe`, and start them")]
     Minority,
+    #[error("more than a third of the nodes is missing: start them, or use `quipu node remove`")]
+    Outage,
     #[error("no node that could take it answers")]
     TargetsSilent,
     #[error("no node that could take it has space for {}", ByteCount(*.0))]
@@ -43,27 +42,39 @@ pub(super) fn is_waiting(catalog: &Catalog, log: &CatalogLog) -> bool {
 }
 
 /// Next move of a `log` that [waits](is_waiting) for one, and has so many `bytes`.
-pub(super) fn next_move(catalog: &Catalog, log: &CatalogLog, space: &Space, bytes: u64) -> Result<Route, Obstacle> {
+pub(super) fn next_move(catalog: &Catalog, log: &CatalogLog, survey: &Survey, bytes: u64) -> Result<Route, Obstacle> {
     let nodes = || log.wanted.iter().map(|place| place.node);
     let check_majority = |without: Option<NodeId>| {
         let voters = || nodes().filter(|node| Some(*node) != without && !catalog.lacks_disk(*node));
-        let has_majority = 2 * voters().filter(|node| space.contains_key(node)).count() > voters().count();
+        let has_majority = 2 * voters().filter(|node| survey.contains_key(node)).count() > voters().count();
         has_majority.then_some(()).ok_or(Obstacle::Minority)
     };
     check_majority(None)?;
-    let urgency =
-        |node: &NodeId| (!belongs(catalog, log, *node), !space.contains_key(node), catalog.replicas_on(*node));
+    let urgency = |node: &NodeId| {
+        (
+            !belongs(catalog, log, *node),
+            !survey.contains_key(node),
+            catalog.in_zone_of(*node, nodes()),
+            catalog.replicas_on(*node),
+        )
+    };
     if log.wanted.len() > catalog.replicas_due(log) {
         // A node without a disk has no copy.
         let from = nodes().max_by_key(|node| (catalog.lacks_disk(*node), urgency(node)));
         return check_majority(from).map(|()| Route { from, to: None });
     }
     let from = nodes().max_by_key(urgency).filter(|node| !belongs(catalog, log, *node));
+    let is_restore =
+        from.and_then(|node| catalog.nodes().get(&node)).is_some_and(|node| node.is_dead && node.is_active());
+    if is_restore && is_outage(catalog, survey) {
+        return Err(Obstacle::Outage);
+    }
     let successor = from.and_then(|node| catalog.nodes().get(&node)?.successor);
     let candidates =
-        || space.keys().copied().filter(|node| belongs(catalog, log, *node) && log.replica_on(*node).is_none());
-    let fitting = candidates().filter(|node| has_space(catalog, space, *node, bytes));
-    match fitting.min_by_key(|node| (Some(*node) != successor, catalog.replicas_on(*node))) {
+        || survey.keys().copied().filter(|node| belongs(catalog, log, *node) && log.replica_on(*node).is_none());
+    let fitting = candidates().filter(|node| has_space(catalog, survey, *node, bytes));
+    let neighbours = |node: NodeId| catalog.in_zone_of(node, nodes().filter(|other| Some(*other) != from));
+    match fitting.min_by_key(|node| (Some(*node) != successor, neighbours(*node), catalog.replicas_on(*node))) {
         Some(to) => Ok(Route { from, to: Some(to) }),
         None if candidates().next().is_some() => Err(Obstacle::TargetsFull(bytes)),
         None => Err(Obstacle::TargetsSilent),
@@ -71,105 +82,22 @@ pub(super) fn next_move(catalog: &Catalog, log: &CatalogLog, space: &Space, byte
 }
 
 /// True if `node` can take so many `bytes`, besides all moves to it that have begun.
-pub(super) fn has_space(catalog: &Catalog, space: &Space, node: NodeId, bytes: u64) -> bool {
+pub(super) fn has_space(catalog: &Catalog, survey: &Survey, node: NodeId, bytes: u64) -> bool {
     let arriving = catalog.moves().filter(|(_, moving)| moving.to == Some(node) && !moving.is_cancelled);
     let needed = arriving.fold(bytes, |sum, (_, moving)| sum.saturating_add(moving.bytes));
-    space.get(&node).is_some_and(|free| needed < *free)
+    survey.get(&node).is_some_and(|facts| !facts.is_stalled && needed < facts.space)
+}
+
+/// True if more than a third of the active nodes is missing. That is more likely a partition than their end, and
+/// copies would overload the rest.
+pub(super) fn is_outage(catalog: &Catalog, survey: &Survey) -> bool {
+    3 * catalog.active_nodes().filter(|node| !survey.contains_key(node)).count() > catalog.active_nodes().count()
 }
 
 fn belongs(catalog: &Catalog, log: &CatalogLog, node: NodeId) -> bool {
-    catalog.nodes().get(&node).is_some_and(|node| if log.is_internal() { node.catalog_voter } else { node.is_active() })
-}
-
-#[cfg(test)]
-mod tests {
-    use quipu_formats::stored::catalog_command::Command;
-    use quipu_protocol::v1::NodePhase;
-    use quipu_protocol::{ClusterId, Incarnation, Index, LogAlteration, LogConfig, LogId, Term, Timestamp};
-    use quipu_storage::journal::EntryId;
-
-    use super::*;
-    use crate::catalog;
-    use crate::machine::Machine;
-
-    const FIRST: LogId = LogId::new(1);
-
-    fn apply(catalog: &mut Catalog, command: Command) {
-        let id = EntryId { term: Term::new(1), index: Index::new(1) };
-        catalog.apply(id, &catalog::encode(Timestamp::new(1), command)).expect("a known command");
-    }
-
-    /// A cluster whose logs have three replicas each.
-    fn cluster(nodes: u64, logs: u64) -> Catalog {
-        let founders = (1..=nodes).map(|node| (NodeId::new(node), (Incarnation::new(node), format!("n{node}:1"))));
-        let mut catalog = Catalog::default();
-        apply(&mut catalog, catalog::bootstrap(ClusterId::new(7), catalog::bootstrap_nodes(&founders.collect())));
-        let config = LogConfig { max_batch_bytes: Some(1 << 20), ..LogConfig::default() };
-        for log in 0..logs {
-            apply(&mut catalog, catalog::create_log(&format!("log-{log}").parse().expect("a name"), config, []));
-        }
-        catalog
-    }
-
-    fn space(nodes: impl IntoIterator<Item = u64>) -> Space {
-        nodes.into_iter().map(|node| (NodeId::new(node), 100)).collect()
-    }
-
-    fn drain(catalog: &mut Catalog, node: u64, successor: Option<u64>) {
-        let all: Vec<NodeId> = catalog.active_nodes().collect();
-        apply(catalog, catalog::change_node(NodeId::new(node), NodePhase::Draining, successor.map(NodeId::new), all));
-    }
-
-    fn route(catalog: &Catalog, space: &Space, bytes: u64) -> Result<[u64; 2], Obstacle> {
-        let Route { from, to } = next_move(catalog, &catalog.logs()[&FIRST], space, bytes)?;
-        Ok([from, to].map(|node| node.map_or(0, NodeId::get)))
-    }
-
-    #[test]
-    fn drain_moves_each_replica_once_and_spreads_them_evenly() {
-        let mut catalog = cluster(9, 9_000);
-        drain(&mut catalog, 1, None);
-        let waiting = |catalog: &Catalog| -> Vec<LogId> {
-            catalog.logs().iter().filter(|(_, log)| is_waiting(catalog, log)).map(|(id, _)| *id).collect()
-        };
-        assert_eq!(waiting(&catalog).len(), 3_000);
-        for id in waiting(&catalog) {
-            let Route { from, to } = next_move(&catalog, &catalog.logs()[&id], &space(1..=9), 0).expect("a route");
-            apply(&mut catalog, catalog::begin_move(id, from, to, 0));
-            let revision = catalog.version();
-            apply(&mut catalog, catalog::finish_move(id, revision));
-        }
-        assert_eq!(waiting(&catalog), []);
-        // Nodes 2 and 3 have had the same logs as node 1.
-        let replicas: Vec<u64> = (1..=9).map(|node| catalog.replicas_on(NodeId::new(node))).collect();
-        assert_eq!(replicas, [0, 3_000, 3_000, 3_500, 3_500, 3_500, 3_500, 3_500, 3_500]);
-    }
-
-    #[test]
-    fn target_answers_has_the_space_and_is_the_successor_if_possible() {
-        let mut catalog = cluster(5, 1);
-        drain(&mut catalog, 1, Some(5));
-        assert_eq!(route(&catalog, &space(1..=5), 99), Ok([1, 5]));
-        assert_eq!(route(&catalog, &space(2..=4), 99), Ok([1, 4]));
-        assert_eq!(route(&catalog, &space(1..=5), 100), Err(Obstacle::TargetsFull(100)));
-        assert_eq!(route(&catalog, &space(1..=3), 0), Err(Obstacle::TargetsSilent));
-        assert_eq!(route(&catalog, &space(3..=5), 0), Err(Obstacle::Minority));
-    }
-
-    #[test]
-    fn moves_that_have_begun_take_space() {
-        let mut catalog = cluster(4, 1);
-        apply(&mut catalog, catalog::begin_move(FIRST, Some(NodeId::new(1)), Some(NodeId::new(4)), 60));
-        assert_eq!([39, 40].map(|bytes| has_space(&catalog, &space(1..=4), NodeId::new(4), bytes)), [true, false]);
-    }
-
-    #[test]
-    fn silent_replica_is_dropped_first() {
-        let mut catalog = cluster(3, 1);
-        apply(
-            &mut catalog,
-            catalog::alter_log(FIRST, LogAlteration { replicas: Some(Some(1)), ..LogAlteration::default() }),
-        );
-        assert_eq!(route(&catalog, &space([1, 3]), 0), Ok([2, 0]));
-    }
+    let has_substitute = || catalog.nodes().iter().any(|(id, node)| node.is_usable() && log.replica_on(*id).is_none());
+    catalog.nodes().get(&node).is_some_and(|node| match log.is_internal() {
+        true => node.catalog_voter,
+        false => node.is_active() && !(node.is_dead && has_substitute()),
+    })
 }

@@ -1,18 +1,24 @@
-//! Begins the moves that drains and changed numbers of replicas need, on the catalog's leader.
+//! Begins the moves that drains, dead nodes and changed numbers of replicas need, on the catalog's leader.
 //!
-//! The planner has no state that it could not compute again. It visits all logs only after a change of
-//! the nodes or of the catalog's leader, and sends no message while every log is in its place.
+//! A new leader computes the planner's state again, and begins its waits anew. The planner visits all logs only after a change of
+//! the nodes or of the catalog's leader, and otherwise only asks each node for its report now and then.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::{LogId, NodeId};
+use futures_util::future::join;
+use quipu_formats::stored;
+use quipu_formats::stored::catalog_command::Command;
+use quipu_protocol::{LogId, NodeId, point};
 
 use super::Placement;
-use super::plan::{Route, Space, is_waiting, next_move};
+use super::balancer::Balancer;
+use super::plan::{Route, is_outage, is_waiting, next_move};
 use crate::catalog::{self, Catalog, CatalogNode};
 use crate::group::Role;
+use crate::node::errors::PlacementError;
+use crate::node::reports::Survey;
 
 /// The planner begins no move while so many are in progress.
 const CONCURRENT_MOVES: usize = 8;
@@ -26,7 +32,7 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// A move is cancelled once its target has not answered for this time, so that another node can be chosen.
 const SILENT_TARGET_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What the planner keeps while its node leads the catalog.
+/// State of the planner while its node leads the catalog.
 #[derive(Default)]
 struct Backlog {
     /// Version of the catalog that `waiting` is of.
@@ -34,7 +40,7 @@ struct Backlog {
     waiting: BTreeSet<LogId>,
     /// The last log that a round has looked at. The next one continues there.
     last: LogId,
-    /// Targets of moves that do not answer, and since when.
+    /// Nodes that do not answer, and since when.
     silent: BTreeMap<NodeId, Duration>,
 }
 
@@ -54,89 +60,137 @@ impl Backlog {
 
 impl Placement {
     /// Plans until the node ends.
-    pub(crate) async fn run_planner(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
+        join(Box::pin(self.run_planner()), Box::pin(self.return_leaders())).await;
+    }
+
+    async fn run_planner(&self) {
         let Some(catalog) = self.catalog.replica() else { return };
+        let clock = self.context.clock();
         let mut applied = catalog.applied();
         let mut backlog = Backlog::default();
+        let mut balancer = Balancer::default();
+        let mut survey_due = Duration::ZERO;
+        let mut was_balancing = false;
         loop {
-            let version = catalog.view(Catalog::version);
+            let (version, is_balancing) = catalog.view(|catalog| (catalog.version(), catalog.is_balancing()));
+            let is_switched = std::mem::replace(&mut was_balancing, is_balancing) != is_balancing;
             if catalog.status().role != Role::Leader {
-                backlog = Backlog::default();
-            } else if catalog.view(|catalog| backlog.update(catalog)) {
-                let space = self.reports.space_of_nodes().await;
-                self.cancel_futile_moves(&mut backlog, &space).await;
-                self.begin_moves(&mut backlog, space).await;
-                let changed =
-                    async { while catalog.view(Catalog::version) == version && applied.changed().await.is_ok() {} };
-                let _ = self.context.clock().timeout(ROUND_INTERVAL, changed).await;
-                continue;
-            }
-            // A new leader applies an entry of its own, but its role may be published after that.
-            if self
-                .context
-                .clock()
-                .timeout(self.context.election_limit(), applied.changed())
-                .await
-                .is_ok_and(|it| it.is_err())
+                (backlog, balancer) = Default::default();
+            } else if catalog.view(|catalog| backlog.update(catalog))
+                || is_switched
+                || balancer.has_steps()
+                || clock.monotonic() >= survey_due
             {
+                survey_due = clock.monotonic() + self.context.election_limit();
+                if let Err(error) = self.plan_round(&mut backlog, &mut balancer).await {
+                    tracing::warn!(%error, "the planner cannot continue yet");
+                }
+            }
+            let changed = async {
+                while catalog.view(Catalog::version) == version {
+                    applied.changed().await.ok()?;
+                }
+                Some(())
+            };
+            if clock.timeout(ROUND_INTERVAL, changed).await == Ok(None) {
                 return;
             }
         }
     }
 
-    /// Cancels the moves to nodes that are not active any more, or have long been silent.
-    async fn cancel_futile_moves(&self, backlog: &mut Backlog, space: &Space) {
+    async fn plan_round(&self, backlog: &mut Backlog, balancer: &mut Balancer) -> Result<(), PlacementError> {
+        let survey = self.reports.survey().await;
         let now = self.context.clock().monotonic();
-        let futile = self.catalog.view(|catalog| {
-            let moves = || {
-                catalog
-                    .moves()
-                    .filter(|(_, it)| !it.is_cancelled)
-                    .filter_map(|(id, it)| Some((id, it.revision, it.to?)))
-            };
-            let silent = moves().map(|(.., to)| to).filter(|to| !space.contains_key(to));
-            backlog.silent = silent.map(|to| (to, backlog.silent.get(&to).copied().unwrap_or(now))).collect();
-            let is_futile = |to: &NodeId| {
-                !catalog.nodes().get(to).is_some_and(CatalogNode::is_active)
-                    || backlog.silent.get(to).is_some_and(|since| now >= *since + SILENT_TARGET_TIMEOUT)
-            };
-            moves().filter(|(.., to)| is_futile(to)).collect::<Vec<_>>()
-        });
-        for (id, revision, to) in futile.into_iter().flatten() {
-            if let Err(error) = self.change(catalog::cancel_move(id, revision)).await {
-                return tracing::warn!(%error, "cannot cancel a move");
-            }
-            let log = self.catalog.view(|catalog| catalog.group_name(id));
-            tracing::warn!(log, to = to.get(), "a move is cancelled: its target is silent, or not active");
-        }
+        backlog.silent = self.read(|catalog| {
+            let silent = catalog.nodes().keys().filter(|node| !survey.contains_key(node));
+            Ok(silent.map(|node| (*node, backlog.silent.get(node).copied().unwrap_or(now))).collect())
+        })?;
+        let silences = backlog.silent.iter().map(|(node, since)| (*node, now.saturating_sub(*since))).collect();
+        self.report_dead_nodes(&silences, &survey).await?;
+        self.cancel_futile_moves(&silences, &survey).await?;
+        self.begin_moves(backlog, survey.clone()).await;
+        self.balance(balancer, &survey).await
     }
 
-    async fn begin_moves(&self, backlog: &mut Backlog, mut space: Space) {
-        let plan = |id: LogId, space: &Space, bytes: u64| {
+    /// Marks the nodes that have been silent for too long, and unmarks those that answer.
+    async fn report_dead_nodes(
+        &self,
+        silences: &BTreeMap<NodeId, Duration>,
+        survey: &Survey,
+    ) -> Result<(), PlacementError> {
+        let changes: Vec<(NodeId, bool)> = self.read(|catalog| {
+            let is_outage = is_outage(catalog, survey);
+            let changes = catalog.nodes().iter().filter_map(|(id, node)| {
+                let times = silences.get(id).zip(catalog.policy().restore_after);
+                let is_dead = times.is_some_and(|(silence, limit)| node.is_dead || (*silence >= limit && !is_outage));
+                (is_dead != node.is_dead).then_some((*id, is_dead))
+            });
+            Ok(changes.collect())
+        })?;
+        for (node, is_dead) in changes {
+            let reachable = survey.keys().map(|node| node.get()).collect();
+            self.change(Command::SetDead(stored::SetDead { node: node.get(), is_dead, reachable })).await?;
+            if is_dead {
+                point!("node-dead");
+                tracing::warn!(node = node.get(), "a node counts as dead: other nodes get its replicas");
+            } else {
+                tracing::info!(node = node.get(), "a node no longer counts as dead");
+            }
+        }
+        Ok(())
+    }
+
+    /// Cancels the moves to nodes that are not usable any more, have long been silent, or have no space left.
+    async fn cancel_futile_moves(
+        &self,
+        silences: &BTreeMap<NodeId, Duration>,
+        survey: &Survey,
+    ) -> Result<(), PlacementError> {
+        let futile: Vec<_> = self.read(|catalog| {
+            let reason = |to: NodeId| match (silences.get(&to), survey.get(&to)) {
+                _ if !catalog.nodes().get(&to).is_some_and(CatalogNode::is_usable) => Some("is drained or dead"),
+                (Some(silence), _) if *silence >= SILENT_TARGET_TIMEOUT => Some("does not answer"),
+                (_, Some(facts)) if facts.space == 0 => Some("has no space left"),
+                _ => None,
+            };
+            let moves = catalog.moves().filter(|(_, moving)| !moving.is_cancelled);
+            Ok(moves.filter_map(|(id, moving)| Some((id, moving.revision, moving.to?, reason(moving.to?)?))).collect())
+        })?;
+        for (id, revision, to, reason) in futile {
+            self.change(catalog::cancel_move(id, revision)).await?;
+            let log = self.catalog.view(|catalog| catalog.group_name(id));
+            tracing::warn!(log, "a move is cancelled: node {to} {reason}");
+        }
+        Ok(())
+    }
+
+    async fn begin_moves(&self, backlog: &mut Backlog, mut survey: Survey) {
+        let plan = |id: LogId, survey: &Survey, bytes: u64| {
             let route = self.catalog.view(|catalog| {
                 let log = catalog.logs().get(&id).filter(|log| is_waiting(catalog, log))?;
-                next_move(catalog, log, space, bytes).ok()
+                next_move(catalog, log, survey, bytes).ok()
             });
             route.flatten()
         };
         let in_turn = backlog.waiting.range(backlog.last..).chain(backlog.waiting.range(..backlog.last));
         let movable: Vec<LogId> =
-            in_turn.copied().filter(|id| plan(*id, &space, 0).is_some()).take(LOGS_PER_ROUND).collect();
+            in_turn.copied().filter(|id| plan(*id, &survey, 0).is_some()).take(LOGS_PER_ROUND).collect();
         for id in movable {
             if self.catalog.view(|catalog| catalog.moves().count()) >= Some(CONCURRENT_MOVES) {
                 return;
             }
             backlog.last = id;
-            let Some(bytes) = self.size_of(id, &space).await else { continue };
-            let Some(Route { from, to }) = plan(id, &space, bytes) else { continue };
+            let Some(bytes) = self.size_of(id, &survey).await else { continue };
+            let Some(Route { from, to }) = plan(id, &survey, bytes) else { continue };
             let log = self.catalog.view(|catalog| catalog.group_name(id));
             if let Err(error) = self.change(catalog::begin_move(id, from, to, bytes)).await {
                 return tracing::warn!(log, %error, "cannot begin a move");
             }
             tracing::info!(log, from = from.map(NodeId::get), to = to.map(NodeId::get), bytes, "a move has begun");
             // It may be finished before this round is, and then counts nowhere else.
-            if let Some(free) = to.and_then(|to| space.get_mut(&to)) {
-                *free = free.saturating_sub(bytes);
+            if let Some(facts) = to.and_then(|to| survey.get_mut(&to)) {
+                facts.space = facts.space.saturating_sub(bytes);
             }
         }
     }

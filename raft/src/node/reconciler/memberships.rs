@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use quipu_formats::stored::catalog_command::Command;
 use quipu_protocol::{LogId, Term};
 
-use super::Scope;
+use super::{PASS_INTERVAL, Scope};
 use crate::catalog;
 use crate::group::{MembershipChange, Role};
 use crate::node::catalog_client::CatalogClient;
@@ -77,9 +77,6 @@ impl Memberships {
             return true;
         }
         let Some((term, work)) = self.work_of(group, &local) else { return false };
-        if work == Work::Wait {
-            return true;
-        }
         self.busy.lock().insert(group);
         let this = Arc::clone(self);
         self.context.spawn("membership-step", async move {
@@ -125,7 +122,14 @@ impl Memberships {
     async fn run(&self, group: LogId, local: &LocalReplica, term: Term, work: Work) -> Result<bool, String> {
         let is_still_due = || self.work_of(group, local) == Some((term, work.clone()));
         match &work {
-            Work::Wait => Ok(false),
+            Work::Wait => {
+                let has_ended = async {
+                    while let Some(changes) = Some(local.endpoint.status_changes()).filter(|_| is_still_due()) {
+                        changes.await;
+                    }
+                };
+                Ok(self.context.clock().timeout(PASS_INTERVAL, has_ended).await.is_ok())
+            }
             Work::Step(Step::HandOver(to)) => Ok(self.leadership.transfer(group, local, *to).await),
             Work::Step(Step::Change(change)) => {
                 // A change that has begun is finished in any case.

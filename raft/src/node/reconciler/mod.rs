@@ -146,6 +146,8 @@ impl Reconciler {
             return self.context.progress().fail(Fatal::Removed { node: here });
         }
         self.update_nodes(catalog);
+        let policy = catalog.view(Catalog::policy);
+        self.context.peers().copy_pace().set_rates(policy.copy_rate, policy.busy_copy_rate);
         // Determined before the catalog is read, which can only be newer then.
         let has_caught_up = catalog.staleness().as_of.is_some();
         let (version, scope) = self.scope(catalog);
@@ -160,7 +162,10 @@ impl Reconciler {
         if has_caught_up {
             self.context.progress().note_catalog_caught_up();
         }
-        self.context.progress().become_ready();
+        // The first logs of a cluster are placed by the zones of its founders.
+        if self.context.config().bootstrap.zone.is_empty() || self.nodes.get(&here).is_some_and(|node| node.boot != 0) {
+            self.context.progress().become_ready();
+        }
         self.memberships.advance(&scope);
     }
 

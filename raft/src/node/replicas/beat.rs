@@ -10,9 +10,10 @@
 //! Neither applies to the catalog and the coordinators. Followers count beats, not time. A node
 //! that is slow or paused beats less often, and does not mistake its own delay for silence.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quipu_protocol::{LogId, point};
+use quipu_protocol::{LogId, Offset, point};
 
 use super::Replicas;
 use super::elections::{Contender, Elections, LeaderNodes};
@@ -29,15 +30,27 @@ impl Replicas {
     /// Beats until the node ends.
     pub(crate) async fn run_beats(self: Arc<Self>) {
         let mut elections = Elections::new(&self.context.config().group);
+        let mut ends = BTreeMap::new();
         for beat in 0.. {
             self.context.clock().sleep(self.context.config().group.heartbeat).await;
             self.rounds.on_beat();
-            self.beat(beat, &mut elections);
+            let states: Vec<LogState> = self.table.lock().active().values().map(|here| here.state.clone()).collect();
+            self.beat(beat, &states, &mut elections);
+            ends = self.notice_appends(&states, &ends);
         }
     }
 
-    fn beat(&self, beat: u64, elections: &mut Elections) {
-        let states: Vec<LogState> = self.table.lock().active().values().map(|here| here.state.clone()).collect();
+    /// Slows copies down if a log that votes here has grown beyond its end `before`. Returns the present ends.
+    fn notice_appends(&self, states: &[LogState], before: &BTreeMap<LogId, Offset>) -> BTreeMap<LogId, Offset> {
+        let voters = states.iter().filter_map(LogState::log).filter(|replica| replica.group().votes());
+        let ends: BTreeMap<_, _> = voters.map(|replica| (log_of(replica), replica.range().end())).collect();
+        if ends.iter().any(|(log, end)| before.get(log).is_some_and(|before| before < end)) {
+            self.context.peers().copy_pace().record_append(self.context.clock().monotonic());
+        }
+        ends
+    }
+
+    fn beat(&self, beat: u64, states: &[LogState], elections: &mut Elections) {
         let mut leaders = LeaderNodes::new(&self.context.config().group);
         let catalog = self.catalog.replica().map(|catalog| (beat_internal(&catalog, &mut leaders), catalog));
         let coordinators = states.iter().filter_map(LogState::coordinator);

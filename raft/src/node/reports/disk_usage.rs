@@ -6,6 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quipu_formats::peer::LogSize;
 use quipu_protocol::v1::DiskAccount;
 use quipu_protocol::{DiskHold, DiskUsage, LogId, LogName};
 use quipu_storage::Disk;
@@ -41,15 +42,20 @@ impl Reports {
     /// Size of the records and checkpoints on this node, of the logs that `counts`. Visits every log
     /// that has any.
     pub fn stored_bytes(&self, counts: impl Fn(&LogName) -> bool) -> u64 {
-        let (mut sizes, active): (Vec<_>, _) = {
+        let is_counted = |size: &LogSize| self.catalog.log(LogId::new(size.log)).is_some_and(|log| counts(&log.name));
+        self.sizes().into_iter().filter(is_counted).map(|size| size.bytes).sum()
+    }
+
+    /// Size of the records and checkpoints of each log on this node.
+    pub(super) fn sizes(&self) -> Vec<LogSize> {
+        let (asleep, active): (Vec<_>, _) = {
             let logs = self.table.lock();
             (logs.sleeping_sizes().collect(), logs.active().clone())
         };
-        sizes.extend(self.chunks.sizes().iter().map(|(log, bytes)| (*log, *bytes)));
-        let is_counted = |log: LogId| self.catalog.log(log).is_some_and(|log| counts(&log.name));
-        let awake = active.values().filter_map(|here| here.state.log());
-        let awake = awake.filter(|log| is_counted(log.group().key().group)).map(|log| log.record_bytes());
-        sizes.into_iter().filter(|(log, _)| is_counted(*log)).map(|(_, bytes)| bytes).chain(awake).sum()
+        let awake = active.iter().filter_map(|(id, here)| Some((*id, here.state.log()?.record_bytes())));
+        let mut sizes = self.chunks.sizes().clone();
+        asleep.into_iter().chain(awake).for_each(|(log, bytes)| *sizes.entry(log).or_default() += bytes);
+        sizes.into_iter().map(|(log, bytes)| LogSize { log: log.get(), bytes }).collect()
     }
 
     /// The logs that take the most space on this node's disk, the largest first: at most 3. Called for

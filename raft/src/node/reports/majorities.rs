@@ -46,6 +46,26 @@ impl Reports {
         self.readiness.named(short.len(), first.collect())
     }
 
+    /// Groups that would have no majority after the loss of one zone.
+    pub(super) fn zone_risks(&self) -> GroupProblems {
+        let risks = self.catalog.view(|catalog| {
+            let logs = catalog.logs().iter().map(|(id, log)| (*id, log.established().collect::<Vec<_>>()));
+            let groups =
+                catalog.has_zones().then(|| [(LogId::CATALOG, catalog.voters().collect())].into_iter().chain(logs));
+            let mut risks = groups.into_iter().flatten().filter_map(|(id, nodes)| {
+                let (zone, count) = catalog.fatal_zone(&nodes)?;
+                Some((id, zone, count, nodes.len()))
+            });
+            let named = risks.by_ref().take(MAX_NAMED);
+            let first: Vec<_> = named
+                .map(|(id, zone, count, all)| problem(id, format!("zone {zone} has {count} of {all} replicas")))
+                .collect();
+            (first.len() + risks.count(), first)
+        });
+        let (count, first) = risks.unwrap_or_default();
+        self.readiness.named(count, first)
+    }
+
     /// Groups with a replica on one of the `stopping` nodes that would have no majority without these.
     /// Replicas that have not caught up do not count. Lost groups are left out: waiting would not help.
     pub(crate) async fn needing(&self, stopping: &BTreeSet<NodeId>) -> GroupProblems {

@@ -8,6 +8,9 @@ mod moves;
 mod observed_logs;
 
 pub use cursor_lags::CursorLag;
+#[cfg(test)]
+pub(crate) use moves::NodeFacts;
+pub(crate) use moves::Survey;
 pub use observed_logs::ObservedLog;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +19,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use quipu_formats::peer::{Electorate, GroupVoters, NodeReport, ReplicaReport, Voter, VoterSet};
+use quipu_formats::peer::{Electorate, GroupVoters, NodeReport, ReplicaReport, StatusRequest, Voter, VoterSet};
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::v1::node_status::State as NodeState;
 use quipu_protocol::v1::replica_description::{Role, State};
@@ -101,6 +104,7 @@ impl Reports {
             status.largest_logs = self.largest_logs().into_iter().map(Into::into).collect();
             report.resyncing = is_joining;
             report.lost = Some(lost);
+            report.leaders_to_return = self.leaders_to_return().len() as u64;
         }
         NodeReport { status: Some(status), ..report }
     }
@@ -209,6 +213,7 @@ impl Reports {
             last_index: index(last),
             electorate: Box::pin(self.electorate(key)).await,
             beyond_repair: repair.is_beyond_repair,
+            checkpoint_bytes: self.chunks.sizes().get(&group).copied().unwrap_or(0),
         })
     }
 
@@ -241,11 +246,21 @@ impl Reports {
 
     /// Report of `node`, if it answers.
     pub(crate) async fn report_of(&self, node: NodeId, groups: &[u64], deadline: Duration) -> Option<NodeReport> {
+        self.ask(node, StatusRequest { groups: groups.to_vec(), ..StatusRequest::default() }, deadline).await
+    }
+
+    /// Report of this node for a `request`.
+    pub(crate) async fn answer(&self, request: &StatusRequest) -> NodeReport {
+        let sizes = if request.with_sizes { self.sizes() } else { Vec::new() };
+        NodeReport { sizes, ..self.report(&request.groups).await }
+    }
+
+    async fn ask(&self, node: NodeId, request: StatusRequest, deadline: Duration) -> Option<NodeReport> {
         if self.context.is_me(node) {
-            return Some(self.report(groups).await);
+            return Some(self.answer(&request).await);
         }
         // Boxed, so that the futures of callers do not contain a client each.
-        let report: BoxFuture<'_, _> = Box::pin(self.context.peers().report(node, groups.to_vec(), deadline));
+        let report: BoxFuture<'_, _> = Box::pin(self.context.peers().report(node, request, deadline));
         report.await.ok()
     }
 
@@ -291,6 +306,7 @@ impl Reports {
             recovered_from,
             recovered_at,
             without_majority: Some(self.groups_without_majority(&nodes, &lost)),
+            zone_risks: Some(self.zone_risks()),
             lost: Some(lost),
             moves: self.moves(&reachable).await,
             nodes,

@@ -3,10 +3,29 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
+use quipu_formats::peer::StatusRequest;
+use quipu_protocol::v1::node_status::State;
 use quipu_protocol::{LogId, NodeId, v1};
 
 use super::{REPORT_TIMEOUT, Reports};
 use crate::catalog::{Catalog, CatalogLog, Move};
+use crate::group::Role;
+
+/// The nodes that answer.
+pub(crate) type Survey = BTreeMap<NodeId, NodeFacts>;
+
+/// The part of a node's report by which moves are planned.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct NodeFacts {
+    pub(crate) is_up: bool,
+    pub(crate) is_stalled: bool,
+    /// Bytes of its records and checkpoints.
+    pub(crate) bytes: u64,
+    /// Bytes that it can take before its disk counts as full.
+    pub(crate) space: u64,
+    /// See [`Reports::leaders_to_return`].
+    pub(crate) leaders_to_return: u64,
+}
 
 impl Reports {
     /// The moves in progress. Asks only nodes that are `reachable`.
@@ -34,25 +53,69 @@ impl Reports {
         join_all(measured).await
     }
 
-    /// Largest size that one of `nodes` reports for the batches of `log`; `None` if none does.
+    /// Largest size that one of `nodes` reports for the batches and checkpoints of `log`; `None` if none does.
     pub(crate) async fn bytes_of(&self, log: LogId, nodes: impl IntoIterator<Item = NodeId>) -> Option<u64> {
         let groups = [log.get()];
         let reports = join_all(nodes.into_iter().map(|node| self.report_of(node, &groups, REPORT_TIMEOUT))).await;
-        reports.into_iter().flatten().flat_map(|report| report.replicas).filter_map(|it| Some(it.log?.bytes)).max()
+        reports
+            .into_iter()
+            .flatten()
+            .flat_map(|report| report.replicas)
+            .filter_map(|it| Some(it.log?.bytes.saturating_add(it.checkpoint_bytes)))
+            .max()
     }
 
-    /// The nodes that answer, with the bytes that each can take before its disk counts as full.
-    pub(crate) async fn space_of_nodes(&self) -> BTreeMap<NodeId, u64> {
+    /// Largest size that one of `nodes` reports for each log; `None` unless all answer.
+    pub(crate) async fn sizes_on(&self, nodes: Vec<NodeId>) -> Option<BTreeMap<LogId, u64>> {
+        let request = StatusRequest { with_sizes: true, ..StatusRequest::default() };
+        let mut sizes = BTreeMap::new();
+        for report in join_all(nodes.into_iter().map(|node| self.ask(node, request.clone(), 4 * REPORT_TIMEOUT))).await
+        {
+            for size in report?.sizes {
+                let largest = sizes.entry(LogId::new(size.log)).or_default();
+                *largest = size.bytes.max(*largest);
+            }
+        }
+        Some(sizes)
+    }
+
+    /// Asks all nodes.
+    pub(crate) async fn survey(&self) -> Survey {
         let nodes: Vec<NodeId> =
             self.catalog.view(|catalog| catalog.nodes().keys().copied().collect()).unwrap_or_default();
-        let reserve = self.context.config().storage.journal.free_bytes_for_other_files();
-        let asked = nodes.into_iter().map(|node| async move {
-            let status = self.report_of(node, &[], REPORT_TIMEOUT).await?.status?;
-            let free = status.disk.and_then(|disk| disk.free).unwrap_or(u64::MAX);
-            let is_unfit = status.low_space.is_some() || status.disk_stalled_ms > 0;
-            Some((node, if is_unfit { 0 } else { free.saturating_sub(reserve) }))
-        });
+        let asked = nodes.into_iter().map(|node| async move { Some((node, self.facts_of(node).await?)) });
         join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    /// `None` if `node` does not answer.
+    pub(crate) async fn facts_of(&self, node: NodeId) -> Option<NodeFacts> {
+        let report = self.report_of(node, &[], REPORT_TIMEOUT).await?;
+        let status = report.status?;
+        let disk = status.disk.unwrap_or_default();
+        let space = disk.free.unwrap_or(u64::MAX).saturating_sub(disk.needed_for_uploads);
+        Some(NodeFacts {
+            is_up: status.state() == State::Up,
+            is_stalled: status.disk_stalled_ms > 0,
+            bytes: disk.records.saturating_add(disk.checkpoints),
+            space: if status.low_space.is_some() { 0 } else { space },
+            leaders_to_return: report.leaders_to_return,
+        })
+    }
+
+    /// The logs that this node leads in place of their preferred leaders, after the nodes of those.
+    pub(crate) fn leaders_to_return(&self) -> BTreeSet<(NodeId, LogId)> {
+        let preferred = |catalog: &Catalog, id| {
+            let log = catalog.logs().get(&id).filter(|log| !log.is_internal() && log.moving.is_none())?;
+            let node = log.wanted.first()?.node;
+            (!self.context.is_me(node) && catalog.nodes().get(&node)?.is_usable()).then_some(node)
+        };
+        let running = self.context.peers().registry().all().into_iter();
+        running
+            .filter_map(|(id, local)| {
+                let node = self.catalog.view(|catalog| preferred(catalog, id))??;
+                (local.endpoint.status().role == Role::Leader).then_some((node, id))
+            })
+            .collect()
     }
 }
 

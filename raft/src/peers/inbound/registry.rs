@@ -70,6 +70,10 @@ pub(crate) trait Endpoint: Send + Sync {
     fn follower_ages(&self) -> BTreeMap<ReplicaId, Duration>;
     /// Changes the group's membership, as its leader. Voters are changed only within `term`.
     fn change_membership(&self, change: MembershipChange, term: Term) -> ReplyFuture<()>;
+    /// [`Machine::appended_bytes`] if this replica leads, and `to` is its learner.
+    fn bytes_for_learner(&self, to: ReplicaId) -> Option<u64>;
+    /// Completes when the status may have changed since this call.
+    fn status_changes(&self) -> BoxFuture<'static, ()>;
     /// Confirms with a majority that this replica leads.
     fn confirm_leadership(&self) -> ReplyFuture<()>;
     /// Transfers leadership to `to`.
@@ -191,6 +195,14 @@ impl<M: Machine> Endpoint for Group<M> {
 
     fn follower_ages(&self) -> BTreeMap<ReplicaId, Duration> {
         Self::follower_ages(self)
+    }
+
+    fn bytes_for_learner(&self, to: ReplicaId) -> Option<u64> {
+        self.leads_learner(to).then(|| self.view(Machine::appended_bytes))?
+    }
+
+    fn status_changes(&self) -> BoxFuture<'static, ()> {
+        Box::pin(Self::status_changes(self))
     }
 
     fn confirm_leadership(&self) -> ReplyFuture<()> {

@@ -418,6 +418,7 @@ impl InboundStream {
         self.handled.end(answered.request);
         if let reply::Kind::Appended(appended) = &mut answered.kind {
             appended.boot = self.peers.boot;
+            appended.is_busy = self.peers.copy_pace.is_busy(self.peers.environment.clock.monotonic());
         }
         let body = Reply { kind: Some(answered.kind) }.encode_to_vec();
         self.outgoing.push(Flow(answered.request), answered.request, Bytes::from(body));

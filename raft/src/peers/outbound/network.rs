@@ -5,7 +5,7 @@
 //! several appends in flight, in order.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures_util::stream::{self, FuturesOrdered};
@@ -76,6 +76,8 @@ impl GroupNetwork {
             stream_kind,
             matched: Mutex::default(),
             echo: Arc::default(),
+            is_peer_busy: Arc::default(),
+            credited_bytes: Mutex::default(),
         }
     }
 }
@@ -104,6 +106,10 @@ pub(crate) struct ReplicaLink {
     matched: Mutex<Matched>,
     /// Stamp of the last answer to a heartbeat; 0 before the first one.
     echo: Arc<AtomicU64>,
+    /// See [`peer::Appended::is_busy`].
+    is_peer_busy: Arc<AtomicBool>,
+    /// Size of the log up to which its growth was credited to the copy for a learner.
+    credited_bytes: Mutex<Option<u64>>,
 }
 
 /// Requests whose order is kept on a stream.
@@ -155,6 +161,7 @@ impl ReplicaLink {
         let append = peer::Append { heartbeat, retained: self.retained(), ..convert::send_append(request, pipeline) };
         let reports_space = (self.stream_kind == StreamKind::Control).then(|| (self.peers.space().clone(), self.node));
         let echo = Arc::clone(&self.echo);
+        let is_peer_busy = Arc::clone(&self.is_peer_busy);
         let reply = self.send(self.stream_kind, FlowKind::Append, request::Kind::Append(append));
         let failed = self.failed(RPCTypes::AppendEntries);
         let (term, previous) = (request.vote.leader_id.term, request.prev_log_id);
@@ -168,6 +175,7 @@ impl ReplicaLink {
                     if let Some((space, node)) = reports_space {
                         space.record(node, appended.low_space.map(convert::receive_low_space));
                     }
+                    is_peer_busy.store(appended.is_busy, Ordering::Relaxed);
                     let boot = appended.boot;
                     let response = convert::receive_appended(appended).map_err(|error| unreachable(&error))?;
                     convert::check_appended(&response, previous, last).map_err(|error| unreachable(&error))?;
@@ -180,6 +188,24 @@ impl ReplicaLink {
                 Err(error) => Err(failed(error)),
             }
         }
+    }
+
+    /// Returns `request` once the [pace of copies](crate::peers::copy_pace) allows it.
+    async fn paced(&self, request: AppendEntriesRequest<TypeConfig>) -> AppendEntriesRequest<TypeConfig> {
+        let appended = || self.peers.registry().get(self.group)?.endpoint.bytes_for_learner(self.to);
+        let is_committed = request.entries.first().is_some_and(|first| Some(first.log_id) <= request.leader_commit);
+        let Some(log_bytes) = is_committed.then(appended).flatten() else { return request };
+        let bytes = request.entries.iter().map(payload_bytes).sum::<usize>() as u64;
+        let credit = {
+            let mut credited = self.credited_bytes.lock();
+            let credited = credited.get_or_insert(log_bytes);
+            let credit = log_bytes.saturating_sub(*credited).min(bytes);
+            *credited += credit;
+            credit
+        };
+        let is_peer_busy = || appended().filter(|_| bytes > credit).map(|_| self.is_peer_busy.load(Ordering::Relaxed));
+        self.peers.copy_pace().admit(&*self.peers.environment().clock, bytes - credit, is_peer_busy).await;
+        request
     }
 
     /// Progress of this leader, which a heartbeat reports in addition to openraft's content.
@@ -263,7 +289,8 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
         match self.stream_kind {
             StreamKind::Control => stream_append_sequential(self, input, option),
             StreamKind::Data => {
-                let appends = Appends::new(self, input);
+                let link = &*self;
+                let appends = Appends::new(link, input.then(|request| link.paced(request)).boxed());
                 let answers: BoxStream<'s, _> = Box::pin(stream::unfold(Some(appends), Appends::next));
                 Box::pin(async move { Ok(answers) })
             }

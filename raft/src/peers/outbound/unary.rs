@@ -84,11 +84,11 @@ impl Peers {
     pub(crate) async fn report(
         &self,
         node: NodeId,
-        groups: Vec<u64>,
+        request: StatusRequest,
         deadline: Duration,
     ) -> Result<NodeReport, UnaryError> {
         let (address, mut client) = self.client_of(node)?;
-        let request = StatusRequest { from: Some(self.me()), to: node.get(), groups };
+        let request = StatusRequest { from: Some(self.me()), to: node.get(), ..request };
         match self.within(&address, deadline, client.status(request)).await?.outcome {
             Some(status_reply::Outcome::Report(report)) => Ok(report),
             Some(status_reply::Outcome::Refusal(refusal)) => Err(self.refused(&address, refusal)),

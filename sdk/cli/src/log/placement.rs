@@ -39,8 +39,8 @@ pub(crate) struct MoveArguments {
 
 /// Make a node the leader of a log.
 ///
-/// The node needs a replica that votes. It leads until the next failure or restart, also after the log has
-/// slept.
+/// The node needs a replica that votes. It becomes the preferred leader, to which the balancing returns
+/// the log after a failure.
 #[derive(Debug, Args)]
 pub(crate) struct LeadArguments {
     #[arg(help = log_argument::HELP)]

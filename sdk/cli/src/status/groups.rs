@@ -22,6 +22,7 @@ pub(super) fn problems(status: &ClusterStatus) -> Vec<String> {
     if !status.lost.first.iter().all(is_internal) {
         lines.push("  save what is left with `quipu read LOG --local`, then `quipu log delete LOG`".to_owned());
     }
+    lines.extend(listed("without a majority if one zone fails:".to_owned(), &status.zone_risks));
     lines
 }
 

@@ -13,6 +13,7 @@ fn to_json(status: &ClusterStatus) -> Value {
         "cluster": status.cluster.to_string(),
         "without_majority": groups::to_json(&status.without_majority),
         "lost": groups::to_json(&status.lost),
+        "zone_risks": groups::to_json(&status.zone_risks),
         "moves": Value::from_iter(status.moves.iter().map(crate::moves::to_json)),
         "recovered_from": status.recovered.map(|(from, _)| from.to_string()),
     });
@@ -83,7 +84,7 @@ const LARGE_HOLD_BYTES: u64 = 100_000_000;
 /// behind if it is negative.
 ///
 /// Lines below the table name the logs for which a node is not up, the logs and internal groups
-/// without a majority, the logs that are lost, and the moves of replicas.
+/// without a majority, the logs that are lost or depend on one zone, and the moves of replicas.
 ///
 /// Further lines report nodes that cannot lead logs, trim logs or accept appends, and the
 /// logs, holds and other files that fill a disk. They also report large logs that keep old records for longer

@@ -46,6 +46,7 @@ fn status_of(nodes: impl IntoIterator<Item = NodeStatus>) -> ClusterStatus {
         without_majority: GroupProblems::default(),
         lost: GroupProblems::default(),
         moves: Vec::new(),
+        zone_risks: GroupProblems::default(),
     }
 }
 

@@ -258,6 +258,7 @@ pub(super) mod tests {
             without_majority: Default::default(),
             lost: Default::default(),
             moves: Vec::new(),
+            zone_risks: Default::default(),
         };
         Sample { at, logs_at: at, status, matching: logs.len(), logs }
     }

@@ -9,17 +9,6 @@ use serde_json::{Map, Value};
 
 const UNLIMITED: &str = "unlimited";
 const DEFAULT: &str = "default";
-const BYTE_UNITS: [(&str, u64); 9] = [
-    ("kB", 1_000),
-    ("KB", 1_000),
-    ("MB", 1_000_000),
-    ("GB", 1_000_000_000),
-    ("TB", 1_000_000_000_000),
-    ("KiB", 1 << 10),
-    ("MiB", 1 << 20),
-    ("GiB", 1 << 30),
-    ("TiB", 1 << 40),
-];
 
 /// Quotas that a command sets; `None` for the default.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -61,7 +50,11 @@ impl FromArgMatches for QuotaFlags {
 }
 
 fn parse_bytes(text: &str) -> Result<Option<u64>, &'static str> {
-    parse(text, &BYTE_UNITS, "expected a number from 1, such as 500000, 10MB or 8GiB; or unlimited, or default")
+    parse(
+        text,
+        &crate::units::BYTE_UNITS,
+        "expected a number from 1, such as 500000, 10MB or 8GiB; or unlimited, or default",
+    )
 }
 
 fn parse_count(text: &str) -> Result<Option<u64>, &'static str> {
@@ -69,14 +62,10 @@ fn parse_count(text: &str) -> Result<Option<u64>, &'static str> {
 }
 
 fn parse(text: &str, units: &[(&str, u64)], expected: &'static str) -> Result<Option<u64>, &'static str> {
-    let with_unit = units.iter().find_map(|(unit, size)| Some((text.strip_suffix(*unit)?, *size)));
-    match with_unit.unwrap_or((text, 1)) {
-        (UNLIMITED, 1) => Ok(Some(Quotas::UNLIMITED)),
-        (DEFAULT, 1) => Ok(None),
-        (number, size) => {
-            let value = number.parse::<u64>().ok().and_then(|number| number.checked_mul(size));
-            value.filter(|value| *value >= 1).map(Some).ok_or(expected)
-        }
+    match text {
+        UNLIMITED => Ok(Some(Quotas::UNLIMITED)),
+        DEFAULT => Ok(None),
+        _ => crate::units::parse(text, units).map(Some).ok_or(expected),
     }
 }
 

@@ -7080,6 +7080,9 @@ pub struct StatusResponse {
     /// Moves in progress, at most 100. Only those of logs that the caller may monitor.
     #[prost(message, repeated, tag = "132")]
     pub moves: ::prost::alloc::vec::Vec<Move>,
+    /// Groups that would have no majority after the loss of one zone.
+    #[prost(message, optional, tag = "133")]
+    pub zone_risks: ::core::option::Option<GroupProblems>,
 }
 /// A replica that is moved, added or dropped. A group has one move at a time.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8485,6 +8488,9 @@ pub struct DescribePlacementResponse {
     pub log_id: u64,
     #[prost(uint64, repeated, tag = "5")]
     pub nodes_of_log: ::prost::alloc::vec::Vec<u64>,
+    /// With all fields set.
+    #[prost(message, optional, tag = "6")]
+    pub policy: ::core::option::Option<PlacementPolicy>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodePlacement {
@@ -8503,6 +8509,18 @@ pub struct NodePlacement {
     /// True if it should vote in the catalog.
     #[prost(bool, tag = "6")]
     pub is_catalog_voter: bool,
+    /// Empty if it names none.
+    #[prost(string, tag = "7")]
+    pub zone: ::prost::alloc::string::String,
+    /// Number of groups whose preferred leader it is.
+    #[prost(uint64, tag = "8")]
+    pub leaders: u64,
+    /// True if it has been silent for `restore_after_ms`, so that other nodes get its replicas.
+    #[prost(bool, tag = "9")]
+    pub is_dead: bool,
+    /// Bytes of its records and checkpoints; 0 if it does not answer.
+    #[prost(uint64, tag = "10")]
+    pub bytes: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeNodeRequest {
@@ -8565,6 +8583,124 @@ pub struct LeadLogRequest {
     /// A node whose replica votes, and has answered the leader lately.
     #[prost(uint64, tag = "3")]
     pub node: u64,
+}
+/// Rules by which a cluster moves replicas without a command. 0 switches a rule or a limit off.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlacementPolicy {
+    /// Silence after which the replicas of a node are restored on others, ms, from 1,000. Default: 30 minutes.
+    #[prost(uint64, optional, tag = "1")]
+    pub restore_after_ms: ::core::option::Option<u64>,
+    /// Time for which all nodes have to be up before they are balanced, ms, from 1,000. Default: 5 minutes.
+    #[prost(uint64, optional, tag = "2")]
+    pub balance_after_ms: ::core::option::Option<u64>,
+    /// Bytes per second that each node copies to new replicas, from 100,000. Default: 0.
+    #[prost(uint64, optional, tag = "3")]
+    pub copy_rate: ::core::option::Option<u64>,
+    /// The same while clients append to logs of the sender or of the receiver. Default: 16,000,000.
+    #[prost(uint64, optional, tag = "4")]
+    pub busy_copy_rate: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RebalanceRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RebalancePlan {
+    /// In their order, at most 10,000. Further ones are planned when these are done.
+    #[prost(message, repeated, tag = "1")]
+    pub steps: ::prost::alloc::vec::Vec<RebalanceStep>,
+    /// The nodes that take part, sorted by id.
+    #[prost(message, repeated, tag = "2")]
+    pub nodes: ::prost::alloc::vec::Vec<NodeBalance>,
+    /// True while the cluster carries out such plans.
+    #[prost(bool, tag = "3")]
+    pub is_running: bool,
+    /// Text for operators if it cannot do that now; else empty.
+    #[prost(string, tag = "4")]
+    pub obstacle: ::prost::alloc::string::String,
+    /// Moves in progress, and awake logs that their preferred leader does not lead yet.
+    #[prost(uint64, tag = "5")]
+    pub pending: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RebalanceStep {
+    #[prost(enumeration = "rebalance_step::Goal", tag = "1")]
+    pub goal: i32,
+    #[prost(string, tag = "2")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub from: u64,
+    #[prost(uint64, tag = "4")]
+    pub to: u64,
+    /// Bytes to copy.
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+}
+/// Nested message and enum types in `RebalanceStep`.
+pub mod rebalance_step {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Goal {
+        /// Spreads the log over more zones.
+        Zones = 0,
+        /// Evens out the numbers of replicas.
+        Replicas = 1,
+        /// Evens out the bytes.
+        Bytes = 2,
+        /// Changes the preferred leader, and moves no replica.
+        Leaders = 3,
+    }
+    impl Goal {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Zones => "GOAL_ZONES",
+                Self::Replicas => "GOAL_REPLICAS",
+                Self::Bytes => "GOAL_BYTES",
+                Self::Leaders => "GOAL_LEADERS",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "GOAL_ZONES" => Some(Self::Zones),
+                "GOAL_REPLICAS" => Some(Self::Replicas),
+                "GOAL_BYTES" => Some(Self::Bytes),
+                "GOAL_LEADERS" => Some(Self::Leaders),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeBalance {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(message, optional, tag = "2")]
+    pub before: ::core::option::Option<NodeLoad>,
+    #[prost(message, optional, tag = "3")]
+    pub after: ::core::option::Option<NodeLoad>,
+}
+/// See NodePlacement.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeLoad {
+    #[prost(uint64, tag = "1")]
+    pub replicas: u64,
+    #[prost(uint64, tag = "2")]
+    pub leaders: u64,
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
 }
 /// Part of a node in its cluster, whether it runs or not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -8821,7 +8957,8 @@ pub mod placement_client {
                 .insert(GrpcMethod::new("quipu.v1.Placement", "CancelMove"));
             self.inner.unary(req, path, codec).await
         }
-        /// Transfers a log's leadership, and returns once its leader has given it up. Needs that leader.
+        /// Transfers a log's leadership, and returns once its leader has given it up. The node becomes the
+        /// log's preferred leader.
         pub async fn lead_log(
             &mut self,
             request: impl tonic::IntoRequest<super::LeadLogRequest>,
@@ -8844,6 +8981,78 @@ pub mod placement_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quipu.v1.Placement", "LeadLog"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Changes the fields of the policy that are set.
+        pub async fn change_policy(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PlacementPolicy>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlacementChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Placement/ChangePolicy",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Placement", "ChangePolicy"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the steps that would balance the cluster, after the moves in progress. Changes nothing.
+        pub async fn plan_rebalance(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RebalanceRequest>,
+        ) -> std::result::Result<tonic::Response<super::RebalancePlan>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Placement/PlanRebalance",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Placement", "PlanRebalance"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Begins to balance now, whatever the policy says. Refused unless all active nodes are up.
+        pub async fn rebalance(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RebalanceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlacementChanged>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Placement/Rebalance",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Placement", "Rebalance"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -8898,10 +9107,32 @@ pub mod placement_server {
             tonic::Response<super::PlacementChanged>,
             tonic::Status,
         >;
-        /// Transfers a log's leadership, and returns once its leader has given it up. Needs that leader.
+        /// Transfers a log's leadership, and returns once its leader has given it up. The node becomes the
+        /// log's preferred leader.
         async fn lead_log(
             &self,
             request: tonic::Request<super::LeadLogRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlacementChanged>,
+            tonic::Status,
+        >;
+        /// Changes the fields of the policy that are set.
+        async fn change_policy(
+            &self,
+            request: tonic::Request<super::PlacementPolicy>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlacementChanged>,
+            tonic::Status,
+        >;
+        /// Returns the steps that would balance the cluster, after the moves in progress. Changes nothing.
+        async fn plan_rebalance(
+            &self,
+            request: tonic::Request<super::RebalanceRequest>,
+        ) -> std::result::Result<tonic::Response<super::RebalancePlan>, tonic::Status>;
+        /// Begins to balance now, whatever the policy says. Refused unless all active nodes are up.
+        async fn rebalance(
+            &self,
+            request: tonic::Request<super::RebalanceRequest>,
         ) -> std::result::Result<
             tonic::Response<super::PlacementChanged>,
             tonic::Status,
@@ -9234,6 +9465,141 @@ pub mod placement_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LeadLogSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Placement/ChangePolicy" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangePolicySvc<T: Placement>(pub Arc<T>);
+                    impl<
+                        T: Placement,
+                    > tonic::server::UnaryService<super::PlacementPolicy>
+                    for ChangePolicySvc<T> {
+                        type Response = super::PlacementChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PlacementPolicy>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Placement>::change_policy(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangePolicySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Placement/PlanRebalance" => {
+                    #[allow(non_camel_case_types)]
+                    struct PlanRebalanceSvc<T: Placement>(pub Arc<T>);
+                    impl<
+                        T: Placement,
+                    > tonic::server::UnaryService<super::RebalanceRequest>
+                    for PlanRebalanceSvc<T> {
+                        type Response = super::RebalancePlan;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RebalanceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Placement>::plan_rebalance(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PlanRebalanceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Placement/Rebalance" => {
+                    #[allow(non_camel_case_types)]
+                    struct RebalanceSvc<T: Placement>(pub Arc<T>);
+                    impl<
+                        T: Placement,
+                    > tonic::server::UnaryService<super::RebalanceRequest>
+                    for RebalanceSvc<T> {
+                        type Response = super::PlacementChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RebalanceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Placement>::rebalance(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RebalanceSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   input      lines to append, in a file beside the nodes' data
-//!   scenario   steps: start, append, kill, restart, lose a disk, compare
+//!   scenario   steps: start, append, kill, restart, lose a disk, replace a node, compare
 //!   appending, watching, comparing   parts of the steps
 //!   report     output: headings, marks, progress bars
 //! ```
@@ -33,7 +33,8 @@ use quipu::local_cluster::Directory;
 ///
 /// Starts three nodes as processes and appends every line of the input. While it appends, it kills
 /// the log's leader with SIGKILL, and then starts it again. Next it deletes the data directory of
-/// another node, and waits until that node has copied the log. At the end it compares the copy on
+/// another node, and waits until that node has copied the log. Then a fourth node joins, and the first
+/// one is drained and removed. At the end it compares the copy on
 /// each node with the input, byte for byte. Exits with 1 if an acknowledged record is missing,
 /// duplicated or different.
 #[derive(Debug, Args)]
@@ -50,9 +51,9 @@ pub(crate) struct DemoArguments {
     /// Default: a temporary directory, which is removed after success.
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
-    /// Port of the first node, from 1 to 65533. Default: the first of three consecutive free ports
+    /// Port of the first node, from 1 to 65532. Default: the first of four consecutive free ports
     /// from 7101 on.
-    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65_533))]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65_532))]
     base_port: Option<u16>,
 }
 

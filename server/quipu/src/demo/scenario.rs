@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quipu_cli::failure::Failure;
 use quipu_output::{counted, grouped};
-use quipu_sdk::{Client, ClientConfig, Environment, LogConfig, LogName, NodeId, ProducerConfig};
+use quipu_sdk::{Client, ClientConfig, Environment, LogConfig, LogName, NodeId, NodePhase, ProducerConfig};
 
 use super::appending::Appending;
 use super::comparing::compare;
@@ -15,6 +15,8 @@ use super::watching::{Resync, Watcher};
 use quipu::local_cluster::{LocalCluster, LocalClusterConfig, Transport, free_ports};
 
 const NODES: u16 = 3;
+/// The node that is removed.
+const LEAVING: NodeId = NodeId::new(1);
 const LOG: &str = "demo";
 /// Largest batch of the log, in bytes.
 pub(super) const MAX_BATCH_BYTES: u32 = 4 << 20;
@@ -54,7 +56,7 @@ impl Scenario {
     ) -> Result<Self, Failure> {
         let base_port = match base_port {
             Some(port) => port,
-            None => free_ports(NODES, &environment).await?,
+            None => free_ports(NODES + 1, &environment).await?,
         };
         let program = std::env::current_exe().map_err(|error| Failure::system("find the quipu binary", &error))?;
         let config = LocalClusterConfig {
@@ -76,6 +78,7 @@ impl Scenario {
         let killed = self.append_and_kill().await?;
         self.restart(killed.node).await?;
         self.lose_a_disk(killed.node).await?;
+        self.replace_a_node().await?;
         self.compare_every_copy().await?;
         self.cluster.stop(STOP_TIMEOUT).await?;
 
@@ -86,6 +89,7 @@ impl Scenario {
             format!("the leader was killed with {in_flight} in flight"),
             format!("the log was without a leader for {}", seconds(killed.leaderless)),
             "a node that lost its disk has copied the log, under a new replica id".to_owned(),
+            format!("a new node has taken the place of node {LEAVING}"),
             format!("the copy on each node has the {lines} lines ({bytes}) once, in order, byte for byte"),
         ];
         self.report.summary("What was checked", &checked);
@@ -193,6 +197,7 @@ impl Scenario {
         let started = self.now();
         let pid = self.cluster.start(victim)?;
         self.report.info(format_args!("started again without data, as pid {pid}"));
+        self.report.info("the cluster first makes sure that the former disk stays silent, for 4 s");
         let bar = Report::bar(self.input.lines, "records resynced");
         let (environment, report) = (&self.environment, &mut self.report);
         let watcher = Watcher { client: &self.client, log: &self.log, environment };
@@ -216,9 +221,32 @@ impl Scenario {
         Ok(())
     }
 
+    async fn replace_a_node(&mut self) -> Result<(), Failure> {
+        let node = self.cluster.add_node();
+        self.report.step(format_args!("Node {node} joins, and node {LEAVING} is drained and removed"));
+        let started = self.now();
+        let pid = self.cluster.start(node)?;
+        self.cluster.wait_until_serving(node, START_TIMEOUT).await?;
+        let took = self.since(started);
+        self.report.info(format_args!("node {node}  pid {pid}  {}  serves after {took}", self.cluster.address(node)));
+
+        let started = self.now();
+        self.client.placement().drain(LEAVING).await?;
+        self.watcher().caught_up(node).await?;
+        self.watcher().phase(LEAVING, Some(NodePhase::Drained)).await?;
+        let took = self.since(started);
+        self.report
+            .success(format_args!("node {LEAVING} is drained after {took}: node {node} has its replica and its vote"));
+
+        self.client.placement().remove(LEAVING, None).await?;
+        self.watcher().phase(LEAVING, None).await?;
+        self.report.success(format_args!("node {LEAVING} is removed"));
+        Ok(())
+    }
+
     async fn compare_every_copy(&mut self) -> Result<(), Failure> {
         self.report.step("The copy on each node is compared with the input, byte for byte");
-        for node in self.cluster.nodes() {
+        for node in self.cluster.nodes().into_iter().filter(|node| *node != LEAVING) {
             self.watcher().caught_up(node).await?;
             let bar = Report::bar(self.input.lines, "records compared");
             compare(&self.client, &self.log, node, &self.input, &bar).await?;

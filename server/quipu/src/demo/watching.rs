@@ -5,7 +5,9 @@ use std::time::Duration;
 use indicatif::ProgressBar;
 use quipu_cli::failure::Failure;
 use quipu_protocol::ReplicaId;
-use quipu_sdk::{Client, Environment, LogDescription, LogName, NodeId, ReplicaDescription, ReplicaRole};
+use quipu_sdk::{
+    Client, Environment, LogDescription, LogName, NodeId, NodePhase, NodePlacement, ReplicaDescription, ReplicaRole,
+};
 
 /// Pause between two requests.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -52,6 +54,22 @@ impl Watcher<'_> {
             _ => Err(0),
         };
         self.until("the log has a leader", seen).await
+    }
+
+    /// Waits until `node` is in `phase`, or with `None` until it is removed.
+    pub(super) async fn phase(&self, node: NodeId, phase: Option<NodePhase>) -> Result<(), Failure> {
+        let clock = &self.environment.clock;
+        let reached = async {
+            loop {
+                let nodes = self.client.placement().describe(None).await?.nodes;
+                if nodes.iter().find(|it| it.id == node.get()).map(NodePlacement::phase) == phase {
+                    return Ok(());
+                }
+                clock.sleep(PAUSE).await;
+            }
+        };
+        let late = |_| Failure::Unavailable(format!("node {node} has not left within {PROGRESS_TIMEOUT:?}"));
+        clock.timeout(PROGRESS_TIMEOUT, reached).await.map_err(late)?
     }
 
     /// Returns the present replica on `node`.

@@ -62,6 +62,8 @@ pub struct LocalCluster {
     environment: Environment,
     /// `None` without TLS.
     certificates: Option<LocalCertificates>,
+    /// Number of the nodes that have created the cluster. Later ones join it.
+    founders: usize,
     /// Processes that were started, and whose end was not reported yet.
     running: BTreeMap<NodeId, NodeProcess>,
 }
@@ -146,7 +148,8 @@ impl LocalCluster {
             .and_then(|()| config.data_directory.canonicalize())
             .map_err(|source| LocalClusterError::System { what: what(), source })?;
         config.data_directory = directory;
-        let mut cluster = Self { config, environment, certificates: None, running: BTreeMap::new() };
+        let mut cluster =
+            Self { founders: nodes.into(), config, environment, certificates: None, running: BTreeMap::new() };
         cluster.prepare_transport()?;
         Ok(cluster)
     }
@@ -154,6 +157,12 @@ impl LocalCluster {
     /// Returns the ids of the nodes.
     pub fn nodes(&self) -> Vec<NodeId> {
         (1..=u64::from(self.config.nodes)).map(NodeId::new).collect()
+    }
+
+    /// Adds a node on the next port, which joins the cluster when it is started. It gets no certificate.
+    pub fn add_node(&mut self) -> NodeId {
+        self.config.nodes += 1;
+        NodeId::new(self.config.nodes.into())
     }
 
     /// Returns the address of a node, `127.0.0.1:port`.
@@ -219,12 +228,17 @@ impl LocalCluster {
     }
 
     fn serve_arguments(&self, node: NodeId) -> Vec<String> {
-        let peers: Vec<String> = self.nodes().iter().map(|&peer| format!("{peer}={}", self.address(peer))).collect();
+        let peers: Vec<String> =
+            self.nodes()[..self.founders].iter().map(|&peer| format!("{peer}={}", self.address(peer))).collect();
+        let cluster = match node.get() <= self.founders as u64 {
+            true => format!("--peers={}", peers.join(",")),
+            false => format!("--join={}", self.address(NodeId::new(1))),
+        };
         let mut arguments = vec![
             "serve".to_owned(),
             format!("--node-id={node}"),
             format!("--listen={}", self.address(node)),
-            format!("--peers={}", peers.join(",")),
+            cluster,
             format!("--data-dir={}", text(&self.data_directory(node))),
         ];
         arguments.extend(self.http_address(node).map(|address| format!("--http={address}")));

@@ -124,6 +124,9 @@ async fn every_call_without_the_permission_is_denied_and_audited() {
         move_log MoveLogRequest { log: LOG }
         cancel_move CancelMoveRequest { log: LOG }
         lead_log LeadLogRequest { log: LOG }
+        change_policy PlacementPolicy {}
+        plan_rebalance RebalanceRequest {}
+        rebalance RebalanceRequest {}
         change_log_filter ChangeLogFilterRequest {}
         create_user CreateUserRequest {}
         delete_user DeleteUserRequest {}

@@ -69,7 +69,7 @@ pub(crate) struct Replica {
     /// Index up to which its committed entries were compared.
     compared: u64,
     /// True if its process ended without a last observation. It may have fsynced more.
-    unsure: bool,
+    pub(crate) unsure: bool,
 }
 
 /// A change of a replica's role or term, for the timeline.

@@ -116,7 +116,7 @@ impl Run<'_> {
         self.replace_disk(original.node);
     }
 
-    /// Checks that the node has removed no replica of a log that still exists.
+    /// Checks that the node has removed no replica of a log that still exists, unless it was moved.
     fn judge_data(&self, original: &Original) {
         let node = original.node;
         let others = self.cluster.nodes.values().filter(|other| other.number != node);
@@ -125,7 +125,9 @@ impl Run<'_> {
         let known = known.map(|names| names.into_iter().map(|(log, _)| log).collect::<BTreeSet<_>>());
         let exist = known.reduce(|one, other| &one & &other).unwrap_or_default();
         let retired = segments::retired(&self.cluster.nodes[&node].disk());
-        let is_lost = |key: &&ReplicaKey| retired.contains(*key) && exist.contains(&key.group.get());
+        let is_lost = |key: &&ReplicaKey| {
+            retired.contains(*key) && !self.moved_away.contains(&key.replica) && exist.contains(&key.group.get())
+        };
         let lost: Vec<String> = original.replicas.iter().filter(is_lost).map(ToString::to_string).collect();
         if !lost.is_empty() {
             self.violated("replaced-nodes-keep-their-data", format!("node {node} removed {}", lost.join(", ")));

@@ -32,6 +32,9 @@ pub struct Introduction {
     /// The operator has confirmed that the node's former data directory is gone.
     #[prost(bool, tag = "91")]
     pub replaces_disk: bool,
+    /// Its zone; empty for none.
+    #[prost(string, tag = "100")]
+    pub zone: ::prost::alloc::string::String,
     /// Clusters from which its cluster was recovered.
     #[prost(uint64, repeated, tag = "30")]
     pub recovered_from: ::prost::alloc::vec::Vec<u64>,
@@ -298,6 +301,9 @@ pub struct StatusRequest {
     /// the node and all its replicas.
     #[prost(uint64, repeated, tag = "3")]
     pub groups: ::prost::alloc::vec::Vec<u64>,
+    /// Requests NodeReport.sizes.
+    #[prost(bool, tag = "4")]
+    pub with_sizes: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusReply {
@@ -330,6 +336,19 @@ pub struct NodeReport {
     /// Voters of those requested groups whose leader is on the node.
     #[prost(message, repeated, tag = "5")]
     pub voters: ::prost::alloc::vec::Vec<GroupVoters>,
+    /// Number of logs that the node leads in place of their preferred leaders.
+    #[prost(uint64, tag = "6")]
+    pub leaders_to_return: u64,
+    /// Each log with records or checkpoints on the node.
+    #[prost(message, repeated, tag = "7")]
+    pub sizes: ::prost::alloc::vec::Vec<LogSize>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogSize {
+    #[prost(uint64, tag = "1")]
+    pub log: u64,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
 }
 /// Voters of a group, as reported by its leader.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -483,6 +502,9 @@ pub struct ReplicaReport {
     /// True if it has damaged entries of which no peer has a copy.
     #[prost(bool, tag = "5")]
     pub beyond_repair: bool,
+    /// Bytes of its chunks.
+    #[prost(uint64, tag = "6")]
+    pub checkpoint_bytes: u64,
 }
 /// Replicas whose votes a candidate needs: a majority of each set. A replica without a
 /// membership has no set, and one in a change of the membership has two.
@@ -807,6 +829,9 @@ pub struct Appended {
     /// Set in answers to heartbeats while the receiver's disk is nearly full.
     #[prost(message, optional, tag = "51")]
     pub low_space: ::core::option::Option<::quipu_protocol::v1::LowSpace>,
+    /// True while clients append to logs of the receiver's node.
+    #[prost(bool, tag = "52")]
+    pub is_busy: bool,
     /// The receiver's Introduction.boot.
     #[prost(uint64, tag = "90")]
     pub boot: u64,

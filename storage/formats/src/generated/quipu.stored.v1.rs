@@ -376,7 +376,7 @@ pub struct CatalogCommand {
     pub rules: u32,
     #[prost(
         oneof = "catalog_command::Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 20, 70, 80"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 100, 101, 102, 103, 20, 70, 80"
     )]
     pub command: ::core::option::Option<catalog_command::Command>,
 }
@@ -406,6 +406,15 @@ pub mod catalog_command {
         CancelMove(super::MoveRevision),
         #[prost(message, tag = "12")]
         FinishMove(super::MoveRevision),
+        #[prost(message, tag = "100")]
+        ChangePolicy(::quipu_protocol::v1::PlacementPolicy),
+        #[prost(message, tag = "101")]
+        PreferLeader(super::PreferLeader),
+        #[prost(message, tag = "102")]
+        SetDead(super::SetDead),
+        /// Begins or ends the balancing.
+        #[prost(bool, tag = "103")]
+        SetBalancing(bool),
         #[prost(message, tag = "20")]
         ReplaceReplica(super::ReplaceReplica),
         #[prost(message, tag = "70")]
@@ -451,6 +460,11 @@ pub struct Node {
     /// See ChangeNode.
     #[prost(uint64, tag = "10")]
     pub successor: u64,
+    /// See quipu.v1.NodePlacement.
+    #[prost(string, tag = "11")]
+    pub zone: ::prost::alloc::string::String,
+    #[prost(bool, tag = "12")]
+    pub is_dead: bool,
 }
 /// A node that was removed, and the incarnations of its disks, which are never accepted again.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -493,6 +507,29 @@ pub struct BeginMove {
     /// Size of the log.
     #[prost(uint64, tag = "4")]
     pub bytes: u64,
+    #[prost(bool, tag = "5")]
+    pub by_operator: bool,
+}
+/// Makes a log's replica its first one, which should lead it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PreferLeader {
+    #[prost(uint64, tag = "1")]
+    pub log: u64,
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
+    #[prost(bool, tag = "3")]
+    pub by_operator: bool,
+}
+/// Reports that a node has been silent for long, or answers again.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetDead {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(bool, tag = "2")]
+    pub is_dead: bool,
+    /// See CreateLog.
+    #[prost(uint64, repeated, tag = "3")]
+    pub reachable: ::prost::alloc::vec::Vec<u64>,
 }
 /// Names a move. A command for a move that is over, or was cancelled since, changes nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -533,6 +570,8 @@ pub struct RegisterNode {
     pub boot_count: u64,
     #[prost(uint64, tag = "5")]
     pub boot: u64,
+    #[prost(string, tag = "6")]
+    pub zone: ::prost::alloc::string::String,
     /// The operator has confirmed that the node's former data directory is gone. Used by the
     /// leader that proposes the command; does not change its effect.
     #[prost(bool, tag = "90")]
@@ -619,6 +658,13 @@ pub struct Catalog {
     pub origins: ::prost::alloc::vec::Vec<Origin>,
     #[prost(message, repeated, tag = "10")]
     pub removed: ::prost::alloc::vec::Vec<RemovedNode>,
+    #[prost(message, optional, tag = "11")]
+    pub policy: ::core::option::Option<::quipu_protocol::v1::PlacementPolicy>,
+    #[prost(bool, tag = "12")]
+    pub is_balancing: bool,
+    /// Logs whose nodes or leader an operator has chosen.
+    #[prost(uint64, repeated, tag = "13")]
+    pub hand_placed: ::prost::alloc::vec::Vec<u64>,
 }
 /// A cluster from which another one was recovered.
 #[derive(Clone, PartialEq, ::prost::Message)]

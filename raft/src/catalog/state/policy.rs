@@ -1,0 +1,106 @@
+//! Rules by which the cluster moves replicas without a command, and the state of the balancing.
+
+use std::time::Duration;
+
+use quipu_protocol::v1::PlacementPolicy;
+use quipu_protocol::{ApiError, LogId};
+
+use crate::catalog::Catalog;
+use crate::catalog::changes::Affected;
+
+const MIN_DELAY_MS: u64 = 1_000;
+/// In bytes per second.
+const MIN_RATE: u64 = 100_000;
+
+/// See [`PlacementPolicy`]. `None` means off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Policy {
+    /// Silence after which the replicas of a node are restored on others.
+    pub restore_after: Option<Duration>,
+    /// Time for which all nodes have to be up before they are balanced.
+    pub balance_after: Option<Duration>,
+    /// Bytes per second that each node copies to new replicas.
+    pub copy_rate: Option<u64>,
+    /// The same while clients append.
+    pub busy_copy_rate: Option<u64>,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self {
+            restore_after: Some(Duration::from_secs(30 * 60)),
+            balance_after: Some(Duration::from_secs(5 * 60)),
+            copy_rate: None,
+            busy_copy_rate: Some(16_000_000),
+        }
+    }
+}
+
+impl Policy {
+    /// This policy with the fields that are set in `change`.
+    pub(super) fn with(self, change: PlacementPolicy) -> Result<Self, ApiError> {
+        let old = PlacementPolicy::from(self);
+        let checked = |field, value: Option<u64>, least| match value.filter(|value| *value > 0) {
+            Some(value) if value < least => Err(ApiError::invalid_argument(
+                field,
+                format!("{field} is {value}: expected at least {least}, or switch it off"),
+            )),
+            value => Ok(value),
+        };
+        let delay = |field, value| checked(field, value, MIN_DELAY_MS).map(|ms| ms.map(Duration::from_millis));
+        Ok(Self {
+            restore_after: delay("restore_after_ms", change.restore_after_ms.or(old.restore_after_ms))?,
+            balance_after: delay("balance_after_ms", change.balance_after_ms.or(old.balance_after_ms))?,
+            copy_rate: checked("copy_rate", change.copy_rate.or(old.copy_rate), MIN_RATE)?,
+            busy_copy_rate: checked("busy_copy_rate", change.busy_copy_rate.or(old.busy_copy_rate), MIN_RATE)?,
+        })
+    }
+}
+
+impl From<Policy> for PlacementPolicy {
+    fn from(policy: Policy) -> Self {
+        let ms = |delay: Option<Duration>| u64::try_from(delay.unwrap_or_default().as_millis()).ok();
+        Self {
+            restore_after_ms: ms(policy.restore_after),
+            balance_after_ms: ms(policy.balance_after),
+            copy_rate: Some(policy.copy_rate.unwrap_or(0)),
+            busy_copy_rate: Some(policy.busy_copy_rate.unwrap_or(0)),
+        }
+    }
+}
+
+impl Catalog {
+    /// The rules that operators have set.
+    pub fn policy(&self) -> Policy {
+        self.policy
+    }
+
+    /// True while the planner evens out the nodes, and leaderships return to the preferred leaders. Each start
+    /// of a node ends that, and so does each change of its phase.
+    pub fn is_balancing(&self) -> bool {
+        self.is_balancing
+    }
+
+    /// True if an operator has chosen nodes or the leader of `log`. The balancing takes other logs first.
+    pub fn is_hand_placed(&self, log: LogId) -> bool {
+        self.hand_placed.contains(&log)
+    }
+
+    pub(super) fn change_policy(&mut self, change: PlacementPolicy) -> Result<bool, ApiError> {
+        let policy = self.policy.with(change)?;
+        let has_ended = change.balance_after_ms == Some(0) && self.set_balancing(false);
+        let is_new = std::mem::replace(&mut self.policy, policy) != policy;
+        if is_new {
+            self.changed(Affected::NoLog);
+        }
+        Ok(is_new || has_ended)
+    }
+
+    pub(super) fn set_balancing(&mut self, is_balancing: bool) -> bool {
+        let is_new = std::mem::replace(&mut self.is_balancing, is_balancing) != is_balancing;
+        if is_new {
+            self.changed(Affected::NoLog);
+        }
+        is_new
+    }
+}

@@ -1,0 +1,104 @@
+//! Limits the rate at which a node copies logs for new replicas, so that clients keep their latency.
+//!
+//! Only replicas without a vote are slowed, so no commit ever waits for this limit. The growth of a log
+//! during its copy is not charged, so a copy ends at any rate.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quipu_protocol::environment::Clock;
+use quipu_protocol::point;
+
+use crate::RateLimiter;
+
+/// A node is busy for this long after an append of a client.
+const BUSY_FOR: Duration = Duration::from_secs(1);
+/// Longest wait before a copy looks at the rates again.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Unused time that a late copy may make up for. Timers are late by about a millisecond.
+const MAX_CREDIT: Duration = Duration::from_millis(2);
+
+/// Shared by all copies of a node.
+#[derive(Default)]
+pub(crate) struct CopyPace(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// Bytes per second, with what they have paid for: always, and while busy.
+    limits: [(Option<u64>, RateLimiter); 2],
+    busy_until: Duration,
+}
+
+impl CopyPace {
+    /// Sets the rates in bytes per second; `None` for no limit.
+    pub(crate) fn set_rates(&self, always: Option<u64>, while_busy: Option<u64>) {
+        for (limit, rate) in self.0.lock().limits.iter_mut().zip([always, while_busy]) {
+            if limit.0 != rate {
+                *limit = (rate, RateLimiter::default());
+            }
+        }
+    }
+
+    /// Records that clients append to a log of this node.
+    pub(crate) fn record_append(&self, now: Duration) {
+        self.0.lock().busy_until = now + BUSY_FOR;
+    }
+
+    pub(crate) fn is_busy(&self, now: Duration) -> bool {
+        now < self.0.lock().busy_until
+    }
+
+    /// Waits until `bytes` may be copied. `is_peer_busy` returns `None` once they need not wait any more.
+    pub(crate) async fn admit(&self, clock: &dyn Clock, bytes: u64, is_peer_busy: impl Fn() -> Option<bool>) {
+        while let Some(wait) = is_peer_busy().and_then(|is_busy| self.charge(clock.monotonic(), bytes, is_busy).err()) {
+            point!("copy-delayed");
+            clock.sleep(wait.min(RECHECK_INTERVAL)).await;
+        }
+    }
+
+    /// An error is the time until the next attempt.
+    fn charge(&self, now: Duration, bytes: u64, is_peer_busy: bool) -> Result<(), Duration> {
+        let mut state = self.0.lock();
+        let in_force = if is_peer_busy || now < state.busy_until { 2 } else { 1 };
+        let limits = &mut state.limits[..in_force];
+        let wait = limits.iter().map(|(_, paid)| paid.wait(now, MAX_CREDIT)).max().unwrap_or_default();
+        if !wait.is_zero() {
+            return Err(wait);
+        }
+        for (rate, paid) in limits {
+            rate.iter().for_each(|rate| paid.charge(now, bytes, *rate));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn busy_rate_counts_only_while_either_node_is_busy() {
+        let pace = CopyPace::default();
+        pace.set_rates(None, Some(100));
+        assert_eq!([pace.charge(SECOND, 900, false), pace.charge(SECOND, 900, true)], [Ok(()), Ok(())]);
+        assert_eq!(
+            [pace.charge(SECOND, 1, false), pace.charge(SECOND, 1, true)],
+            [Ok(()), Err(9 * SECOND - MAX_CREDIT)]
+        );
+        pace.record_append(SECOND);
+        assert!(pace.charge(SECOND, 1, false).is_err());
+        assert!(pace.charge(SECOND + BUSY_FOR, 1, false).is_ok());
+    }
+
+    #[test]
+    fn new_rate_ends_the_wait_for_the_old_one() {
+        let pace = CopyPace::default();
+        let is_admitted = |rate| {
+            pace.set_rates(Some(rate), None);
+            pace.charge(SECOND, 900, false).is_ok()
+        };
+        assert_eq!([1, 1, 2].map(is_admitted), [true, false, true]);
+    }
+}

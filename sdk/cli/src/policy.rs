@@ -1,0 +1,81 @@
+//! `quipu node policy`: rules by which a cluster moves replicas without a command.
+
+use std::time::Duration;
+
+use clap::Args;
+use quipu_output::{self as output, Table};
+use quipu_sdk::{ByteCount, Client, PlacementPolicy};
+use serde_json::json;
+
+use crate::failure::Failure;
+use crate::units::{self, BYTE_UNITS};
+
+const OFF: &str = "off";
+
+/// Show or change when the cluster moves replicas by itself, and how fast it copies them.
+///
+/// A change applies to all nodes at once, also to copies in progress. Each value may be off.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quipu node policy --restore-after 2h --balance-after off
+  quipu node policy --copy-rate 50MB")]
+pub(crate) struct PolicyArguments {
+    /// Restore the replicas of a node on others once it has been silent for this long, from 1s. A new
+    /// cluster has 30m.
+    #[arg(long, value_name = "DURATION", value_parser = parse_delay)]
+    restore_after: Option<u64>,
+    /// Balance replicas and leaders once all nodes have been up for this long, from 1s. A new cluster
+    /// has 5m.
+    #[arg(long, value_name = "DURATION", value_parser = parse_delay)]
+    balance_after: Option<u64>,
+    /// Bytes per second that each node copies to new replicas, from 100kB. A new cluster has no limit.
+    #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
+    copy_rate: Option<u64>,
+    /// The same while clients append to logs of the sender or of the receiver. A new cluster has 16MB.
+    #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
+    busy_copy_rate: Option<u64>,
+    /// Print one line of JSON, with 0 for off.
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) async fn run(arguments: &PolicyArguments, client: &Client) -> Result<(), Failure> {
+    let PolicyArguments { restore_after, balance_after, copy_rate, busy_copy_rate, json } = *arguments;
+    let change =
+        PlacementPolicy { restore_after_ms: restore_after, balance_after_ms: balance_after, copy_rate, busy_copy_rate };
+    if change != PlacementPolicy::default() {
+        client.placement().change_policy(change).await?;
+    }
+    let policy = client.placement().describe(None).await?.policy;
+    if json {
+        return Ok(output::print_json(&json!({
+            "restore_after_ms": policy.restore_after_ms(),
+            "balance_after_ms": policy.balance_after_ms(),
+            "copy_rate": policy.copy_rate(),
+            "busy_copy_rate": policy.busy_copy_rate(),
+        }))?);
+    }
+    let delay = |ms| (ms > 0).then(|| humantime::format_duration(Duration::from_millis(ms)).to_string());
+    let rate = |bytes| (bytes > 0).then(|| format!("{}/s", ByteCount(bytes)));
+    let mut table = Table::new(["rule", "value"]);
+    for (rule, value) in [
+        ("restore-after", delay(policy.restore_after_ms())),
+        ("balance-after", delay(policy.balance_after_ms())),
+        ("copy-rate", rate(policy.copy_rate())),
+        ("busy-copy-rate", rate(policy.busy_copy_rate())),
+    ] {
+        table.row([&rule, &value.as_deref().unwrap_or(OFF)]);
+    }
+    Ok(table.write(&mut output::for_people(), "")?)
+}
+
+fn parse_delay(text: &str) -> Result<u64, &'static str> {
+    let ms = humantime::parse_duration(text).ok().and_then(|delay| u64::try_from(delay.as_millis()).ok());
+    ms.filter(|ms| *ms > 0).or((text == OFF).then_some(0)).ok_or("expected a duration from 1s, such as 30m; or off")
+}
+
+fn parse_rate(text: &str) -> Result<u64, &'static str> {
+    let bytes = units::parse(text.strip_suffix("/s").unwrap_or(text), &BYTE_UNITS);
+    bytes.or((text == OFF).then_some(0)).ok_or("expected bytes per second from 100kB, such as 50MB; or off")
+}
