@@ -21,6 +21,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("all-nodes-down-at-once", "no node was running"),
     ("an-append-with-a-cursor-came-again", "an append with a cursor commit was repeated after the cursor had moved on"),
     ("append-repeated", "an append that was stored was applied again, and changed nothing"),
+    ("append-waits-for-voters-with-space", "a follower was full, and an append waited until others had caught up"),
     ("background-read-delayed", "a background read waited, because its node replicated appends"),
     ("balance-step", "the balancing began a move, or changed a preferred leader"),
     ("campaign-dropped", "a candidate dropped its campaign before that had returned"),

@@ -1,7 +1,8 @@
 //! Free space on the disks of peers, as their answers to heartbeats report it.
 //!
 //! A trim is an entry behind all earlier appends, and a majority has to store them first. So a
-//! leader refuses appends while the voters with space are no majority.
+//! leader refuses appends while the voters with space are no majority. If they are one but lag, it waits
+//! for them: each commit without them takes the last room of a full follower.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +14,11 @@ use quipu_protocol::environment::Clock;
 use quipu_protocol::{NodeId, ReplicaId};
 use quipu_storage::journal::LowSpace;
 
-use super::Membership;
+use super::{Group, GroupStatus, Membership, Role};
+use crate::machine::Machine;
+
+/// Longest wait of an append for voters with space.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The last report of each peer. Clones share them.
 #[derive(Clone, derive_more::Debug)]
@@ -55,14 +60,40 @@ impl PeerSpace {
         self.0.is_any_low.load(Ordering::Relaxed)
     }
 
-    /// A follower that lacks space, if `leader` has no majority without those that do.
-    pub(crate) fn needed_follower(&self, membership: &Membership, leader: ReplicaId) -> Option<(NodeId, LowSpace)> {
+    /// A follower that lacks space, if `leader` has no majority without those that do, and without those
+    /// for which `keeps_up` is false.
+    pub(crate) fn needed_follower(
+        &self,
+        membership: &Membership,
+        leader: ReplicaId,
+        keeps_up: impl Fn(ReplicaId) -> bool,
+    ) -> Option<(NodeId, LowSpace)> {
         membership.voters.iter().find_map(|voters| {
             let followers = voters.iter().filter(|voter| **voter != leader);
-            let mut nodes = followers.filter_map(|voter| membership.replicas.get(voter).copied());
-            let able =
-                nodes.clone().filter(|node| self.has_space(*node)).count() + usize::from(voters.contains(&leader));
-            nodes.find_map(|node| Some((node, self.low_space(node)?))).filter(|_| able <= voters.len() / 2)
+            let mut nodes = followers.filter_map(|voter| Some((*voter, *membership.replicas.get(voter)?)));
+            let able = nodes.clone().filter(|(voter, node)| self.has_space(*node) && keeps_up(*voter));
+            let able = able.count() + usize::from(voters.contains(&leader));
+            nodes.find_map(|(_, node)| Some((node, self.low_space(node)?))).filter(|_| able <= voters.len() / 2)
         })
+    }
+}
+
+impl<M: Machine> Group<M> {
+    /// Waits until the voters with space have the entries that are committed now, if they are needed for a
+    /// majority. Returns a follower that lacks space if that takes too long.
+    pub(crate) async fn wait_for_voters_with_space(&self, space: &PeerSpace) -> Option<(NodeId, LowSpace)> {
+        let committed = self.status().committed;
+        let needed = || {
+            let GroupStatus { role, membership, matched, .. } = self.status();
+            let keeps_up = |voter| matched.get(&voter).is_some_and(|matched| *matched >= committed);
+            space.needed_follower(&membership, self.key().replica, keeps_up).filter(|_| role == Role::Leader)
+        };
+        let caught_up = async {
+            while let Some(changes) = Some(self.status_changes()).filter(|_| needed().is_some()) {
+                quipu_protocol::point!("append-waits-for-voters-with-space");
+                changes.await;
+            }
+        };
+        space.0.clock.timeout(CATCH_UP_TIMEOUT, caught_up).await.err().and_then(|_| needed())
     }
 }

@@ -374,7 +374,8 @@ pub(super) async fn propose(
             }
             round = queue.next_round(&*clock, turn), if !full => {
                 let mut taken = queue.take(window);
-                if let Some(error) = refused_for(&group, &journal, options) {
+                let lag = if taken.is_empty() { None } else { shortage_by_lag(&group, &journal, options).await };
+                if let Some(error) = refused_for(&group, &journal, options).or(lag) {
                     refuse(taken.drain(..).map(|waiting| waiting.answer), &error);
                     let lacks_space = matches!(error, CommandError::NoSpace { .. });
                     queue.refuse_commands(&error, |command| lacks_space && waiting::advances_hold(&group, command));
@@ -450,10 +451,18 @@ pub(super) fn space_shortage(
     let (own, peers) = (journal.low_space(), options.peer_space.as_ref().filter(|space| space.is_any_low()));
     let status = (own.is_some() || peers.is_some()).then(|| group.status()).filter(|it| it.role == Role::Leader)?;
     let shortage = own.map(CommandError::from).or_else(|| {
-        let (node, low) = peers?.needed_follower(&status.membership, group.key().replica)?;
+        let (node, low) = peers?.needed_follower(&status.membership, group.key().replica, |_| true)?;
         Some(CommandError::NoSpace { follower: Some(node), free: low.free, bound: low.bound })
     });
     shortage.inspect(|_| quipu_protocol::point!("low-space-refused"))
+}
+
+/// The shortage of a follower that a majority needs because those with space do not catch up.
+async fn shortage_by_lag(group: &Group<LogMachine>, journal: &Journal, options: &LogOptions) -> Option<CommandError> {
+    let space = options.peer_space.as_ref().filter(|space| space.is_any_low());
+    let space = space.filter(|_| space_shortage(group, journal, options).is_none())?;
+    let (node, low) = Box::pin(group.wait_for_voters_with_space(space)).await?;
+    Some(CommandError::NoSpace { follower: Some(node), free: low.free, bound: low.bound })
 }
 
 /// Reason why nothing can be proposed now, if there is one.
