@@ -56,6 +56,8 @@ pub(super) enum JudgeTask {
     PrepareBurst(BurstPlan),
     /// Use all of them at once.
     Burst(BurstPlan),
+    /// Remove the limits on copies.
+    LiftRates,
     /// Wait for the drains, and make all nodes active again.
     SettleNodes,
     /// Fill disks, or free them.
@@ -175,6 +177,12 @@ async fn execute(context: &Context, question: JudgeTask) -> JudgeResult {
         JudgeTask::Burst(plan) => JudgeResult::LongestAppend(Box::pin(burst::run(context, plan)).await),
         JudgeTask::FullDisks(task) => {
             Box::pin(filling::execute(context, task)).await;
+            JudgeResult::Done
+        }
+        JudgeTask::LiftRates => {
+            while Box::pin(placement::lift_rates(context)).await.is_none() {
+                context.environment.clock.sleep(RETRY_DELAY).await;
+            }
             JudgeResult::Done
         }
         JudgeTask::SettleNodes => {

@@ -134,6 +134,8 @@ pub(crate) struct Run<'a> {
     database: Arc<Mutex<Database>>,
     verdicts: Judge,
     backlogs: placement::Backlogs,
+    /// Nodes that were removed, each with the boot number of its last process before that.
+    removed: BTreeMap<u64, u64>,
     /// Replicas that a move was to drop.
     moved_away: BTreeSet<quipu_protocol::ReplicaId>,
     /// Highest version of the catalog that was observed.
@@ -228,6 +230,7 @@ impl<'a> Run<'a> {
             verdicts,
             backlogs: BTreeMap::new(),
             catalog_version: 0,
+            removed: BTreeMap::new(),
             moved_away: BTreeSet::new(),
             observe_every: OBSERVE_EVERY,
             observed_at: Duration::ZERO,

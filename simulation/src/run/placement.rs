@@ -114,6 +114,7 @@ impl Run<'_> {
     /// Empties the disk of a removed node, so that it joins as a new one. That puts no copy in doubt.
     pub(super) fn recycle(&mut self, node: u64) {
         self.recorder.mark(self.now(), "node-removed");
+        self.removed.insert(node, self.cluster.nodes[&node].boots());
         self.cluster.nodes[&node].set_disk(MemoryDisk::new(self.cluster.draw()));
         self.cluster.nodes[&node].lose_metadata();
     }

@@ -7,6 +7,7 @@ use quipu_protocol::LogId;
 use quipu_raft::node::SleepingReplica;
 use quipu_storage::journal::EntryId;
 
+use super::judge::JudgeTask;
 use super::{Run, STAYING_TIMEOUTS, WHOLE_LIMIT};
 
 /// Limit until all logs sleep.
@@ -60,6 +61,10 @@ impl Run<'_> {
             return;
         }
         let committed = self.always.committed();
+        // At an operator's rate of 100 kB/s, a copy may rightly take longer than the limit.
+        if self.scenario.has_operator() && self.ask(JudgeTask::LiftRates, WHOLE_LIMIT).is_none() {
+            return self.violated("live-after-healing", format!("the policy was not changed within {WHOLE_LIMIT:?}"));
+        }
         let behind =
             |run: &Self| run.sleeping().find(|(_, it)| !it.votes || !reaches(it.last, committed.get(&it.key.group)));
         let all_serve = |run: &Self| run.cluster.nodes.values().all(|node| node.serves());

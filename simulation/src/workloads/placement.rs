@@ -59,6 +59,12 @@ async fn change(context: &Context) -> Option<bool> {
     }
 }
 
+/// Removes the limits on copies.
+pub(crate) async fn lift_rates(context: &Context) -> Option<()> {
+    let policy = PlacementPolicy { copy_rate: Some(0), busy_copy_rate: Some(0), ..PlacementPolicy::default() };
+    context.client.placement().change_policy(policy).await.ok().map(drop)
+}
+
 /// Switches the policy off, and resumes the nodes that are drained. Succeeds once all nodes are active members.
 pub(crate) async fn settle(context: &Context) -> Option<()> {
     let placement = context.client.placement();

@@ -58,10 +58,12 @@ impl Run<'_> {
         Some(Strike::on(nodes, details).undone_by(Undo::CheckNotReplaced(originals)))
     }
 
-    /// Restores a snapshot of a node's disk on another machine. Not of a disk that a fault may have damaged.
+    /// Restores a snapshot of a node's disk on another machine. Not of a disk that a fault may have damaged,
+    /// or that was emptied after its removal.
     pub(super) fn strike_with_a_copy(&mut self, plan: &FaultPlan) -> Option<Strike> {
         let node = self.cluster.recovered_copy.as_ref().filter(|_| plan.kind == Kind::RecoveredCopy)?.node;
-        let is_started = !self.may_stop.contains(&node) && self.cluster.start_recovered_copy(plan.draw);
+        let is_intact = !self.may_stop.contains(&node) && !self.removed.contains_key(&node);
+        let is_started = is_intact && self.cluster.start_recovered_copy(plan.draw);
         is_started.then(|| Strike::on([node], "its disk is copied"))
     }
 
@@ -93,9 +95,10 @@ impl Run<'_> {
         Some(Original { node, boot: target.boots(), replicas })
     }
 
-    /// Checks that nodes which ran all the time still have their places and their replicas.
+    /// Checks that nodes which ran all the time still have their places and their replicas, unless an operator
+    /// has removed them.
     pub(super) fn judge_unreplaced(&mut self, originals: &[Original]) {
-        for original in originals {
+        for original in originals.iter().filter(|it| self.removed.get(&it.node) < Some(&it.boot)) {
             self.judge_data(original);
             let node = &self.cluster.nodes[&original.node];
             if !node.serves() || node.boots() != original.boot {
