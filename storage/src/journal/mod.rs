@@ -302,7 +302,8 @@ impl Journal {
     }
 
     /// Reads entries of `range`: at most `max_bytes` of payload, but at least one entry
-    /// if there is any. They are returned at once if they are in memory, else on the
+    /// if there is any. A read from the disk ends with a whole frame if it can.
+    /// Entries are returned at once if they are in memory, else on the
     /// disk's read lane. For reads of the node itself: these go before reads of clients,
     /// and are never refused because others wait. Returns the ticket of a read that may
     /// wait.
@@ -310,8 +311,7 @@ impl Journal {
         self.shared.read(ReadClass::Internal, key, range, max_bytes, done)
     }
 
-    /// Reads entries for a client, as [`read`](Self::read) does, but may stop before
-    /// `max_bytes`, at the end of a frame. Refused with
+    /// Reads entries for a client, as [`read`](Self::read) does. Refused with
     /// [`ReadError::Overloaded`] while [`MAX_WAITING_CLIENT_READS`] wait for the disk.
     pub fn read_for_client(
         &self,

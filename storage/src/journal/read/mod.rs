@@ -39,12 +39,12 @@ const SPAN_BYTES: u64 = 4 * 1024 * 1024;
 /// read.
 const GAP_BYTES: u64 = 64 * 1024;
 
-/// Number of index rows that are read at once.
+/// Smallest and largest number of index rows that are read at once.
+const MIN_ROWS: usize = 8;
 const ROWS: usize = 256;
 
 /// A read that needs the disk.
 struct Plan {
-    class: ReadClass,
     key: ReplicaKey,
     range: Range<Index>,
     /// First index that needs no disk: there `recent` continues, or `range` ends.
@@ -73,7 +73,7 @@ impl Shared {
             return None;
         }
         // Planned when the read begins, so that a waiting read holds no entries.
-        let read = move |shared: &Arc<Self>| match shared.plan(class, key, range, max_bytes)? {
+        let read = move |shared: &Arc<Self>| match shared.plan(key, range, max_bytes)? {
             Source::Memory(entries) => Ok(entries),
             Source::Disk(plan) => shared.execute_read(plan),
         };
@@ -81,13 +81,7 @@ impl Shared {
     }
 
     /// Plans a read from the disk, or returns the result if none is needed.
-    fn plan(
-        &self,
-        class: ReadClass,
-        key: ReplicaKey,
-        range: Range<Index>,
-        max_bytes: u64,
-    ) -> Result<Source<Plan>, ReadError> {
+    fn plan(&self, key: ReplicaKey, range: Range<Index>, max_bytes: u64) -> Result<Source<Plan>, ReadError> {
         let state = self.lock();
         let range = match read_memory(&state, key, range, max_bytes)? {
             Source::Memory(entries) => return Ok(Source::Memory(entries)),
@@ -114,7 +108,7 @@ impl Shared {
         }
         let from = replica.moved.range(..=range.start).next_back().map_or(range.start, |(first, _)| *first);
         let moved = replica.moved.range(from..range.end).map(|(first, frame)| (*first, frame.clone())).collect();
-        Ok(Source::Disk(Plan { class, key, range, disk_end, max_bytes, memory, recent, moved }))
+        Ok(Source::Disk(Plan { key, range, disk_end, max_bytes, memory, recent, moved }))
     }
 
     /// See [`Journal::read_snapshot`](super::Journal::read_snapshot).
@@ -190,19 +184,17 @@ impl Shared {
     fn read_disk(&self, plan: &Plan, reading: &mut Reading) -> Result<(), ReadError> {
         let mut buffer = AlignedBuffer::new();
         while reading.next < plan.disk_end && reading.has_space() {
-            let frames = self.frames(plan, reading.next)?;
+            let frames = self.frames(plan, reading.next, reading.left)?;
             if !frames.first().is_some_and(|frame| frame.first <= reading.next && reading.next < frame.end()) {
                 return Err(ReadError::Missing { key: plan.key, index: reading.next });
             }
             let mut rest = &frames[..];
             while !rest.is_empty() && reading.has_space() {
-                let mut span = span(rest, reading.left);
-                if plan.class == ReadClass::Client {
-                    // The client's next read would have to read a partly returned frame again.
-                    span = whole_frames(&rest[..span], reading.left).max(reading.entries.is_empty().into());
-                    if span == 0 {
-                        return Ok(());
-                    }
+                // The next read would have to read a partly returned frame again.
+                let span = whole_frames(&rest[..span(rest, reading.left)], reading.left);
+                let span = span.max(reading.entries.is_empty().into());
+                if span == 0 {
+                    return Ok(());
                 }
                 self.read_span(plan, &rest[..span], &mut buffer, reading)?;
                 rest = &rest[span..];
@@ -212,14 +204,16 @@ impl Shared {
     }
 
     /// Consecutive frames, in memory or indexed, starting with the one that holds `next`.
-    fn frames(&self, plan: &Plan, next: Index) -> Result<Vec<FrameRef>, ReadError> {
+    fn frames(&self, plan: &Plan, next: Index, wanted_bytes: u64) -> Result<Vec<FrameRef>, ReadError> {
         let memory_start = plan.memory.first().map_or(plan.disk_end, |frame| frame.first);
         let mut frames = Vec::new();
         if next < memory_start {
             let first = index::frame_of(self.kv.as_ref(), plan.key, next)?;
             let until = memory_start.min(plan.disk_end);
-            let following = index::frames_from(self.kv.as_ref(), plan.key, next.next(), until, ROWS)?;
-            let looked = searched_end(&following, ROWS, until);
+            let fitting = first.as_ref().and_then(|first| wanted_bytes.checked_div(first.length.into()));
+            let rows = fitting.and_then(|it| usize::try_from(it).ok()).unwrap_or(ROWS).clamp(MIN_ROWS, ROWS);
+            let following = index::frames_from(self.kv.as_ref(), plan.key, next.next(), until, rows)?;
+            let looked = searched_end(&following, rows, until);
             frames.extend(first.into_iter().chain(following));
             update_locations(&mut frames, &plan.moved, next..looked);
             clip(&mut frames, until);

@@ -7,7 +7,7 @@ use quipu_protocol::Index;
 
 use super::rig::{Memory, TestJournal, entries, entry, key, tiny};
 use crate::disk::{Lane, SystemDisk};
-use crate::journal::{Entry, MAX_WAITING_CLIENT_READS, ReadError, ReadTicket};
+use crate::journal::{Entry, Journal, MAX_WAITING_CLIENT_READS, ReadError, ReadTicket};
 use crate::kv::MemoryKv;
 
 type Outcome = Result<Vec<Entry>, ReadError>;
@@ -37,19 +37,21 @@ fn read_for_client(journal: &TestJournal) -> Receiver<Outcome> {
 }
 
 #[test]
-fn reads_of_a_client_end_with_a_frame_and_stay_valid_during_later_reads() {
+fn reads_end_with_a_frame_and_stay_valid_during_later_reads() {
     const FRAME_ENTRIES: u64 = 7;
     let (journal, _) = Memory::new(1).open(tiny(32 << 20));
     for first in (0..20).map(|frame| frame * FRAME_ENTRIES) {
         journal.append(key(1), entries(1, first..first + FRAME_ENTRIES, 100_000)).wait().unwrap();
     }
     // Less than a frame, several frames, and enough for a shared buffer.
-    for (max_bytes, expected) in [(450_000, vec![4, 3, 4]), (2_000_000, vec![14; 3]), (4 << 20, vec![35; 3])] {
+    let sizes = [(450_000, [4, 3, 4]), (2_000_000, [14; 3]), (4 << 20, [35; 3])];
+    let readers = [Journal::read, Journal::read_for_client];
+    for ((max_bytes, expected), read_as) in sizes.into_iter().flat_map(|size| readers.map(|it| (size, it))) {
         let (mut read, mut counts) = (Vec::<Entry>::new(), Vec::new());
         while read.len() < 140 {
             let (send, receive) = channel();
             let range = Index::new(read.len() as u64)..Index::new(140);
-            journal.0.read_for_client(key(1), range, max_bytes, Box::new(move |outcome| send.send(outcome).unwrap()));
+            read_as(&journal.0, key(1), range, max_bytes, Box::new(move |outcome| send.send(outcome).unwrap()));
             let entries = receive.recv().unwrap().unwrap();
             counts.push(entries.len());
             read.extend(entries);
