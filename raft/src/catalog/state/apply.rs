@@ -373,14 +373,15 @@ impl Catalog {
         let voters: Vec<NodeId> = self.voters().collect();
         for id in self.internal_groups() {
             let Some(log) = self.logs.get_mut(&id).filter(|log| log.moving.is_none()) else { continue };
+            self.loads.remove(log);
             for node in voters.iter().copied() {
                 if log.wanted.len() < voters.len() && log.replica_on(node).is_none() {
                     log.wanted.push(Place { replica: ReplicaId::new(self.next_replica), node });
                     log.config.replicas = Some(log.config.replicas.unwrap_or_default() + 1);
-                    self.loads.add_replica(node);
                     self.next_replica += 1;
                 }
             }
+            self.loads.add(log);
         }
     }
 

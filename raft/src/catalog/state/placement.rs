@@ -64,16 +64,11 @@ impl Loads {
     /// Adds a created log.
     pub(in crate::catalog) fn add(&mut self, log: &CatalogLog) {
         for place in &log.wanted {
-            self.add_replica(place.node);
+            self.0.entry(place.node).or_default().replicas += 1;
         }
         if let Some(first) = log.wanted.first() {
             self.0.entry(first.node).or_default().leads += 1;
         }
-    }
-
-    /// Adds a replica on `node`.
-    pub(in crate::catalog) fn add_replica(&mut self, node: NodeId) {
-        self.0.entry(node).or_default().replicas += 1;
     }
 
     /// Removes a deleted log, which must have been added.
