@@ -3,6 +3,7 @@
 //! The log has no other producer. Record `n` is therefore expected at offset `n`.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use quipu_protocol::environment::Task;
 use quipu_protocol::{LogName, Offset};
@@ -28,11 +29,26 @@ pub struct Load {
 struct Progress {
     acknowledged: u64,
     read: u64,
+    /// Longest times between two acknowledgements, and between two records that were read.
+    append_stall: Stall,
+    read_stall: Stall,
     is_stopping: bool,
     /// True once no append is in flight any more.
     has_stopped: bool,
     /// The first error or wrong record.
     failure: Option<String>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Stall {
+    last: Option<Duration>,
+    longest: Duration,
+}
+
+impl Stall {
+    fn end(&mut self, now: Duration) {
+        self.longest = self.longest.max(now - self.last.replace(now).unwrap_or(now));
+    }
 }
 
 impl Load {
@@ -58,13 +74,16 @@ impl Load {
     }
 
     /// Stops appending, waits until every record is acknowledged and read, and returns the ledger.
+    /// Prints the longest stalls, which `--show-output` shows.
     ///
     /// # Panics
     /// See [`Self::continues`].
+    #[expect(clippy::print_stdout, reason = "times are reported, and never asserted")]
     pub async fn stop(self) -> Ledger {
         self.progress.send_modify(|now| now.is_stopping = true);
         let last = self.reaches(|now| now.has_stopped && now.read >= now.acknowledged).await;
         assert_eq!(last.read, last.acknowledged, "{}: records that were read, and acknowledged", self.log);
+        println!("longest stall: appends {:.0?}, reads {:.0?}", last.append_stall.longest, last.read_stall.longest);
         let acknowledged = (0..last.acknowledged).map(|n| (Offset::new(n), payload(&self.log, n))).collect();
         Ledger { acknowledged, unknown: Vec::new() }
     }
@@ -91,6 +110,7 @@ fn spawn(progress: &watch::Sender<Progress>, work: impl Future<Output = Result<(
 }
 
 async fn append(producer: Producer, log: LogName, progress: watch::Sender<Progress>) -> Result<(), String> {
+    let clock = system::environment().clock;
     let (mut in_flight, mut sent) = (VecDeque::new(), 0);
     loop {
         let is_stopping = progress.borrow().is_stopping;
@@ -104,20 +124,27 @@ async fn append(producer: Producer, log: LogName, progress: watch::Sender<Progre
         if offset.get() != number {
             return Err(format!("record {number} was acknowledged at offset {offset}"));
         }
-        progress.send_modify(|now| now.acknowledged += 1);
+        progress.send_modify(|now| {
+            now.acknowledged += 1;
+            now.append_stall.end(clock.monotonic());
+        });
     }
     progress.send_modify(|now| now.has_stopped = true);
     Ok(())
 }
 
 async fn follow(mut reader: Reader, log: LogName, progress: watch::Sender<Progress>) -> Result<(), String> {
+    let clock = system::environment().clock;
     let mut number = 0;
     while let Some(record) = reader.next().await.map_err(|error| format!("reading record {number}: {error:?}"))? {
         if record.offset.get() != number || record.value != Some(payload(&log, number)) {
             return Err(format!("expected record {number}, and read {record:?}"));
         }
         number += 1;
-        progress.send_modify(|now| now.read = number);
+        progress.send_modify(|now| {
+            now.read = number;
+            now.read_stall.end(clock.monotonic());
+        });
     }
     Err(format!("the following reader has ended before record {number}"))
 }

@@ -93,20 +93,20 @@ async fn all_three_original_nodes_are_replaced_under_load() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_node_is_removed_and_deletes_nothing_when_it_returns() {
-    let cluster = Cluster::of(4).founded_by(3).setting("raft.sleep_after_ms", 300).prepare();
+    let cluster = Secured::of(Cluster::of(4).founded_by(3).setting("raft.sleep_after_ms", 300).prepare()).await;
     start(&cluster, &[1, 2, 3]).await;
     let load = Load::start(&cluster.create("orders").await, cluster.client(), cluster.client());
     cluster.create("unused").await;
     cluster.create("asleep").await;
-    cluster.quipu(["append", "asleep"]).input("a record of node 1\n").succeeds().await;
+    cluster.succeeds(cluster.quipu(["append", "asleep"]).input("a record of node 1\n")).await;
     cluster.is_whole("asleep", 3, &BTreeSet::new()).await;
     let dead = cluster.node(1).kill();
 
     let refused = cluster.quipu(["node", "remove", "1"]).is_refused().await;
     refused.complains_of("no other node can take node 1's replica of orders, unused, asleep");
     start(&cluster, &[4]).await;
-    cluster.quipu(["node", "remove", "1"]).succeeds().await;
-    cluster.quipu(["node", "may-stop", "2", "--wait"]).succeeds().await;
+    cluster.succeeds(cluster.quipu(["node", "remove", "1"])).await;
+    cluster.succeeds(cluster.quipu(["node", "may-stop", "2", "--wait"])).await;
     ends_as_removed(dead.start()).await;
     let journal = std::fs::read_dir(dead.data_directory().join("journal")).expect("its journal");
     let has_record = |bytes: Vec<u8>| bytes.windows(18).any(|window| window == b"a record of node 1");
@@ -115,8 +115,8 @@ async fn dead_node_is_removed_and_deletes_nothing_when_it_returns() {
     cluster.node(2).kill();
     load.continues().await;
     load.stop().await;
-    cluster.quipu(["read", "asleep"]).succeeds().await.prints("a record of node 1\n");
-    cluster.quipu(["append", "unused"]).input("tea\n").succeeds().await;
+    cluster.succeeds(cluster.quipu(["read", "asleep"])).await.prints("a record of node 1\n");
+    cluster.succeeds(cluster.quipu(["append", "unused"]).input("tea\n")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
