@@ -117,7 +117,7 @@ struct Inner<M: Machine> {
     worker: watch::Receiver<()>,
 }
 
-/// What a replica runs on.
+/// Storage, network and options of a replica.
 pub struct Resources<N> {
     /// The replica and its group.
     pub key: ReplicaKey,
@@ -279,6 +279,11 @@ impl<M: Machine> Group<M> {
         let reach = self.view(M::reach);
         let reported = self.inner.staleness.lock().staleness(reach);
         Staleness { as_of: reported.as_of.max(led), ..reported }
+    }
+
+    /// Highest log end that a leader has reported; `None` before the first record.
+    pub(crate) fn reported_end(&self) -> Option<u64> {
+        Some(self.inner.staleness.lock().furthest()).filter(|end| *end > 0)
     }
 
     /// Highest index that this replica knows to be committed. Unlike [`staleness`](Self::staleness), it

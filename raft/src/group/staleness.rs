@@ -72,6 +72,10 @@ impl StalenessTracker {
         stamp
     }
 
+    pub(super) fn furthest(&self) -> u64 {
+        self.furthest
+    }
+
     /// Time of the last stamp.
     pub(super) fn last_stamp(&self) -> Option<Duration> {
         self.stamps.back().map(|(_, given)| *given)

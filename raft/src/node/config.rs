@@ -108,7 +108,7 @@ impl NodeConfig {
     /// See [`SleepOptions::after`].
     pub const SLEEP_AFTER: Duration = Duration::from_secs(30);
     /// See [`SleepOptions::background_wake_ups`].
-    pub const BACKGROUND_WAKE_UPS: usize = 4;
+    pub const BACKGROUND_WAKE_UPS: usize = 64;
     /// See [`SleepOptions::concurrent_wake_ups`].
     pub const CONCURRENT_WAKE_UPS: usize = 16;
     /// See [`SleepOptions::max_awake_logs`].

@@ -131,7 +131,7 @@ settings! {
         concurrent_wake_ups = "raft.concurrent_wake_ups", Count, NodeConfig::CONCURRENT_WAKE_UPS as u64, 1 => 4_096,
             "Number of sleeping logs that the node wakes at a time for clients. Connections take turns. A request that has waited for 2 s is rejected, and the SDK retries it.";
         background_wake_ups = "raft.background_wake_ups", Count, NodeConfig::BACKGROUND_WAKE_UPS as u64, 1 => 4_096,
-            "Number of sleeping logs that the node wakes at a time, to resync or to trim them. With more, a resync is faster and delays clients more.";
+            "Number of sleeping logs that the node wakes at a time, to resync or to trim them. While clients append, all but a sixteenth of them are woken with pauses.";
         save_state_bytes = "raft.save_state_bytes", Bytes, GROUP.save_state_bytes, KIB => 16 * GIB,
             "A replica saves its state after it has applied this many bytes of entries. After a crash, it applies at most as many again.";
         max_batch_bytes = "log.max_batch_bytes", Bytes, NodeConfig::DEFAULT_BATCH_BYTES as u64, KIB => 64 * MIB,

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quipu_protocol::{LogId, NodeId, ReplicaId};
 
 use crate::catalog::{Catalog, CatalogLog, CatalogNode};
-use crate::group::{GroupStatus, MembershipChange};
+use crate::group::{GroupStatus, Membership, MembershipChange};
 
 /// A replica that lacks no more entries than this has caught up.
 pub(crate) const CAUGHT_UP_ENTRIES: u64 = 64;
@@ -107,6 +107,16 @@ pub(crate) fn next_step(
         return successors.max_by_key(|id| (Some(**id) == arriving, matched(id))).copied().map(Step::HandOver);
     }
     Some(Step::Change(change))
+}
+
+/// True if an outdated catalog could make `change` wrong. A change that has begun is finished in any case, and
+/// no plan returns from a node's replica to an older one.
+pub(crate) fn depends_on_plan(change: &MembershipChange, membership: &Membership) -> bool {
+    let (MembershipChange::SetVoters { voters }, [before]) = (change, &membership.voters[..]) else { return false };
+    let leaving: Vec<_> = before.difference(voters).collect();
+    let arriving: Vec<_> = voters.difference(before).collect();
+    let node = |replica| membership.replicas.get(replica);
+    !matches!((&leaving[..], &arriving[..]), ([old], [new]) if old < new && node(*old) == node(*new))
 }
 
 /// True if the group has its wanted membership. No change follows until something else changes.

@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quipu_protocol::{Index, LogConfig, NodeId, ReplicaId, Term, Timestamp};
 use quipu_storage::journal::EntryId;
 
-use super::{MembershipChange, Step, WantedMembership, is_settled, next_change, next_step};
+use super::{MembershipChange, Step, WantedMembership, depends_on_plan, is_settled, next_change, next_step};
 use crate::catalog::{CatalogLog, GroupKind, Move, Place};
 use crate::group::{GroupStatus, Membership, Role};
 
@@ -240,4 +240,15 @@ fn group_whose_only_voter_should_leave_without_a_successor_is_never_settled() {
     let group = Group::new(&[1], &[]);
     assert_eq!(group.step(), None);
     assert!(!is_settled(&group.wanted, &group.status));
+}
+
+#[test]
+fn only_the_successor_of_a_replica_on_its_node_needs_no_fresh_catalog() {
+    let places = [(1, 2), (2, 1), (3, 2), (4, 2), (5, 3)].map(|(id, node)| (ReplicaId::new(id), NodeId::new(node)));
+    let membership = Membership { set_at: None, voters: vec![set(&[2, 3])], replicas: places.into() };
+    let depends = |ids| depends_on_plan(&MembershipChange::SetVoters { voters: set(ids) }, &membership);
+    assert!(!depends(&[2, 4]));
+    for voters in [&[1, 2][..], &[2, 5], &[2], &[2, 3, 5], &[4]] {
+        assert!(depends(voters), "{voters:?}");
+    }
 }

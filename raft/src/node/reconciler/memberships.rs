@@ -2,7 +2,7 @@
 //!
 //! # Invariant
 //! No leader returns to the voters of a plan that the catalog has left behind, although its copy of the
-//! catalog may lag. Before it changes the voters, it updates that copy, and it proposes the change only in
+//! catalog may lag. Before it changes the voting nodes, it updates that copy, and it proposes the change only in
 //! the term in which it did so. Before it reports a move, it confirms that it still leads. So every later
 //! leader knows the reported revision of the move, or a newer one.
 
@@ -16,12 +16,12 @@ use quipu_protocol::{LogId, Term};
 
 use super::{PASS_INTERVAL, Scope};
 use crate::catalog;
-use crate::group::{MembershipChange, Role};
+use crate::group::Role;
 use crate::node::catalog_client::CatalogClient;
 use crate::node::checkpoints::Checkpoints;
 use crate::node::context::NodeContext;
 use crate::node::leadership::Leadership;
-use crate::node::membership_plan::{Step, is_settled, next_step, wanted_in_catalog, wanted_in_log};
+use crate::node::membership_plan::{Step, depends_on_plan, is_settled, next_step, wanted_in_catalog, wanted_in_log};
 use crate::node::reconcile_queue::ReconcileQueue;
 use crate::peers::LocalReplica;
 
@@ -132,10 +132,7 @@ impl Memberships {
             }
             Work::Step(Step::HandOver(to)) => Ok(self.leadership.transfer(group, local, *to).await),
             Work::Step(Step::Change(change)) => {
-                // A change that has begun is finished in any case.
-                if matches!(change, MembershipChange::SetVoters { .. })
-                    && !local.endpoint.status().membership.is_joint()
-                {
+                if depends_on_plan(change, &local.endpoint.status().membership) {
                     self.catalog.refresh().await.map_err(|error| error.to_string())?;
                     if !is_still_due() {
                         return Ok(false);

@@ -40,10 +40,14 @@ impl Replicas {
         }
     }
 
-    /// Slows copies down if a log that votes here has grown beyond its end `before`. Returns the present ends.
+    /// Slows copies down if a log has grown beyond its end `before`. Returns the present ends.
     fn notice_appends(&self, states: &[LogState], before: &BTreeMap<LogId, Offset>) -> BTreeMap<LogId, Offset> {
-        let voters = states.iter().filter_map(LogState::log).filter(|replica| replica.group().votes());
-        let ends: BTreeMap<_, _> = voters.map(|replica| (log_of(replica), replica.range().end())).collect();
+        // A learner's own end grows with its copy.
+        let end_of = |replica: &LogReplica| match replica.group().votes() {
+            true => Some((log_of(replica), replica.range().end())),
+            false => Some((log_of(replica), Offset::new(replica.group().reported_end()?))),
+        };
+        let ends: BTreeMap<_, _> = states.iter().filter_map(LogState::log).filter_map(end_of).collect();
         if ends.iter().any(|(log, end)| before.get(log).is_some_and(|before| before < end)) {
             self.context.peers().copy_pace().record_append(self.context.clock().monotonic());
         }

@@ -23,6 +23,11 @@ const RETRY_DELAY_PER_REPLICA: Duration = Duration::from_millis(1);
 /// election takes space. It wakes to learn of trims that it may have missed.
 const MIN_SLEEP_WITHOUT_SPACE: Duration = Duration::from_secs(60);
 
+/// While clients append, only one in so many of the permitted replicas is woken without a pause.
+const BUSY_SHARE: usize = 16;
+/// Length of that pause. A limit would let a few slow copies keep all other logs waiting.
+const BUSY_PAUSE: Duration = Duration::from_millis(50);
+
 /// Work of a sleeping replica.
 enum Work {
     None,
@@ -38,7 +43,8 @@ impl Replicas {
         if self.context.progress().ready().await.is_err() {
             return;
         }
-        let permits = Arc::new(Semaphore::new(self.context.config().sleep.background_wake_ups));
+        let limit = self.context.config().sleep.background_wake_ups;
+        let permits = Arc::new(Semaphore::new(limit));
         let clock = self.context.clock();
         // The semaphore is never closed.
         while let Ok(permit) = Arc::clone(&permits).acquire_owned().await
@@ -46,7 +52,14 @@ impl Replicas {
         {
             let next = self.table.lock().take_check(clock.monotonic());
             match next {
-                Ok((key, sleep)) => self.check(key, sleep, permit).await,
+                Ok((key, sleep)) => {
+                    self.check(key, sleep, permit).await;
+                    let is_woken = !self.table.lock().still_sleeps(key.group, sleep);
+                    let exceeds_share = limit - permits.available_permits() >= limit.div_ceil(BUSY_SHARE);
+                    if is_woken && exceeds_share && self.context.peers().copy_pace().is_busy(clock.monotonic()) {
+                        clock.sleep(BUSY_PAUSE).await;
+                    }
+                }
                 Err(Some(left)) => drop(clock.timeout(left, self.table.earlier_check()).await),
                 Err(None) => self.table.earlier_check().await,
             }

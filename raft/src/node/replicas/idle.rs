@@ -154,8 +154,11 @@ impl Replicas {
             } else {
                 pause = interval;
             }
-            if clock.timeout(pause.min(interval), roles.changed()).await == Ok(false) {
-                return;
+            match clock.timeout(pause.min(interval), roles.changed()).await {
+                Ok(false) => return,
+                // This change of the membership may be the last one.
+                Ok(true) => retry_delay = FIRST_RETRY_DELAY,
+                Err(_) => {}
             }
         }
     }

@@ -9,16 +9,21 @@
 //! ```
 //!
 //! A notice waits only if the one before it was followed by entries within [`MAX_DELAY`]. Followers
-//! of a log with pauses between its appends learn of each commit at once.
+//! of a log with pauses between its appends learn of each commit at once. A notice also waits in the
+//! middle of a change of the membership, because the next step follows.
 
 use std::time::Duration;
 
+use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 
 use crate::types::TypeConfig;
 
 /// Longest time for which a notice waits.
 const MAX_DELAY: Duration = Duration::from_millis(1);
+
+/// The same between two steps of a change of the membership.
+const MAX_DELAY_IN_CHANGE: Duration = Duration::from_millis(50);
 
 type Append = AppendEntriesRequest<TypeConfig>;
 
@@ -35,6 +40,8 @@ pub(super) struct Combined {
 #[derive(Default)]
 pub(super) struct CommitNotices {
     is_busy: bool,
+    /// True if the last entry is a membership with a learner, or with two sets of voters.
+    is_in_change: bool,
     /// Time of the first notice after the last entries.
     first_at: Option<Duration>,
     waiting: Option<Combined>,
@@ -46,12 +53,14 @@ impl CommitNotices {
         let covers = |it: &mut Combined| it.append.prev_log_id == append.prev_log_id && it.append.vote == append.vote;
         let replaces = self.waiting.take_if(covers).map_or(0, |replaced| replaced.replaces + 1);
         let (uncovered, next) = (self.waiting.take(), Combined { append, replaces });
-        if !next.append.entries.is_empty() {
+        if let Some(last) = next.append.entries.last() {
+            self.is_in_change = matches!(&last.payload, EntryPayload::Membership(members)
+                if members.get_joint_config().len() > 1 || members.learner_ids().next().is_some());
             self.is_busy = self.first_at.take().map_or(self.is_busy, |at| now <= at + MAX_DELAY);
             return [uncovered, Some(next)];
         }
         self.first_at.get_or_insert(now);
-        if self.is_busy {
+        if self.is_busy || self.is_in_change {
             self.waiting = Some(next);
             return [uncovered, None];
         }
@@ -60,12 +69,14 @@ impl CommitNotices {
 
     /// Time at which the waiting notice has to be sent, if there is one.
     pub(super) fn deadline(&self) -> Option<Duration> {
-        self.waiting.as_ref().and(self.first_at).map(|at| at + MAX_DELAY)
+        let delay = if self.is_in_change { MAX_DELAY_IN_CHANGE } else { MAX_DELAY };
+        self.waiting.as_ref().and(self.first_at).map(|at| at + delay)
     }
 
     /// Returns the waiting notice, at its deadline or at the end of the stream.
     pub(super) fn flush(&mut self) -> Option<Combined> {
         self.is_busy = false;
+        self.is_in_change = false;
         self.waiting.take()
     }
 }
