@@ -182,7 +182,9 @@ impl Replicas {
             peer_space: Some(self.context.peers().space().clone()),
             ..self.context.config().log.clone()
         };
-        LogReplica::start(self.context.resources(key), options).await
+        let mut resources = self.context.resources(key);
+        resources.network.set_newest(log.wanted.iter().map(|place| (place.node, place.replica)));
+        LogReplica::start(resources, options).await
     }
 
     /// Cancels the work that is left for the replica of `log`, which was removed from the table.

@@ -43,11 +43,18 @@ pub(crate) struct GroupNetwork {
     peers: Arc<Peers>,
     group: LogId,
     from: ReplicaId,
+    /// Newest replica of each node, as far as it is known.
+    newest: Vec<(NodeId, ReplicaId)>,
 }
 
 impl GroupNetwork {
     pub(crate) fn new(peers: Arc<Peers>, group: LogId, from: ReplicaId) -> Self {
-        Self { peers, group, from }
+        Self { peers, group, from, newest: Vec::new() }
+    }
+
+    /// Sends nothing to the older replicas of these nodes, which never answer again.
+    pub(crate) fn set_newest(&mut self, replicas: impl Iterator<Item = (NodeId, ReplicaId)>) {
+        self.newest = replicas.collect();
     }
 
     /// Sends a request to sleep or to wake up at once, and returns a future of the answer: true if
@@ -73,6 +80,7 @@ impl GroupNetwork {
             from: self.from,
             to: ReplicaId::new(target),
             node: member.node,
+            is_replaced: self.newest.iter().any(|(node, newest)| *node == member.node && newest.get() > target),
             stream_kind,
             matched: Mutex::default(),
             echo: Arc::default(),
@@ -101,6 +109,7 @@ pub(crate) struct ReplicaLink {
     from: ReplicaId,
     to: ReplicaId,
     node: NodeId,
+    is_replaced: bool,
     /// Stream for its appends.
     stream_kind: StreamKind,
     matched: Mutex<Matched>,
@@ -136,12 +145,13 @@ impl ReplicaLink {
             catalog_version: self.peers.registry().settled(),
             kind: Some(kind),
         };
-        let body = Buffers::encode(request);
         // Replica ids are unique in the cluster, so the id and the kind identify the flow.
         let flow = Flow(self.to.get() << 2 | flow as u64);
-        let reply = self.peers.link(self.node, stream_kind).call(flow, body, stream_kind);
+        let reply = (!self.is_replaced)
+            .then(|| self.peers.link(self.node, stream_kind).call(flow, Buffers::encode(request), stream_kind));
         let node = self.node;
         async move {
+            let reply = reply.ok_or_else(|| CallError::Unreachable("the replica was replaced".to_owned()))?;
             let unreadable = |why: String| CallError::Unreachable(format!("node {node}'s reply: {why}"));
             let reply = Reply::decode(reply.await?).map_err(|error| unreadable(error.to_string()))?;
             match reply.kind {
@@ -362,7 +372,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
 
     fn backoff(&self) -> Option<Backoff> {
         let random = Arc::clone(&self.peers.environment().random);
-        let mut longest = FIRST_BACKOFF;
+        let mut longest = if self.is_replaced { MAX_BACKOFF } else { FIRST_BACKOFF };
         Some(Backoff::new(std::iter::from_fn(move || {
             let wait = random.jittered(longest);
             longest = MAX_BACKOFF.min(longest * 2);
