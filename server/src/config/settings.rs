@@ -159,7 +159,7 @@ settings! {
         scrub_interval_ms = "storage.scrub_interval_ms", Milliseconds, ms(NodeConfig::SCRUB_INTERVAL), 1_000 => 31_536_000_000_u64,
             "Minimum time between the starts of two searches through all stored data.";
         replaces_lost_disk = "storage.replaces_lost_disk", Switch, 0, 0 => 1,
-            "Confirms that this node's former data directory is lost. With an empty one, the node can then rejoin even while another node's lost directory is still being replaced.";
+            "Confirms that this node's former data directory is lost. With an empty one, the node can then rejoin even while another node's lost directory is still being replaced, or at another address although a log is lost with it.";
         max_connections = "server.max_connections", Count, 4_096, 8 => 1_000_000,
             "Maximum number of open connections. Further ones are closed at once.";
         background_read_bytes_per_second = "server.background_read_bytes_per_second", Bytes, 32 * MIB, MIB => 1024 * GIB,

@@ -13,6 +13,10 @@
 //!                   timeouts, and for 3 s? ────────────── no ──▶ refuse for now
 //!                        │ yes
 //!                        ▼
+//!                   has the new one another address, and
+//!                   would a log be lost? ──────────────── yes ─▶ refuse for now
+//!                        │ no
+//!                        ▼
 //!                   do the replicas of the node whose disk
 //!                   was replaced last vote again? ─────── no ──▶ refuse for now
 //!                        │ yes, or it is the same node
@@ -23,7 +27,7 @@
 //! The catalog's leader checks this before it proposes the command. It checks one disk at a
 //! time, because nodes that lost their disks together also ask together. The next check waits
 //! until the outcome of the previous one is in the catalog. An operator can override the last
-//! check (`storage.replaces_lost_disk`), but not the others.
+//! two checks (`storage.replaces_lost_disk`), but not the others.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -99,6 +103,16 @@ impl Members {
             );
             return Err(refusal(refused::Reason::NotNow, message));
         }
+        // A mistyped number looks like this, while the real node restarts.
+        let is_doubtful = !new.replaces_disk && !former.lacks_disk() && former.address != new.address;
+        if is_doubtful && let Some(log) = self.catalog.view(|catalog| log_lost_without(catalog, node)).flatten() {
+            let message = format!(
+                "node {node} was at {}, and {log} is lost without its data directory there; give this node a number \
+                 of its own, or confirm with storage.replaces_lost_disk = true that node {node}'s former disk is lost",
+                former.address
+            );
+            return Err(refusal(refused::Reason::NotNow, message));
+        }
         let last = self.catalog.view(|catalog| last_replaced(catalog, node)).flatten();
         match last {
             Some(other) if !new.replaces_disk && !self.votes_again(other).await => {
@@ -164,6 +178,12 @@ fn replaced_by(catalog: &Catalog, new: &stored::RegisterNode) -> Option<CatalogN
     let incarnation = Incarnation::new(new.incarnation);
     let member = catalog.nodes().get(&NodeId::new(new.id))?;
     (member.incarnation != incarnation && !member.retired.contains(&incarnation)).then(|| member.clone())
+}
+
+/// Name of a log that has no majority without the disk of `node`.
+fn log_lost_without(catalog: &Catalog, node: NodeId) -> Option<String> {
+    let mut small = catalog.logs().iter().filter(|(_, log)| log.established().count() <= 2);
+    small.find(|(_, log)| log.established().any(|it| it == node)).map(|(id, _)| catalog.group_name(*id))
 }
 
 /// The node whose disk was replaced last, unless that is `node`. A new disk gets a new replica
