@@ -96,12 +96,25 @@ pub fn finish_drain(node: NodeId) -> Command {
 /// Takes the replica of `log` from one node, gives it one on another, or both. It has so many `bytes`.
 pub fn begin_move(log: LogId, from: Option<NodeId>, to: Option<NodeId>, bytes: u64) -> Command {
     let [from, to] = [from, to].map(|node| node.map_or(0, NodeId::get));
-    Command::BeginMove(stored::BeginMove { log: log.get(), from, to, bytes, by_operator: false })
+    Command::BeginMove(stored::BeginMove { log: log.get(), from, to, bytes, ..Default::default() })
+}
+
+/// Gives `log`, which has one replica, two more at once. See [`Move::companion`](super::Move::companion).
+pub fn add_two_replicas(log: LogId, nodes: [NodeId; 2], bytes: u64) -> Command {
+    let [to, companion] = nodes.map(NodeId::get);
+    Command::BeginMove(stored::BeginMove { log: log.get(), to, companion, bytes, ..Default::default() })
 }
 
 /// Like [`begin_move`], for a place that an operator has chosen.
 pub fn move_by_operator(log: LogId, from: NodeId, to: NodeId, bytes: u64) -> Command {
-    Command::BeginMove(stored::BeginMove { log: log.get(), from: from.get(), to: to.get(), bytes, by_operator: true })
+    Command::BeginMove(stored::BeginMove {
+        log: log.get(),
+        from: from.get(),
+        to: to.get(),
+        bytes,
+        by_operator: true,
+        companion: 0,
+    })
 }
 
 /// Reverses the move of `log`, if it has this `revision`.

@@ -27,8 +27,9 @@ mod state;
 
 pub use access::{AccessRules, Actor, JoinToken, MAX_PERMISSIONS, User};
 pub use commands::{
-    allocate_producers, alter_log, begin_move, bootstrap, cancel_move, change_node, create_coordinators, create_log,
-    create_log_of, delete_log, encode, finish_drain, finish_move, move_by_operator, register, replace_replica,
+    add_two_replicas, allocate_producers, alter_log, begin_move, bootstrap, cancel_move, change_node,
+    create_coordinators, create_log, create_log_of, delete_log, encode, finish_drain, finish_move, move_by_operator,
+    register, replace_replica,
 };
 pub use state::{Catalog, CatalogLog, CatalogNode, GroupKind, Move, Origin, Place, Policy, Survived, Zone};
 pub(crate) use state::{bootstrap_nodes, logs_matching};

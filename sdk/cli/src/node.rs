@@ -67,9 +67,9 @@ pub(crate) enum NodeCommand {
     #[command(after_help = "Example:\n  quipu node may-stop 2 --wait && systemctl restart quipu")]
     MayStop {
         /// Numbers of the nodes.
-        #[arg(required = true, value_name = "NODE", value_parser = number)]
+        #[arg(required = true, value_name = "NODE", value_delimiter = ',', value_parser = number)]
         nodes: Vec<NodeId>,
-        /// Wait until the answer is yes.
+        /// Wait until the answer is yes, without a time limit.
         #[arg(long)]
         wait: bool,
     },

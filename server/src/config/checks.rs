@@ -75,7 +75,8 @@ impl Draft {
         // The node is one of the peers, if there are any.
         let listen = self.effective_listen().ok_or_else(|| missing(PEERS, "--peers"))?.to_owned();
         if self.peers.is_empty() {
-            return Err(missing(PEERS, "--peers"));
+            let own = "the address at which others reach this node, as --peers ID=HOST:PORT";
+            return Err(missing(PEERS, if self.join.is_some() { own } else { "--peers" }));
         }
         Ok(ServerConfig {
             node: NodeId::new(node),

@@ -34,7 +34,9 @@ impl Run<'_> {
     pub(super) fn check_placement(&mut self) {
         self.check_new_voters();
         let leaving = self.newest_catalog(|catalog| {
-            catalog.moves().filter_map(|(id, moving)| catalog.logs()[&id].replica_on(moving.from?)).collect::<Vec<_>>()
+            let of_moves =
+                catalog.moves().map(|(id, moving)| moving.leaving().map(|node| catalog.logs()[&id].replica_on(node?)));
+            of_moves.flatten().flatten().collect::<Vec<_>>()
         });
         self.moved_away.extend(leaving.into_iter().flatten());
         let version = self.newest_catalog(|catalog| {
@@ -61,6 +63,13 @@ impl Run<'_> {
                 }
                 _ => {}
             }
+        }
+        let is_growing = log.and_then(|log| log.moving.as_ref()).is_some_and(|moving| moving.companion.is_some());
+        if is_growing && membership.voters.iter().any(|set| set.len() == 2) {
+            self.violated(
+                "moves-keep-their-copies",
+                format!("group {group} grows to three voters, and needs both of two"),
+            );
         }
         let plan = log.and_then(|log| self.scenario.logs.iter().find(|plan| plan.name == log.name.as_str()));
         if let Some(plan) = plan.filter(|plan| membership.voters.iter().any(|set| set.len() < plan.replicas as usize)) {

@@ -41,7 +41,7 @@ async fn change(context: &Context) -> Option<bool> {
         }
         10 => placement.lead(&log, home).await.ok(),
         11 => {
-            let replicas = one(context, plan.replicas..=plan.replicas + 1);
+            let replicas = one(context, plan.replicas..=(plan.replicas + 1).max(3));
             let change = LogAlteration { replicas: Some(replicas), ..LogAlteration::default() };
             Some(context.client.alter_log(&log, change).await.ok()?.changed)
         }

@@ -8,7 +8,7 @@ use quipu_tests::{Cluster, Load, Secured, eventually};
 
 use crate::nodes::{has_replicas, nodes_of, start};
 
-async fn comes_to_be_on(cluster: &Cluster, log: &str, nodes: &[u64]) {
+pub(crate) async fn comes_to_be_on(cluster: &Cluster, log: &str, nodes: &[u64]) {
     eventually(&format!("{log} is on {nodes:?}"), async || {
         let present = nodes_of(cluster, log).await;
         if present == nodes { Ok(()) } else { Err(format!("{present:?}")) }

@@ -2,10 +2,9 @@
 
 use std::path::Path;
 
-use quipu_sdk::LogConfig;
 use quipu_tests::{Cluster, Load, eventually};
 
-use crate::nodes::{has_replicas, nodes_of, start};
+use crate::nodes::{comes_to_list, has_replicas, nodes_of, one_replica, start};
 
 fn bytes_below(directory: &Path) -> u64 {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
@@ -19,7 +18,7 @@ fn bytes_below(directory: &Path) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_replica_moves_away_and_back_under_load_with_its_checkpoint() {
     let cluster = Cluster::start(3).await;
-    let orders = cluster.create_with("orders", LogConfig { replicas: Some(1), ..LogConfig::default() }).await;
+    let orders = cluster.create_with("orders", one_replica()).await;
     let load = Load::start(&orders, cluster.client(), cluster.client());
     load.continues().await;
     cluster.quipu(["checkpoint", "put", "orders", "--offset", "1"]).input("the state").succeeds().await;
@@ -77,7 +76,7 @@ async fn move_to_a_node_that_hangs_is_shown_and_cancelled_and_another_survives_t
 async fn move_of_a_sleeping_only_replica_to_a_dead_node_can_be_cancelled() {
     let cluster = Cluster::of(4).founded_by(3).stallable().setting("raft.sleep_after_ms", 300).prepare();
     start(&cluster, &[1, 2, 3]).await;
-    cluster.create_with("orders", LogConfig { replicas: Some(1), ..LogConfig::default() }).await;
+    cluster.create_with("orders", one_replica()).await;
     cluster.quipu(["append", "orders"]).input("tea\n").succeeds().await;
     start(&cluster, &[4]).await;
     let home = nodes_of(&cluster, "orders").await[0];
@@ -104,4 +103,38 @@ async fn each_replica_can_be_made_the_leader_under_load() {
     let other = (1..=4).find(|node| !nodes.contains(node)).expect("a fourth node").to_string();
     cluster.quipu(["log", "lead", "orders", "--node", &other]).is_refused().await.complains_of("has no replica");
     load.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn growth_from_one_replica_to_three_can_be_undone_and_survives_the_loss_of_a_new_disk() {
+    let cluster = Cluster::start(3).await;
+    cluster.create_with("orders", one_replica()).await;
+    let records = format!("{}\n", "x".repeat(10_000)).repeat(2_000);
+    cluster.quipu(["append", "orders"]).input(records.clone()).succeeds().await;
+    cluster.quipu(["node", "policy", "--copy-rate", "100kB"]).succeeds().await;
+    let home = nodes_of(&cluster, "orders").await[0];
+    let others = [home % 3 + 1, (home + 1) % 3 + 1];
+    let grow = async || {
+        cluster.quipu(["log", "alter", "orders", "--replicas", "3"]).succeeds().await;
+        for node in others {
+            comes_to_list(&cluster, &format!("orders gets a replica on node {node}")).await;
+        }
+    };
+    grow().await;
+    cluster.quipu(["log", "alter", "orders", "--replicas", "1"]).succeeds().await;
+    has_replicas(&cluster, "orders", 1).await;
+
+    grow().await;
+    cluster.node(others[0]).kill();
+    cluster.quipu(["node", "policy", "--copy-rate", "off"]).succeeds().await;
+    eventually("one copy is complete", async || {
+        let moves = cluster.client().placement().describe(None).await.map_err(|error| error.to_string())?.moves;
+        if moves.iter().any(|it| it.copied_bytes >= it.bytes) { Ok(()) } else { Err(format!("{moves:?}")) }
+    })
+    .await;
+    cluster.node(others[1]).kill().erase_data();
+    start(&cluster, &others).await;
+    has_replicas(&cluster, "orders", 3).await;
+    cluster.node(home).kill();
+    cluster.quipu(["read", "orders"]).succeeds().await.prints(records);
 }

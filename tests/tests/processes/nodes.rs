@@ -182,3 +182,78 @@ async fn empty_node_with_an_address_to_join_creates_no_cluster() {
     joining.serves().await;
     assert_eq!(cluster.client().placement().describe(None).await.expect("an answer").nodes.len(), 2);
 }
+
+pub(crate) fn one_replica() -> LogConfig {
+    LogConfig { replicas: Some(1), ..LogConfig::default() }
+}
+
+/// Waits until the output of `quipu node list` contains `text`, and returns it.
+pub(crate) async fn comes_to_list(cluster: &Cluster, text: &str) -> String {
+    eventually(text, async || {
+        let list = cluster.quipu(["node", "list"]).run().await.to_string();
+        if list.contains(text) { Ok(list) } else { Err(list) }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn single_node_does_not_depend_on_a_second_one() {
+    let cluster = Cluster::of(2).founded_by(1).start().await;
+    cluster.quipu(["node", "may-stop", "2"]).succeeds().await;
+    cluster.node(2).kill().erase_data();
+    cluster.create_with("orders", one_replica()).await;
+    cluster.quipu(["node", "remove", "2", "--no-wait"]).succeeds().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mistyped_number_does_not_displace_a_stopped_node_with_an_only_replica() {
+    let cluster = Cluster::of(4).founded_by(3).prepare();
+    start(&cluster, &[1, 2, 3]).await;
+    cluster.create_with("orders", one_replica()).await;
+    cluster.quipu(["append", "orders"]).input("tea\n").succeeds().await;
+    let home = nodes_of(&cluster, "orders").await[0];
+    cluster.node(home).terminates().await;
+    let mistyped = cluster.node(4).replace_argument("--node-id", &home.to_string());
+    mistyped.replace_argument("--join", cluster.node(home % 3 + 1).address()).start();
+    eventually("it is refused", async || {
+        let said = mistyped.log_tail();
+        if said.contains("orders is lost without its data directory") { Ok(()) } else { Err(said) }
+    })
+    .await;
+    start(&cluster, &[home]).await;
+    assert!(!mistyped.exits().await.success());
+    cluster.quipu(["read", "orders"]).succeeds().await.prints("tea\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_logs_are_named_and_keep_no_other_log_on_a_drained_node() {
+    let cluster = Cluster::of(4).founded_by(3).prepare();
+    start(&cluster, &[1, 2, 3]).await;
+    let mut lost = Vec::new();
+    for name in (0..30).map(|number| format!("single-{number}")) {
+        cluster.create_with(&name, one_replica()).await;
+        lost.extend((nodes_of(&cluster, &name).await == [2]).then_some(name));
+    }
+    assert!(lost.len() > 8, "more than move at a time: {lost:?}");
+    cluster.create("orders").await;
+    cluster.node(2).kill().erase_data();
+    start(&cluster, &[2, 4]).await;
+    cluster.quipu(["node", "drain", "2", "--no-wait"]).succeeds().await;
+    comes_to_list(&cluster, "it is lost").await;
+    crate::balance::comes_to_be_on(&cluster, "orders", &[1, 3, 4]).await;
+    for name in &lost {
+        cluster.quipu(["log", "delete", name, "--yes"]).succeeds().await;
+    }
+    cluster.quipu(["node", "drain", "2"]).succeeds().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drain_names_the_dead_node_whose_vote_it_needs() {
+    let cluster = Cluster::start(3).await;
+    cluster.node(3).kill();
+    cluster.quipu(["node", "drain", "2", "--no-wait"]).succeeds().await;
+    let list = comes_to_list(&cluster, "(catalog) cannot move yet: it needs the vote of node 3").await;
+    assert!(!list.contains("learner"), "{list}");
+    cluster.quipu(["node", "remove", "3"]).succeeds().await;
+    cluster.quipu(["node", "drain", "2"]).succeeds().await;
+}

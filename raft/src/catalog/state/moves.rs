@@ -30,6 +30,9 @@ pub struct Move {
     pub from: Option<NodeId>,
     /// Node that gets one.
     pub to: Option<NodeId>,
+    /// Second node that gets one, or loses it after a cancellation. A log grows from one replica to three in one
+    /// move: with two voters, the loss of either disk would end it.
+    pub companion: Option<NodeId>,
     /// True if it reverses another move.
     pub is_cancelled: bool,
     /// Size of the log at its beginning, in bytes.
@@ -41,14 +44,15 @@ pub struct Move {
 impl CatalogLog {
     /// The replicas that should vote once its move has ended.
     pub fn staying(&self) -> impl Iterator<Item = Place> {
-        let from = self.moving.as_ref().and_then(|moving| moving.from);
-        self.wanted.iter().copied().filter(move |place| Some(place.node) != from)
+        let leaving = self.moving.as_ref().map(|moving| moving.leaving()).unwrap_or_default();
+        self.wanted.iter().copied().filter(move |place| !leaving.contains(&Some(place.node)))
     }
 
     /// The nodes that had it before its move, or before the move that was cancelled.
     pub(crate) fn established(&self) -> impl Iterator<Item = NodeId> {
         let new = self.moving.as_ref().and_then(|moving| if moving.is_cancelled { moving.from } else { moving.to });
-        self.wanted.iter().map(|place| place.node).filter(move |node| Some(*node) != new)
+        let companion = self.moving.as_ref().and_then(|moving| moving.companion);
+        self.wanted.iter().map(|place| place.node).filter(move |node| ![new, companion].contains(&Some(*node)))
     }
 
     fn position_of(&self, node: NodeId) -> Option<usize> {
@@ -57,7 +61,7 @@ impl CatalogLog {
 
     /// True if a move creates its replica on `node`. No other replica depends on that one yet.
     pub(crate) fn is_arriving_at(&self, node: NodeId) -> bool {
-        self.moving.as_ref().is_some_and(|moving| moving.to == Some(node) && !moving.is_cancelled)
+        self.moving.as_ref().is_some_and(|moving| moving.targets().any(|target| target == node))
     }
 }
 
@@ -72,6 +76,11 @@ impl Catalog {
         if log.is_internal() { self.voters().count() } else { log.config.replicas.unwrap_or_default() as usize }
     }
 
+    /// True if `log` has one replica, and should have three or more.
+    pub(crate) fn needs_two_more(&self, log: &CatalogLog) -> bool {
+        log.wanted.len() == 1 && self.replicas_due(log) >= 3
+    }
+
     /// Returns false if the move is in progress or done already.
     pub(super) fn begin_move(&mut self, request: &stored::BeginMove, now: Timestamp) -> Result<bool, ApiError> {
         let id = LogId::new(request.log);
@@ -80,11 +89,26 @@ impl Catalog {
         if !self.check_move(id, from, to)? {
             return Ok(false);
         }
+        let companion = node_or_none(request.companion);
+        if companion.is_some() {
+            self.check_move(id, None, companion)?;
+            if from.is_some() || companion == to || !self.needs_two_more(&self.logs[&id]) {
+                return Err(ApiError::invalid_argument("companion", "expected two nodes for a log with one replica"));
+            }
+        }
         self.hand_placed.extend(request.by_operator.then_some(id));
-        let arriving = to.map(|node| Place { replica: self.next_replica(), node });
+        let arriving: Vec<_> =
+            to.into_iter().chain(companion).map(|node| Place { replica: self.next_replica(), node }).collect();
         self.changed(Affected::One(id));
-        let moving =
-            Move { revision: self.version, from, to, is_cancelled: false, bytes: request.bytes, began_at: now };
+        let moving = Move {
+            revision: self.version,
+            from,
+            to,
+            companion,
+            is_cancelled: false,
+            bytes: request.bytes,
+            began_at: now,
+        };
         self.change_places(id, |log| {
             log.wanted.extend(arriving);
             log.moving = Some(Box::new(moving));
@@ -146,7 +170,9 @@ impl Catalog {
     /// Returns false if there is no such move.
     pub(super) fn finish_move(&mut self, named: &stored::MoveRevision) -> bool {
         let Some((id, moving)) = self.named_move(named) else { return false };
-        self.end_move(id, moving.from);
+        for node in moving.leaving() {
+            self.end_move(id, node);
+        }
         self.changed(Affected::One(id));
         true
     }
@@ -197,16 +223,26 @@ impl Catalog {
 }
 
 impl Move {
+    /// The nodes to which it copies the log. A cancelled move has none.
+    pub(crate) fn targets(&self) -> impl Iterator<Item = NodeId> {
+        self.to.into_iter().chain(self.companion).filter(|_| !self.is_cancelled)
+    }
+
+    /// The nodes that lose their replicas.
+    pub fn leaving(&self) -> [Option<NodeId>; 2] {
+        [self.from, self.companion.filter(|_| self.is_cancelled)]
+    }
+
     pub(super) fn to_stored(&self) -> stored::Move {
-        let Self { revision, from, to, is_cancelled, bytes, began_at } = *self;
-        let [from, to] = [from, to].map(|node| node.map_or(0, NodeId::get));
-        stored::Move { revision, from, to, is_cancelled, bytes, began_at: began_at.get() }
+        let Self { revision, from, to, companion, is_cancelled, bytes, began_at } = *self;
+        let [from, to, companion] = [from, to, companion].map(|node| node.map_or(0, NodeId::get));
+        stored::Move { revision, from, to, companion, is_cancelled, bytes, began_at: began_at.get() }
     }
 
     pub(super) fn from_stored(moving: stored::Move) -> Self {
-        let stored::Move { revision, from, to, is_cancelled, bytes, began_at } = moving;
-        let [from, to] = [from, to].map(node_or_none);
-        Self { revision, from, to, is_cancelled, bytes, began_at: Timestamp::new(began_at) }
+        let stored::Move { revision, from, to, companion, is_cancelled, bytes, began_at } = moving;
+        let [from, to, companion] = [from, to, companion].map(node_or_none);
+        Self { revision, from, to, companion, is_cancelled, bytes, began_at: Timestamp::new(began_at) }
     }
 }
 

@@ -143,8 +143,12 @@ impl Catalog {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
+        let shortage = match self.replicas_on(id) {
+            0 => format!("without node {id}, too few active nodes would be left for"),
+            _ => format!("no other node can take node {id}'s replica of"),
+        };
         let reason = format!(
-            "no other node can take node {id}'s replica of {}{more}: start or add a node, or lower the number of \
+            "{shortage} {}{more}: start, add or resume a node, or lower the number of \
              replicas with `quipu log alter --replicas`",
             names.join(", ")
         );
@@ -154,7 +158,12 @@ impl Catalog {
     /// Chooses the catalog's voters among the active nodes: those that answer first, in different zones, and among these the
     /// present voters, the `successor`, and the lowest numbers.
     pub(super) fn choose_voters(&mut self, answers: impl Fn(NodeId) -> bool, successor: Option<NodeId>) {
-        let voters = self.spread(catalog_voters(self.active_nodes().count()), |id, neighbours| {
+        let count = match self.active_nodes().count() {
+            // A second voter would only be a second disk whose loss stops the cluster.
+            2 if self.voters().count() == 1 => 1,
+            nodes => catalog_voters(nodes),
+        };
+        let voters = self.spread(count, |id, neighbours| {
             let node = &self.nodes[&id];
             (node.is_dead || !answers(id), neighbours, !node.catalog_voter, Some(id) != successor)
         });

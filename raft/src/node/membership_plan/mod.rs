@@ -46,11 +46,14 @@ pub(crate) fn next_change(wanted: &WantedMembership, status: &GroupStatus) -> Op
     if let Some((replica, node)) = missing {
         return Some(MembershipChange::AddLearner { replica: *replica, node: *node });
     }
-    let ready = wanted.voters.iter().find(|(id, _)| !voters.contains(id) && caught_up(status, **id));
-    if let Some((replica, node)) = ready {
-        let replaced = |id: &ReplicaId| !wanted.voters.contains_key(id) && membership.replicas.get(id) == Some(node);
-        let mut voters: BTreeSet<ReplicaId> = voters.iter().copied().filter(|id| !replaced(id)).collect();
-        voters.insert(*replica);
+    // Two voters need both disks, so a group skips that number if it can.
+    let at_once = if voters.len() == 1 && wanted.voters.len() >= 3 { 2 } else { 1 };
+    let ready = wanted.voters.iter().filter(|(id, _)| !voters.contains(id) && caught_up(status, **id));
+    let (replicas, nodes): (Vec<ReplicaId>, Vec<NodeId>) = ready.take(at_once).unzip();
+    if replicas.len() == at_once {
+        let is_on_their_nodes = |id| membership.replicas.get(id).is_some_and(|node| nodes.contains(node));
+        let staying = voters.iter().filter(|id| wanted.voters.contains_key(id) || !is_on_their_nodes(*id));
+        let voters = staying.copied().chain(replicas).collect();
         return Some(MembershipChange::SetVoters { voters });
     }
     let unwanted_voter = voters.iter().any(|id| !wanted.voters.contains_key(id));

@@ -65,6 +65,7 @@ impl Group {
             revision: 1,
             from: Some(NodeId::new(1)),
             to: Some(NodeId::new(4)),
+            companion: None,
             is_cancelled: false,
             bytes: 0,
             began_at: Timestamp::new(0),
@@ -251,4 +252,11 @@ fn only_the_successor_of_a_replica_on_its_node_needs_no_fresh_catalog() {
     for voters in [&[1, 2][..], &[2, 5], &[2], &[2, 3, 5], &[4]] {
         assert!(depends(voters), "{voters:?}");
     }
+}
+
+#[test]
+fn only_voter_gets_two_more_at_once() {
+    let group = Group::new(&[1], &[1, 2, 3]).learner(2, Some(LAST)).learner(3, Some(5));
+    assert_eq!(group.step(), None);
+    assert_eq!(group.learner(3, Some(LAST)).step(), Some(MembershipChange::SetVoters { voters: set(&[1, 2, 3]) }));
 }

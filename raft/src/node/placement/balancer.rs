@@ -201,6 +201,9 @@ fn obstacle(catalog: &Catalog, survey: &Survey) -> Option<String> {
         (NodePhase::Draining | NodePhase::Removing, _) => Some(format!("node {id} is being drained")),
         _ if !node.is_usable() => None,
         (_, None) => Some(format!("node {id} does not answer")),
+        (_, Some(facts)) if !facts.lost.is_empty() => {
+            Some(format!("{} is lost: see `quipu status`", catalog.group_name(facts.lost[0])))
+        }
         (_, Some(facts)) => (!facts.is_up).then(|| format!("node {id} is not up: see `quipu status`")),
     })
 }

@@ -31,7 +31,7 @@ use crate::node::context::NodeContext;
 use crate::node::errors::PlacementError;
 use crate::node::leadership::Leadership;
 use crate::node::readiness::{MAX_NAMED, problem};
-use crate::node::reports::{Reports, Survey};
+use crate::node::reports::{LOST, Reports, Survey, lost_logs};
 
 /// Largest number of logs whose sizes a description asks for.
 const MEASURED_LOGS: usize = 8;
@@ -57,8 +57,18 @@ impl Placement {
     pub async fn describe(&self, log: Option<&LogName>) -> Result<v1::DescribePlacementResponse, PlacementError> {
         self.catalog.refresh().await?;
         let survey = self.reports.survey().await;
-        let moves = self.reports.moves(&survey.keys().copied().collect()).await;
-        let blocked = Some(self.blocked(&survey).await);
+        let moves = self.reports.moves(&survey.keys().copied().collect(), &lost_logs(&survey)).await;
+        let membership = self.catalog.replica().map(|catalog| catalog.status().membership).unwrap_or_default();
+        let voters = membership.replicas.iter().filter(|(replica, _)| membership.is_voter(**replica));
+        let voters: BTreeSet<NodeId> = voters.map(|(_, node)| *node).collect();
+        let mut blocked = self.blocked(&survey).await;
+        if let Some(reason) = self.read(|catalog| Ok(plan::obstacle_of_catalog(catalog, &voters, &survey)))? {
+            blocked
+                .first
+                .insert(0, v1::GroupProblem { name: "(catalog)".to_owned(), ..problem(LogId::CATALOG, reason) });
+            blocked.count += 1;
+        }
+        let blocked = Some(blocked);
         self.read(|catalog| {
             let log = log.map(|name| find(catalog, name, None)).transpose()?;
             let nodes = catalog.nodes().iter().map(|(id, node)| v1::NodePlacement {
@@ -67,7 +77,7 @@ impl Placement {
                 phase: node.phase.into(),
                 is_reachable: survey.contains_key(id),
                 replicas: catalog.replicas_on(*id),
-                is_catalog_voter: node.catalog_voter,
+                is_catalog_voter: voters.contains(id),
                 zone: node.zone.clone(),
                 leaders: catalog.leaders_on(*id),
                 is_dead: node.is_dead,
@@ -135,6 +145,9 @@ impl Placement {
         let Some(id) = id else { return Ok(false) };
         let refused = |field, reason: String| PlacementError::Refused(v1::Error::invalid_argument(field, reason));
         let survey = self.reports.survey().await;
+        if lost_logs(&survey).contains(&id) {
+            return Err(refused("log", format!("{name} cannot move, because {LOST}")));
+        }
         let Some(free) = survey.get(&to).map(|facts| facts.space) else {
             return Err(refused("to", format!("node {to} does not answer: start it, or choose another one")));
         };
@@ -189,11 +202,15 @@ impl Placement {
         let (waiting, is_idle) = waiting.unwrap_or_default();
         let measured = waiting.iter().take(if is_idle { MEASURED_LOGS } else { 0 });
         let sizes = join_all(measured.map(|id| self.size_of(*id, survey))).await;
+        let lost = lost_logs(survey);
         let blocked = self.catalog.view(|catalog| {
             let mut blocked = waiting.iter().enumerate().filter_map(|(position, id)| {
                 let log = catalog.logs().get(id).filter(|log| plan::is_waiting(catalog, log))?;
                 let bytes = sizes.get(position).copied().flatten().unwrap_or(0);
-                Some((*id, plan::next_move(catalog, log, survey, bytes).err()?))
+                match lost.contains(id) {
+                    true => Some((*id, plan::Obstacle::Lost)),
+                    false => Some((*id, plan::next_move(catalog, log, survey, bytes).err()?)),
+                }
             });
             let named = blocked.by_ref().take(MAX_NAMED);
             let first: Vec<_> = named

@@ -4,27 +4,32 @@
 //! |---|---|
 //! | too many replicas | drop one: from a node without a disk, one that has to lose it, a silent one, in a crowded zone, or the fullest |
 //! | one on a node that has to lose it | move it |
-//! | too few | add one |
+//! | too few | add one; two if it has one and needs three |
 //!
 //! An internal group belongs on the voters of the catalog, and a log on any active nodes. A new replica goes
 //! to a node that answers and has the space: the successor, else one in another zone, else the one with the
 //! fewest replicas. A dead node loses a replica only if another node could take it.
 
+use std::collections::BTreeSet;
+
 use quipu_protocol::{ByteCount, NodeId};
 
 use crate::catalog::{Catalog, CatalogLog};
-use crate::node::reports::Survey;
+use crate::node::reports::{LOST, Survey};
 
 /// Nodes of a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Route {
     pub(super) from: Option<NodeId>,
     pub(super) to: Option<NodeId>,
+    pub(super) companion: Option<NodeId>,
 }
 
 /// Reason why a move cannot begin now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Obstacle {
+    #[error("{LOST}")]
+    Lost,
     #[error("too few of its nodes answer: see which with `quipu log describe`, and start them")]
     Minority,
     #[error("more than a third of the nodes is missing: start them, or use `quipu node remove`")]
@@ -61,7 +66,7 @@ pub(super) fn next_move(catalog: &Catalog, log: &CatalogLog, survey: &Survey, by
     if log.wanted.len() > catalog.replicas_due(log) {
         // A node without a disk has no copy.
         let from = nodes().max_by_key(|node| (catalog.lacks_disk(*node), urgency(node)));
-        return check_majority(from).map(|()| Route { from, to: None });
+        return check_majority(from).map(|()| Route { from, to: None, companion: None });
     }
     let from = nodes().max_by_key(urgency).filter(|node| !belongs(catalog, log, *node));
     let is_restore =
@@ -70,20 +75,34 @@ pub(super) fn next_move(catalog: &Catalog, log: &CatalogLog, survey: &Survey, by
         return Err(Obstacle::Outage);
     }
     let successor = from.and_then(|node| catalog.nodes().get(&node)?.successor);
-    let candidates =
-        || survey.keys().copied().filter(|node| belongs(catalog, log, *node) && log.replica_on(*node).is_none());
-    let fitting = candidates().filter(|node| has_space(catalog, survey, *node, bytes));
-    let neighbours = |node: NodeId| catalog.in_zone_of(node, nodes().filter(|other| Some(*other) != from));
-    match fitting.min_by_key(|node| (Some(*node) != successor, neighbours(*node), catalog.replicas_on(*node))) {
-        Some(to) => Ok(Route { from, to: Some(to) }),
-        None if candidates().next().is_some() => Err(Obstacle::TargetsFull(bytes)),
-        None => Err(Obstacle::TargetsSilent),
-    }
+    let choose = |chosen: Option<NodeId>| {
+        let taken = || nodes().chain(chosen);
+        let candidates =
+            || survey.keys().copied().filter(|node| belongs(catalog, log, *node) && taken().all(|it| it != *node));
+        let fitting = candidates().filter(|node| has_space(catalog, survey, *node, bytes));
+        let neighbours = |node: NodeId| catalog.in_zone_of(node, taken().filter(|other| Some(*other) != from));
+        match fitting.min_by_key(|node| (Some(*node) != successor, neighbours(*node), catalog.replicas_on(*node))) {
+            None if candidates().next().is_some() => Err(Obstacle::TargetsFull(bytes)),
+            best => best.ok_or(Obstacle::TargetsSilent),
+        }
+    };
+    let to = Some(choose(None)?);
+    let companion = (from.is_none() && catalog.needs_two_more(log)).then(|| choose(to)).transpose()?;
+    Ok(Route { from, to, companion })
+}
+
+/// Reason why the catalog keeps its present `voters`, although it should have others.
+pub(super) fn obstacle_of_catalog(catalog: &Catalog, voters: &BTreeSet<NodeId>, survey: &Survey) -> Option<String> {
+    let wanted: BTreeSet<NodeId> = catalog.voters().filter(|node| !catalog.lacks_disk(*node)).collect();
+    let silent: Vec<&NodeId> = wanted.iter().filter(|node| !survey.contains_key(node)).collect();
+    let lacks_majority = wanted != *voters && 2 * silent.len() >= wanted.len();
+    let node = silent.into_iter().find(|node| lacks_majority || !voters.contains(node))?;
+    Some(format!("it needs the vote of node {node}, which does not answer: start or remove that node"))
 }
 
 /// True if `node` can take so many `bytes`, besides all moves to it that have begun.
 pub(super) fn has_space(catalog: &Catalog, survey: &Survey, node: NodeId, bytes: u64) -> bool {
-    let arriving = catalog.moves().filter(|(_, moving)| moving.to == Some(node) && !moving.is_cancelled);
+    let arriving = catalog.moves().filter(|(_, moving)| moving.targets().any(|target| target == node));
     let needed = arriving.fold(bytes, |sum, (_, moving)| sum.saturating_add(moving.bytes));
     survey.get(&node).is_some_and(|facts| !facts.is_stalled && needed < facts.space)
 }

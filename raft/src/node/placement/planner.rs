@@ -18,7 +18,7 @@ use super::plan::{Route, is_outage, is_waiting, next_move};
 use crate::catalog::{self, Catalog, CatalogNode};
 use crate::group::Role;
 use crate::node::errors::PlacementError;
-use crate::node::reports::Survey;
+use crate::node::reports::{Survey, lost_logs};
 
 /// The planner begins no move while so many are in progress.
 const CONCURRENT_MOVES: usize = 8;
@@ -141,7 +141,8 @@ impl Placement {
         Ok(())
     }
 
-    /// Cancels the moves to nodes that are not usable any more, have long been silent, or have no space left.
+    /// Cancels the moves to nodes that are not usable any more, have long been silent, or have no space left,
+    /// and those that add a replica which is not asked for any more.
     async fn cancel_futile_moves(
         &self,
         silences: &BTreeMap<NodeId, Duration>,
@@ -154,8 +155,13 @@ impl Placement {
                 (_, Some(facts)) if facts.space == 0 => Some("has no space left"),
                 _ => None,
             };
-            let moves = catalog.moves().filter(|(_, moving)| !moving.is_cancelled);
-            Ok(moves.filter_map(|(id, moving)| Some((id, moving.revision, moving.to?, reason(moving.to?)?))).collect())
+            let futile = catalog.moves().filter_map(|(id, moving)| {
+                let log = catalog.logs().get(&id)?;
+                let is_surplus = moving.from.is_none() && log.wanted.len() > catalog.replicas_due(log);
+                let reason = |to| reason(to).or(is_surplus.then_some("needs no replica any more"));
+                moving.targets().find_map(|to| Some((id, moving.revision, to, reason(to)?)))
+            });
+            Ok(futile.collect())
         })?;
         for (id, revision, to, reason) in futile {
             self.change(catalog::cancel_move(id, revision)).await?;
@@ -166,9 +172,10 @@ impl Placement {
     }
 
     async fn begin_moves(&self, backlog: &mut Backlog, mut survey: Survey) {
+        let lost = lost_logs(&survey);
         let plan = |id: LogId, survey: &Survey, bytes: u64| {
             let route = self.catalog.view(|catalog| {
-                let log = catalog.logs().get(&id).filter(|log| is_waiting(catalog, log))?;
+                let log = catalog.logs().get(&id).filter(|log| is_waiting(catalog, log) && !lost.contains(&id))?;
                 next_move(catalog, log, survey, bytes).ok()
             });
             route.flatten()
@@ -177,20 +184,26 @@ impl Placement {
         let movable: Vec<LogId> =
             in_turn.copied().filter(|id| plan(*id, &survey, 0).is_some()).take(LOGS_PER_ROUND).collect();
         for id in movable {
-            if self.catalog.view(|catalog| catalog.moves().count()) >= Some(CONCURRENT_MOVES) {
+            if self.catalog.view(|catalog| catalog.moves().filter(|(id, _)| !lost.contains(id)).count())
+                >= Some(CONCURRENT_MOVES)
+            {
                 return;
             }
             backlog.last = id;
             let Some(bytes) = self.size_of(id, &survey).await else { continue };
-            let Some(Route { from, to }) = plan(id, &survey, bytes) else { continue };
+            let Some(Route { from, to, companion }) = plan(id, &survey, bytes) else { continue };
             let log = self.catalog.view(|catalog| catalog.group_name(id));
-            if let Err(error) = self.change(catalog::begin_move(id, from, to, bytes)).await {
+            let command = match to.zip(companion) {
+                Some(nodes) => catalog::add_two_replicas(id, nodes.into(), bytes),
+                None => catalog::begin_move(id, from, to, bytes),
+            };
+            if let Err(error) = self.change(command).await {
                 return tracing::warn!(log, %error, "cannot begin a move");
             }
             tracing::info!(log, from = from.map(NodeId::get), to = to.map(NodeId::get), bytes, "a move has begun");
             // It may be finished before this round is, and then counts nowhere else.
-            if let Some(facts) = to.and_then(|to| survey.get_mut(&to)) {
-                facts.space = facts.space.saturating_sub(bytes);
+            for target in to.into_iter().chain(companion) {
+                survey.entry(target).and_modify(|facts| facts.space = facts.space.saturating_sub(bytes));
             }
         }
     }

@@ -46,7 +46,7 @@ fn drain(catalog: &mut Catalog, node: u64, successor: Option<u64>) {
 }
 
 fn route(catalog: &Catalog, survey: &Survey, bytes: u64) -> Result<[u64; 2], Obstacle> {
-    let Route { from, to } = next_move(catalog, &catalog.logs()[&FIRST], survey, bytes)?;
+    let Route { from, to, .. } = next_move(catalog, &catalog.logs()[&FIRST], survey, bytes)?;
     Ok([from, to].map(|node| node.map_or(0, NodeId::get)))
 }
 
@@ -59,7 +59,7 @@ fn drain_moves_each_replica_once_and_spreads_them_evenly() {
     };
     assert_eq!(waiting(&catalog).len(), 3_000);
     for id in waiting(&catalog) {
-        let Route { from, to } = next_move(&catalog, &catalog.logs()[&id], &survey(1..=9), 0).expect("a route");
+        let Route { from, to, .. } = next_move(&catalog, &catalog.logs()[&id], &survey(1..=9), 0).expect("a route");
         apply(&mut catalog, catalog::begin_move(id, from, to, 0));
         let revision = catalog.version();
         apply(&mut catalog, catalog::finish_move(id, revision));

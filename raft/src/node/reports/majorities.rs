@@ -142,9 +142,11 @@ fn short_of_majority(
 
 /// Each set of nodes that may have to form a majority of `log`: before, after and during its move.
 fn electorates(catalog: &Catalog, log: &CatalogLog) -> Vec<BTreeSet<NodeId>> {
-    let without = |node: Option<NodeId>| {
-        log.wanted.iter().map(|place| place.node).filter(|it| Some(*it) != node && !catalog.lacks_disk(*it)).collect()
-    };
-    let ends = log.moving.iter().flat_map(|moving| [moving.to, moving.from]);
-    ends.chain([None]).map(without).collect()
+    let with_disk = |nodes: &mut dyn Iterator<Item = NodeId>| nodes.filter(|it| !catalog.lacks_disk(*it)).collect();
+    let without = |node| with_disk(&mut log.wanted.iter().map(|place| place.node).filter(|it| Some(*it) != node));
+    match &log.moving {
+        None => vec![without(None)],
+        Some(moving) if moving.companion.is_some() => vec![with_disk(&mut log.established()), without(None)],
+        Some(moving) => [moving.to, moving.from, None].map(without).into(),
+    }
 }

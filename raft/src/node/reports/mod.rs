@@ -10,7 +10,7 @@ mod observed_logs;
 pub use cursor_lags::CursorLag;
 #[cfg(test)]
 pub(crate) use moves::NodeFacts;
-pub(crate) use moves::Survey;
+pub(crate) use moves::{LOST, Survey, lost_logs};
 pub use observed_logs::ObservedLog;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -307,8 +307,8 @@ impl Reports {
             recovered_at,
             without_majority: Some(self.groups_without_majority(&nodes, &lost)),
             zone_risks: Some(self.zone_risks()),
+            moves: self.moves(&reachable, &lost.first.iter().map(|it| LogId::new(it.group)).collect()).await,
             lost: Some(lost),
-            moves: self.moves(&reachable).await,
             nodes,
             logs: logs as u64,
             catalog_leader: leader.map_or(0, |(_, node)| node.get()),

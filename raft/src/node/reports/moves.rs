@@ -15,7 +15,7 @@ use crate::group::Role;
 pub(crate) type Survey = BTreeMap<NodeId, NodeFacts>;
 
 /// The part of a node's report by which moves are planned.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct NodeFacts {
     pub(crate) is_up: bool,
     pub(crate) is_stalled: bool,
@@ -25,11 +25,21 @@ pub(crate) struct NodeFacts {
     pub(crate) space: u64,
     /// See [`Reports::leaders_to_return`].
     pub(crate) leaders_to_return: u64,
+    /// The first of the groups that it has found to be lost.
+    pub(crate) lost: Vec<LogId>,
+}
+
+/// Reason why a lost log cannot move.
+pub(crate) const LOST: &str = "it is lost: save what `quipu read --local` still finds, and use `quipu log delete`";
+
+/// The groups that any node has found to be lost.
+pub(crate) fn lost_logs(survey: &Survey) -> BTreeSet<LogId> {
+    survey.values().flat_map(|facts| &facts.lost).copied().collect()
 }
 
 impl Reports {
     /// The moves in progress. Asks only nodes that are `reachable`.
-    pub(crate) async fn moves(&self, reachable: &BTreeSet<NodeId>) -> Vec<v1::Move> {
+    pub(crate) async fn moves(&self, reachable: &BTreeSet<NodeId>, lost: &BTreeSet<LogId>) -> Vec<v1::Move> {
         let now = self.context.peers().clock().stamp().at;
         let moves = self.catalog.view(|catalog| {
             let describe = |(id, moving): (LogId, &Move)| v1::Move {
@@ -42,9 +52,17 @@ impl Reports {
                 bytes: moving.bytes,
                 copied_bytes: 0,
                 elapsed_ms: u64::try_from(now.get().saturating_sub(moving.began_at.get())).unwrap_or(0),
-                obstacle: obstacle(catalog, &catalog.logs()[&id], moving, reachable).unwrap_or_default(),
+                obstacle: match lost.contains(&id) {
+                    true => LOST.to_owned(),
+                    false => obstacle(catalog, &catalog.logs()[&id], moving, reachable).unwrap_or_default(),
+                },
             };
-            catalog.moves().map(describe).collect::<Vec<_>>()
+            let of_companions = catalog.moves().filter_map(|(id, moving)| {
+                let node = moving.companion?.get();
+                let (from, to) = if moving.is_cancelled { (node, 0) } else { (0, node) };
+                Some(v1::Move { from, to, ..describe((id, moving)) })
+            });
+            catalog.moves().map(describe).chain(of_companions).collect::<Vec<_>>()
         });
         let measured = moves.into_iter().flatten().map(|moving| async move {
             let to = Some(NodeId::new(moving.to)).filter(|to| reachable.contains(to));
@@ -99,6 +117,7 @@ impl Reports {
             bytes: disk.records.saturating_add(disk.checkpoints),
             space: if status.low_space.is_some() { 0 } else { space },
             leaders_to_return: report.leaders_to_return,
+            lost: report.lost.iter().flat_map(|lost| &lost.first).map(|it| LogId::new(it.group)).collect(),
         })
     }
 
@@ -120,7 +139,7 @@ impl Reports {
 }
 
 fn obstacle(catalog: &Catalog, log: &CatalogLog, moving: &Move, reachable: &BTreeSet<NodeId>) -> Option<String> {
-    if let Some(to) = moving.to.filter(|to| !moving.is_cancelled && !reachable.contains(to)) {
+    if let Some(to) = moving.targets().find(|to| !reachable.contains(to)) {
         return Some(format!("node {to} does not answer"));
     }
     let before = log.established().filter(|node| !catalog.lacks_disk(*node)).collect();

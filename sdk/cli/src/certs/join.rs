@@ -155,7 +155,7 @@ impl RevokeTokenArguments {
 impl JoinArguments {
     pub(super) async fn run(self, addresses: &[String], environment: &Environment) -> Result<(), Failure> {
         redeem(&self.token()?, &self.out, addresses, environment).await?;
-        report(&format!("next: start the node with `quipu serve --certs {}`", self.out.display()));
+        report(&format!("next: start the node with `quipu serve --certs {} --join ADDRESS`", self.out.display()));
         Ok(())
     }
 

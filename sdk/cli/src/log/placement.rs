@@ -76,6 +76,11 @@ pub(super) async fn move_log(
             "nothing to move: {name} has a replica on node {to} already, and none on node {from}"
         )?);
     }
+    if route.is_none() && moving.is_some_and(|it| !it.is_cancelled && (it.from == 0 || it.to == 0)) {
+        crate::report(&format!(
+            "another move will follow, unless `quipu log alter {name} --replicas` sets the former number"
+        ));
+    }
     if arguments.no_wait {
         return Ok(writeln!(std::io::stdout(), "{name} is being moved: see quipu node list")?);
     }

@@ -509,6 +509,9 @@ pub struct BeginMove {
     pub bytes: u64,
     #[prost(bool, tag = "5")]
     pub by_operator: bool,
+    /// Second node that gets a replica, if a log with one needs three or more; 0 for none.
+    #[prost(uint64, tag = "6")]
+    pub companion: u64,
 }
 /// Makes a log's replica its first one, which should lead it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -555,6 +558,8 @@ pub struct Move {
     /// Stamp of its command, ms since 1970.
     #[prost(int64, tag = "6")]
     pub began_at: i64,
+    #[prost(uint64, tag = "7")]
+    pub companion: u64,
 }
 /// Registers a new node, a new disk or address of a node, or another start of a known
 /// node.
