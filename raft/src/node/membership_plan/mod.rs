@@ -93,6 +93,10 @@ pub(crate) fn next_step(
     if 2 * voters.intersection(following).count() <= voters.len() {
         return None;
     }
+    // Three voters of which one is dead are as fragile as two.
+    if membership.voters.iter().all(|before| before.len() == 1) && !voters.is_subset(following) {
+        return None;
+    }
     let arriving = log.and_then(|log| {
         let moving = log.moving.as_ref()?;
         // A cancelled move need not wait for a node that is down: that one had the log before.

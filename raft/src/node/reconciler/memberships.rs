@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quipu_formats::stored::catalog_command::Command;
-use quipu_protocol::{LogId, Term};
+use quipu_protocol::{LogId, ReplicaId, Term};
 
 use super::{PASS_INTERVAL, Scope};
 use crate::catalog;
@@ -96,8 +96,12 @@ impl Memberships {
     /// The term in which `local` leads, and its next task. `None` if it has none. If it becomes the
     /// leader later, the group is checked again.
     fn work_of(&self, group: LogId, local: &LocalReplica) -> Option<(Term, Work)> {
+        self.work_with(group, local, &self.leadership.following(local))
+    }
+
+    /// Like [`work_of`](Self::work_of), if only these replicas are `following`.
+    fn work_with(&self, group: LogId, local: &LocalReplica, following: &BTreeSet<ReplicaId>) -> Option<(Term, Work)> {
         let status = Some(local.endpoint.status()).filter(|status| status.role == Role::Leader)?;
-        let following = self.leadership.following(local);
         let work = self.catalog.view(|catalog| {
             let log = catalog.logs().get(&group).map(Box::as_ref);
             let (wanted, report) = match group {
@@ -109,13 +113,34 @@ impl Memberships {
                     log?.moving.as_ref().map(|moving| catalog::finish_move(group, moving.revision)),
                 ),
             };
-            match next_step(&wanted, log, &status, &following) {
+            match next_step(&wanted, log, &status, following) {
                 Some(step) => Some(Work::Step(step)),
                 None if is_settled(&wanted, &status) => report.map(Box::new).map(Work::Report),
                 None => Some(Work::Wait),
             }
         });
         Some((status.term, work??))
+    }
+
+    /// Returns true once the replicas that `task` relies on have answered again. Their earlier answers
+    /// may have been their last, and voters without a majority cannot undo a change.
+    async fn followers_confirm(&self, group: LogId, local: &LocalReplica, task: (Term, Work)) -> bool {
+        let clock = self.context.clock();
+        let began = clock.monotonic();
+        local.endpoint.send_heartbeats();
+        let confirmed = async {
+            loop {
+                let changes = local.endpoint.status_changes();
+                let ages = local.endpoint.follower_ages();
+                let waited = clock.monotonic().saturating_sub(began);
+                let following = ages.into_iter().filter(|(_, age)| *age <= waited).map(|(replica, _)| replica);
+                if self.work_with(group, local, &following.chain([local.replica]).collect()).as_ref() == Some(&task) {
+                    return;
+                }
+                changes.await;
+            }
+        };
+        clock.timeout(self.context.config().group.election_max, confirmed).await.is_ok()
     }
 
     /// Returns true if the next task can follow at once.
@@ -134,7 +159,7 @@ impl Memberships {
             Work::Step(Step::Change(change)) => {
                 if depends_on_plan(change, &local.endpoint.status().membership) {
                     self.catalog.refresh().await.map_err(|error| error.to_string())?;
-                    if !is_still_due() {
+                    if !is_still_due() || !self.followers_confirm(group, local, (term, work.clone())).await {
                         return Ok(false);
                     }
                 }

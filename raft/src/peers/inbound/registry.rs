@@ -74,6 +74,8 @@ pub(crate) trait Endpoint: Send + Sync {
     fn bytes_for_learner(&self, to: ReplicaId) -> Option<u64>;
     /// Completes when the status may have changed since this call.
     fn status_changes(&self) -> BoxFuture<'static, ()>;
+    /// Sends heartbeats now, as a leader.
+    fn send_heartbeats(&self);
     /// Confirms with a majority that this replica leads.
     fn confirm_leadership(&self) -> ReplyFuture<()>;
     /// Transfers leadership to `to`.
@@ -203,6 +205,10 @@ impl<M: Machine> Endpoint for Group<M> {
 
     fn status_changes(&self) -> BoxFuture<'static, ()> {
         Box::pin(Self::status_changes(self))
+    }
+
+    fn send_heartbeats(&self) {
+        Self::send_heartbeats(self);
     }
 
     fn confirm_leadership(&self) -> ReplyFuture<()> {
