@@ -68,6 +68,9 @@ impl Node {
 }
 
 impl Cluster {
+    /// Low, so that a few logs fill the queue.
+    pub(crate) const BACKGROUND_WAKE_UPS: usize = 4;
+
     /// Nodes with empty disks, none of them running.
     pub(crate) fn new(nodes: u64) -> Self {
         let environment = quipu_sdk::system::environment();
@@ -190,6 +193,7 @@ impl Cluster {
         config.storage.space_check_interval = self.space_check_interval;
         config.group = self.group.clone();
         config.sleep.after = self.sleep_after;
+        config.sleep.background_wake_ups = Self::BACKGROUND_WAKE_UPS;
         config.bootstrap.replaces_disk = self.nodes[&id].replaces_disk;
         config
     }

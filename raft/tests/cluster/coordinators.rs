@@ -29,7 +29,7 @@ async fn coordinators_of_a_growing_cluster_get_three_replicas_and_survive_a_lost
     let group: ReaderGroupName = "billing".parse().expect("a name");
     cluster.node(1).coordinator_for(&group).await.expect("the coordinators are created");
     let (_, count) = cluster.node(1).coordinator_numbered(0).await.expect("the first one");
-    for voters in [2, 3] {
+    for voters in [1, 3] {
         cluster.join().await;
         cluster.eventually("coordinators have grown", async || leaders(&cluster, count, voters).await).await;
     }

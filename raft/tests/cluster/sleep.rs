@@ -7,7 +7,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use quipu_protocol::v1::{self, LogConfig};
 use quipu_protocol::{LogAlteration, Offset};
-use quipu_raft::{LogHandle, NodeConfig};
+use quipu_raft::LogHandle;
 
 use crate::cluster::{Cluster, address, log_name, values};
 
@@ -201,7 +201,7 @@ async fn waiting_reader_wakes_a_replica_that_is_behind_before_its_turn() {
 
 #[tokio::test]
 async fn logs_without_a_majority_do_not_take_turns_in_the_queue() {
-    const LOGS: usize = 4 * NodeConfig::BACKGROUND_WAKE_UPS;
+    const LOGS: usize = 4 * Cluster::BACKGROUND_WAKE_UPS;
     let mut cluster = sleeping(Cluster::new(3), LOGS).await;
     let change = LogAlteration { retention_ms: Some(Some(8_000)), ..LogAlteration::default() };
     let names: Vec<_> = (0..LOGS).map(|number| log_name(&format!("log-{number}"))).collect();
@@ -228,7 +228,7 @@ async fn isolated_replica_does_not_confirm_its_end_and_falls_asleep_again() {
 
 #[tokio::test]
 async fn new_disk_gets_sleeping_logs_a_few_at_a_time() {
-    const LOGS: usize = 6 * NodeConfig::BACKGROUND_WAKE_UPS;
+    const LOGS: usize = 6 * Cluster::BACKGROUND_WAKE_UPS;
     let mut cluster = sleeping(Cluster::new(3), LOGS).await;
     cluster.wipe(3);
     cluster.start(3).await;
@@ -236,7 +236,7 @@ async fn new_disk_gets_sleeping_logs_a_few_at_a_time() {
     let node = cluster.node(3);
     let resynced = async || {
         let learners = node.replicas().into_iter().skip(1).filter(|(_, id, status)| !status.membership.is_voter(*id));
-        assert!(learners.count() <= NodeConfig::BACKGROUND_WAKE_UPS);
+        assert!(learners.count() <= Cluster::BACKGROUND_WAKE_UPS);
         let reported = node.reports().cluster_status().await.nodes.pop()?;
         (reported.state() == v1::node_status::State::Up).then_some(())
     };

@@ -127,7 +127,7 @@ fn catalog_has_up_to_five_voters_and_never_four() {
 #[test]
 fn catalog_gets_more_voters_as_nodes_join() {
     let mut story = Story::founded(1);
-    for (node, voters) in [(2, 2), (3, 3), (4, 3), (5, 5), (6, 5)] {
+    for (node, voters) in [(2, 1), (3, 3), (4, 3), (5, 5), (6, 5)] {
         joined(story.register(node, 10 * node, 1, 1, "a:1"));
         let voting = story.catalog.nodes().values().filter(|node| node.catalog_voter).count();
         assert_eq!(voting, voters, "of {node} nodes");
@@ -141,7 +141,7 @@ fn internal_groups_get_a_replica_on_each_voter_of_the_catalog_as_nodes_join() {
     story.created("_audit", 0);
     let log = story.created("a", 0);
     let founders: Vec<Vec<Place>> = coordinators(&story).map(|log| log.founders.clone()).collect();
-    for (node, voters) in [(2, 2), (3, 3), (4, 3), (5, 5), (6, 5)] {
+    for (node, voters) in [(2, 1), (3, 3), (4, 3), (5, 5), (6, 5)] {
         let version = story.catalog.version();
         joined(story.register(node, 10 * node, 1, 1, "a:1"));
         assert!(story.catalog.version() > version, "other nodes have to know");

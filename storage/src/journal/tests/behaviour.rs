@@ -106,7 +106,8 @@ fn appended_entries_are_readable_at_once_and_after_reopening(storage: &dyn Stora
     let journal = storage.open(tiny(64 * 1024));
     assert_eq!(journal.read_all(key).unwrap(), written);
     assert_eq!(journal.0.replica(key).unwrap().durable, Some(id(1, 49)));
-    assert_eq!(journal.read(key, 10, 20, 700).unwrap(), written[10..12]);
+    // Two frames with their headers, and less than three entries.
+    assert_eq!(journal.read(key, 10, 20, 899).unwrap(), written[10..12]);
     assert_eq!(journal.read(key, 10, 20, 0).unwrap(), written[10..11]);
     assert_eq!(journal.read(key, 50, 60, 700).unwrap(), []);
     journal.close().unwrap();
