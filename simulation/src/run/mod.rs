@@ -433,7 +433,8 @@ impl<'a> Run<'a> {
         let after = self.always.leaders();
         for (group, led) in before {
             let now = after.get(&group);
-            if now != Some(&led) {
+            let is_returned = now.is_some_and(|(_, leader)| *leader != led.1 && self.balances_to(group, *leader));
+            if now != Some(&led) && !is_returned {
                 let details = format!("group {group}: {led:?} (term, replica) led, and {watched:?} later {now:?}");
                 self.violated("a-leader-stays", details);
             }

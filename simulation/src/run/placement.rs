@@ -101,6 +101,13 @@ impl Run<'_> {
         self.backlogs = backlogs;
     }
 
+    /// Returns true if the cluster is balancing, and prefers `leader` for `group`. That needs no operator: a long
+    /// suspension of all nodes outlasts the default delay.
+    pub(super) fn balances_to(&self, group: LogId, leader: ReplicaId) -> bool {
+        let preferred = |catalog: &Catalog| Some(catalog.logs().get(&group)?.wanted.first()?.replica);
+        self.newest_catalog(|catalog| catalog.is_balancing() && preferred(catalog) == Some(leader)) == Some(true)
+    }
+
     /// Checks that all moves and drains end.
     pub(super) fn settle_placement(&mut self) {
         if !self.scenario.has_operator() {
