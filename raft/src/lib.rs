@@ -35,11 +35,11 @@ pub mod runtime;
 mod traces;
 pub mod types;
 
-pub use catalog::{AccessRules, JoinToken, MAX_PERMISSIONS, User};
+pub use catalog::{AccessRules, JoinToken, MAX_PERMISSIONS, Topic, User};
 pub use clocks::{NodeClock, Skew, Stamp};
 pub use coordinator::{
-    CoordinatorError, CoordinatorReplica, DEFAULT_SESSION_MS, LogAssignment, MAX_CLIENT_BYTES, MAX_GROUP_LOGS,
-    NewMember, Owner, Refused, WriterSession,
+    ConsumerGroup, ConsumerRefusal, CoordinatorError, CoordinatorReplica, DEFAULT_SESSION_MS, JoinedGeneration,
+    LogAssignment, MAX_CLIENT_BYTES, MAX_GROUP_LOGS, NewMember, Owner, Refused, WriterSession,
 };
 pub use group::{
     BarrierError, Group, GroupOptions, GroupStatus, PeerSpace, ProposeError, Role, Staleness, StartError, StopReason,
@@ -48,16 +48,17 @@ pub use log::{
     AppendConditions, AppendError, Appended, BatchRefusal, CommandError, Cursor, CursorAction, CursorError, CursorHold,
     CursorTotals, CursorView, Hold, HoldPolicy, HoldState, HoldUsage, LogMachine, LogOptions, LogReplica, LogView,
     MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, MAX_HOLDER_BYTES, MAX_HOLDS,
-    REQUEST_ID_BYTES, ReadError, ReadResult, Retained, Retention, SeekResult, TrimError, WeakReplica, WriterLease,
-    WriterStatus, check_batch, limits_timestamps, next_producer_id,
+    Newcomers, REQUEST_ID_BYTES, ReadError, ReadResult, Retained, Retention, SeekResult, TrimError, WeakReplica,
+    WriterLease, WriterStatus, check_batch, limits_timestamps, next_producer_id,
 };
 pub use log_store::LogStore;
 pub use machine::{CompactionPoint, LoadError, Machine, MachineError, MachineStore, Raft, Row};
 pub use node::{
-    Absences, AllocateProducerError, BootstrapOptions, CatalogError, ChangeLogError, CheckpointError, ChunkCounters,
-    Completeness, CoordinatorLookupError, CreateLogError, CursorLag, FailedReplica, Fatal, Gauge, LogCopy, LogHandle,
-    LogLookupError, NodeConfig, NodeStartError, ObservedLog, PeersService, PlacementError, ProcessInfo, RaftNode,
-    Recovered, RecoveryError, RecoveryMode, SleepOptions, StorageOptions, TransferError, WakeLane, recover,
+    Absences, AllocateProducerError, BootstrapOptions, Broker, CatalogError, ChangeLogError, CheckpointError,
+    ChunkCounters, Completeness, CoordinatorLookupError, CreateLogError, CursorLag, FailedReplica, Fatal, Gauge,
+    Location, Locations, LogCopy, LogHandle, LogLookupError, NodeConfig, NodeStartError, ObservedLog, PeersService,
+    PlacementError, ProcessInfo, RaftNode, Recovered, RecoveryError, RecoveryMode, SleepOptions, StorageOptions,
+    TransferError, WakeLane, recover,
 };
 pub use rate_limiter::RateLimiter;
 pub use rounds::RoundBudget;

@@ -102,10 +102,24 @@ impl Access {
     /// Gives a user a new secret. The present one stays valid for `keep_old`, up to a year. Earlier
     /// ones end at once.
     pub async fn rotate_secret(&self, user: &UserName, secret: &Secret, keep_old: Duration) -> Result<(), AccessError> {
+        // A SCRAM exchange offers one salt, which has to serve both secrets.
+        let request = v1::ListUsersRequest { user: user.to_string(), after: String::new() };
+        let listed = match keep_old.is_zero() || user.is_admin() {
+            true => None,
+            false => self
+                .call(request, |mut client, request| async move { client.list_users(request).await })
+                .await?
+                .value
+                .users
+                .pop(),
+        };
+        let salt = listed.map(|user| user.salt).filter(|salt| !salt.is_empty());
         let request = v1::RotateSecretRequest {
             request_id: self.cluster.request_id(),
             user: user.to_string(),
-            credentials: Some(self.credentials(secret)),
+            credentials: Some(
+                salt.map_or_else(|| self.credentials(secret), |salt| ScramCredentials::with_salt(secret, salt)),
+            ),
             keep_old_ms: milliseconds(keep_old),
         };
         self.change(request, |mut client, request| async move { client.rotate_secret(request).await }).await.map(drop)

@@ -262,6 +262,11 @@ impl Client {
         Arc::new(groups::CursorPositions::new(Arc::clone(&self.cluster), group))
     }
 
+    /// Returns the cursor that stores a reader group's position in a log by default.
+    pub fn group_cursor<'a>(&self, group: &ReaderGroupName, log: impl Into<LogRef<'a>>) -> Cursor {
+        self.cursor(log, groups::CursorPositions::new(Arc::clone(&self.cluster), group).cursor())
+    }
+
     /// Describes a reader group, its members and their logs.
     pub async fn describe_reader_group(&self, group: &ReaderGroupName) -> Result<GroupDescription, GroupError> {
         groups::describe(&self.cluster, group).await

@@ -50,6 +50,7 @@ mod checkpoints;
 mod client;
 mod cluster;
 mod config;
+mod consumer_groups;
 mod cursors;
 mod election;
 mod errors;
@@ -60,6 +61,7 @@ mod log_ref;
 mod login;
 mod logs;
 mod nodes;
+mod partitioner;
 mod placement;
 mod producer;
 mod reader;
@@ -68,6 +70,7 @@ mod requests;
 mod resync;
 mod staleness;
 pub mod system;
+mod topics;
 mod trims;
 mod wire;
 mod writers;
@@ -78,12 +81,14 @@ pub use checkpoints::{CheckpointDownload, CheckpointUpload, Checkpoints, Uploade
 pub use client::Client;
 pub use cluster::Silence;
 pub use config::{ClientConfig, ConfigError, Consistency, OnTrimmed, ProducerConfig, ReadFrom, ReaderConfig};
+pub use consumer_groups::ConsumerGroupDescription;
 pub use cursors::{Cursor, CursorCommit, CursorDescription, RenewingHold};
 pub use election::{WriterLease, WriterState, WriterWatch};
 pub use errors::{
     AccessError, AlterLogError, AppendError, CheckpointError, ClientError, ClusterMismatch, CreateLogError,
     CursorError, DeleteLogError, Denial, Divergence, FailedAttempt, GroupError, LogError, Lost, PlacementError,
-    PositionError, ProposeError, ReadError, ReplicaError, RequestError, ResyncError, SendError, TrimError, WriterError,
+    PositionError, ProposeError, ReadError, ReplicaError, RequestError, ResyncError, SendError, TopicError, TrimError,
+    WriterError,
 };
 pub use groups::{
     Committed, GroupConfig, GroupDescription, GroupMember, GroupReader, GroupRecords, GroupSummary, LogAssignment,
@@ -97,18 +102,21 @@ pub use logs::{
     AlteredLog, CreatedLog, LogDescription, LogSummary, OffsetAt, ReplicaDescription, ReplicaRole, ReplicaState,
 };
 pub use nodes::{ClusterStatus, LogFilterChange, NodeSecurity, NodeState, NodeStatus};
+pub use partitioner::partition_for_key;
 pub use placement::{Placement, PlacementDescription};
 pub use producer::{Append, Delivery, Producer};
 pub use quipu_protocol::v1::rebalance_step::Goal as RebalanceGoal;
 pub use quipu_protocol::v1::{
-    DiskAccount, GroupProblem, GroupProblems, JournalCounters, LowSpace, Move, NodeBalance, NodeLoad, NodePhase,
-    NodePlacement, PlacementPolicy, RebalancePlan, RebalanceStep, ServiceCounters,
+    ConsumedPartition, ConsumerDescription, ConsumerGroupState, ConsumerGroupSummary, DiskAccount, GroupProblem,
+    GroupProblems, JournalCounters, LowSpace, Move, NodeBalance, NodeLoad, NodePhase, NodePlacement, PartitionOffset,
+    PlacementPolicy, RebalancePlan, RebalanceStep, ServiceCounters,
 };
 pub use quipu_protocol::{
-    ByteCount, Checkpoint, CheckpointId, ClusterId, CursorName, CursorRefusal, Digest, DiskHold, DiskUsage, Generation,
-    KEPT_CHECKPOINTS, LOG_SETTINGS, LogAlteration, LogConfig, LogId, LogName, LogPattern, LogSetting, LogUnit,
-    MemberId, NameError, NodeId, Offset, OffsetRange, Position, ProducerEpoch, ProducerId, ReaderGroupName, Resolution,
-    RetentionDelay, Sequence, SessionName, TimeSpan, Timestamp, UserName, WriterEpoch, Writers,
+    ByteCount, Checkpoint, CheckpointId, ClusterId, ConsumerGroupId, CursorName, CursorRefusal, Digest, DiskHold,
+    DiskUsage, Generation, KEPT_CHECKPOINTS, LOG_SETTINGS, LogAlteration, LogConfig, LogId, LogName, LogPattern,
+    LogSetting, LogUnit, MemberId, NameError, NodeId, Offset, OffsetRange, Position, ProducerEpoch, ProducerId,
+    ReaderGroupName, Resolution, RetentionDelay, Sequence, SessionName, TimeSpan, Timestamp, TopicName, UserName,
+    WriterEpoch, Writers,
 };
 pub use reader::{ReadRecord, Reader};
 pub use replica::{
@@ -120,6 +128,7 @@ pub use resync::{
     SessionDescription,
 };
 pub use staleness::{Barrier, LocalOffsets, Staleness};
+pub use topics::{ChangedTopic, PartitionDescription, TopicAlteration, TopicConfig, TopicDescription, TopicSummary};
 pub use trims::Trimmed;
 pub use writers::{AcquireWriter, AcquiredWriter, WriterDescription};
 

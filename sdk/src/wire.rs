@@ -29,6 +29,8 @@ pub(crate) trait FromMessage<M> {
 pub(crate) enum MalformedResponse {
     #[error("the answer names no log")]
     NoLog,
+    #[error("the answer has no topic with a valid number of partitions")]
+    NoTopic,
     #[error("the answer has no outcome")]
     NoOutcome,
     #[error("the answer contains an invalid name: {0}")]
@@ -181,7 +183,7 @@ impl FromMessage<v1::NodeStatus> for NodeStatus {
 }
 
 /// Converts the id of a node. Ids start at 1: 0 stands for no node.
-fn node(id: u64) -> Option<NodeId> {
+pub(crate) fn node(id: u64) -> Option<NodeId> {
     Some(id).filter(|id| *id != 0).map(NodeId::new)
 }
 

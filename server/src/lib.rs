@@ -7,6 +7,7 @@
 //!   tests       ──┘    one listener       ├── Peers     between nodes (quipu-raft)
 //!                      one RaftNode       ├── Operator  operations on this node only
 //!                                         ├── grpc.health.v1, grpc.reflection.v1
+//!                                         ├── Kafka's protocol, on a port of its own
 //!                                         └── HTTP: /metrics, /healthz, /readyz
 //! ```
 //!
@@ -20,6 +21,7 @@ mod exporter;
 mod grpc;
 mod health;
 mod http;
+mod kafka;
 mod listener;
 mod reflection;
 mod security;

@@ -24,6 +24,12 @@ const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum interval between warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
+/// A listener that accepts nothing yet.
+pub(crate) struct Bound {
+    pub(crate) listener: Box<dyn Listener>,
+    pub(crate) address: std::net::SocketAddr,
+}
+
 /// Limit for the number of open connections.
 #[derive(Clone)]
 pub(crate) struct ConnectionLimit {
@@ -55,7 +61,7 @@ pub(crate) fn connections(
     severed: CancellationToken,
 ) -> impl Stream<Item = io::Result<Incoming>> + Send + 'static {
     let clock = Arc::clone(&environment.clock);
-    let warnings = Warnings { clock: Arc::clone(&clock), last: None };
+    let warnings = Warnings::new(Arc::clone(&clock));
     let incoming = Box::pin(transport::incoming(listener));
     let state = (incoming, warnings);
     futures_util::stream::unfold(state, move |(mut incoming, mut warnings)| {
@@ -95,13 +101,17 @@ pub(crate) fn connections(
 }
 
 /// Logs warnings at a limited rate.
-struct Warnings {
+pub(crate) struct Warnings {
     clock: Arc<dyn Clock>,
     last: Option<Duration>,
 }
 
 impl Warnings {
-    fn warn(&mut self, log: impl FnOnce()) {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock, last: None }
+    }
+
+    pub(crate) fn warn(&mut self, log: impl FnOnce()) {
         let now = self.clock.monotonic();
         if self.last.is_none_or(|last| now.saturating_sub(last) >= WARNING_INTERVAL) {
             self.last = Some(now);

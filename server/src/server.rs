@@ -28,12 +28,14 @@ use quipu_protocol::transport::{AddressError, MAX_FRAME_BYTES};
 use quipu_protocol::v1::access_server::AccessServer;
 use quipu_protocol::v1::checkpoints_server::CheckpointsServer;
 use quipu_protocol::v1::cluster_server::ClusterServer;
+use quipu_protocol::v1::consumer_groups_server::ConsumerGroupsServer;
 use quipu_protocol::v1::cursors_server::CursorsServer;
 use quipu_protocol::v1::operator_server::OperatorServer;
 use quipu_protocol::v1::placement_server::PlacementServer;
 use quipu_protocol::v1::reader_groups_server::ReaderGroupsServer;
 use quipu_protocol::v1::records_server::RecordsServer;
 use quipu_protocol::v1::resync_server::ResyncServer;
+use quipu_protocol::v1::topics_server::TopicsServer;
 use quipu_protocol::v1::writer_sessions_server::WriterSessionsServer;
 use quipu_raft::{
     BootstrapOptions, Fatal, Gauge, GroupOptions, LogOptions, NodeConfig, NodeStartError, ProcessInfo, RaftNode,
@@ -50,8 +52,9 @@ use crate::config::{ServerConfig, Settings};
 use crate::exporter::Exporter;
 use crate::grpc::{ClusterCheck, Grpc, LoginLayer, MAX_ACCESS_MESSAGE_BYTES, MAX_MESSAGE_BYTES, read_body};
 use crate::health::Health;
-use crate::http::{self, Http, HttpState, Paths};
-use crate::listener::{self, ConnectionLimit};
+use crate::http::{Http, HttpState, Paths};
+use crate::kafka;
+use crate::listener::{self, Bound, ConnectionLimit};
 use crate::reflection;
 use crate::security::{self, Accepted, Port, Security, SecurityError};
 use crate::services::background::BackgroundReads;
@@ -116,6 +119,7 @@ pub struct Server {
     serving: Mutex<Option<Task>>,
     http: Option<Http>,
     metrics: Option<Http>,
+    kafka: Option<(SocketAddr, Task)>,
     _securing: Option<[Task; 3]>,
     _announcing: Task,
     _closing_stalled_readers: Task,
@@ -178,8 +182,9 @@ impl Server {
         let unavailable = |source| StartError::Listen { address: config.listen().to_owned(), source };
         let listener = environment.network.listen(config.listen()).await.map_err(unavailable)?;
         let address = listener.local_address().map_err(unavailable)?;
-        let http = listen_for_http(&environment, config.http()).await?;
-        let open_metrics = listen_for_http(&environment, config.metrics()).await?;
+        let http = listen_optionally(&environment, config.http()).await?;
+        let open_metrics = listen_optionally(&environment, config.metrics()).await?;
+        let kafka = listen_optionally(&environment, config.kafka()).await?;
         let metrics = Arc::new(Metrics::default());
         let (counted, reported) = (Arc::clone(&metrics), secured.clone());
         let process = ProcessInfo {
@@ -188,7 +193,9 @@ impl Server {
             services: Arc::new(move || counted.counters()),
             security: Arc::new(move || reported.as_ref()?.report()),
         };
-        let node_config = NodeConfig { process, ..node_config(&config) };
+        let mut node_config = NodeConfig { process, ..node_config(&config) };
+        node_config.bootstrap.kafka_address =
+            kafka.as_ref().map(|bound| config.kafka_advertised(bound.address.port())).unwrap_or_default();
         let node = RaftNode::start(node_config, environment.clone(), Arc::clone(&disk), || kv()).await?;
         security::downgrade::mark(&*disk, secured.is_some());
 
@@ -205,8 +212,11 @@ impl Server {
             windows: Arc::default(),
             background: BackgroundReads::default(),
             read_ahead: ReadAheadSlots::default(),
+            expanding: Default::default(),
+            fetch_ahead: ReadAheadSlots::default(),
             read_buffers: ReadBuffers::new(Arc::clone(&environment.clock), settings.read_buffer_bytes),
             resync_sessions: ResyncSessions::default(),
+            catalog_refreshes: Default::default(),
             log_filter,
             metrics,
             connections: ConnectionLimit::new("server.max_connections", max_connections),
@@ -238,6 +248,8 @@ impl Server {
             .add_service(access.max_decoding_message_size(MAX_ACCESS_MESSAGE_BYTES))
             .add_service(ReaderGroupsServer::new(grpc.clone()))
             .add_service(WriterSessionsServer::new(grpc.clone()))
+            .add_service(TopicsServer::new(grpc.clone()))
+            .add_service(ConsumerGroupsServer::new(grpc.clone()))
             .add_service(CursorsServer::new(grpc.clone()))
             .add_service(CheckpointsServer::new(grpc.clone()))
             .add_service(ResyncServer::new(grpc.clone()))
@@ -263,6 +275,11 @@ impl Server {
         };
         let http = http.map(|bound| serve_http(bound, Paths::All));
         let metrics = open_metrics.map(|bound| serve_http(bound, Paths::OpenMetrics));
+        let kafka = kafka.map(|Bound { listener, address }| {
+tracing::info!(kafka = %address, advertised = config.kafka_advertised(address.port()), "Kafka's protocol is served");
+let serving = kafka::serve(listener, Services(Arc::clone(&shared)), severed.clone());
+(address, environment.tasks.spawn("kafka", Box::pin(serving)))
+});
         let announcing = announce(&config, address, Arc::clone(&shared), health.clone());
         Ok(Self {
             _exporting: exporting,
@@ -276,6 +293,7 @@ impl Server {
             severed,
             http,
             metrics,
+            kafka,
             _securing: securing,
             serving: Mutex::new(Some(serving)),
             shared,
@@ -290,6 +308,11 @@ impl Server {
     /// HTTP address, if there is one.
     pub fn http_address(&self) -> Option<SocketAddr> {
         self.http.as_ref().map(Http::address)
+    }
+
+    /// Address for Kafka's clients, if there is one.
+    pub fn kafka_address(&self) -> Option<SocketAddr> {
+        self.kafka.as_ref().map(|(address, _)| *address)
     }
 
     /// The calls of clients, for a protocol besides gRPC.
@@ -411,12 +434,11 @@ impl Failure {
     }
 }
 
-async fn listen_for_http(environment: &Environment, address: Option<&str>) -> Result<Option<http::Bound>, StartError> {
+async fn listen_optionally(environment: &Environment, address: Option<&str>) -> Result<Option<Bound>, StartError> {
     let Some(address) = address else { return Ok(None) };
-    http::listen(environment, address)
-        .await
-        .map(Some)
-        .map_err(|source| StartError::Listen { address: address.to_owned(), source })
+    let unavailable = |source| StartError::Listen { address: address.to_owned(), source };
+    let listener = environment.network.listen(address).await.map_err(unavailable)?;
+    Ok(Some(Bound { address: listener.local_address().map_err(unavailable)?, listener }))
 }
 
 /// Starts the export of the spans of traced appends to a collector.
@@ -522,6 +544,7 @@ fn node_config(config: &ServerConfig) -> NodeConfig {
             peers: config.peers().clone(),
             join: config.join().map(ToOwned::to_owned),
             zone: config.zone().unwrap_or_default().to_owned(),
+            kafka_address: String::new(),
             replaces_disk: settings.replaces_lost_disk == 1,
             founding_delay: Duration::from_millis(settings.founding_delay_ms),
         },

@@ -24,10 +24,15 @@ const CRATES: &[(&str, &str, &[&str])] = &[
     ("sdk", "quipu-sdk", &["quipu-protocol"]),
     ("integrations/sqlite", "quipu-sqlite", &["quipu-sdk"]),
     ("integrations/postgres", "quipu-postgres", &["quipu-sdk"]),
+    ("server/kafka", "quipu-kafka", &[]),
     ("sdk/cli/output", "quipu-output", &[]),
     // The client commands use the SDK, and the server library has no command line.
     ("sdk/cli", "quipu-cli", &["quipu-protocol", "quipu-sdk", "quipu-output"]),
-    ("server", "quipu-server", &["quipu-protocol", "quipu-formats", "quipu-storage", "quipu-raft", "quipu-sdk"]),
+    (
+        "server",
+        "quipu-server",
+        &["quipu-kafka", "quipu-protocol", "quipu-formats", "quipu-storage", "quipu-raft", "quipu-sdk"],
+    ),
     (
         "server/quipu",
         "quipu",
@@ -45,6 +50,7 @@ const CRATES: &[(&str, &str, &[&str])] = &[
         "simulation",
         "quipu-simulation",
         &[
+            "quipu-kafka",
             "quipu-formats",
             "quipu-protocol",
             "quipu-storage",
@@ -58,7 +64,7 @@ const CRATES: &[(&str, &str, &[&str])] = &[
     (
         "simulation/fuzz",
         "quipu-fuzz",
-        &["quipu-protocol", "quipu-formats", "quipu-storage", "quipu-raft", "quipu-sdk", "quipu-server"],
+        &["quipu-kafka", "quipu-protocol", "quipu-formats", "quipu-storage", "quipu-raft", "quipu-sdk", "quipu-server"],
     ),
     // Tests use the public interfaces of real processes.
     ("tests", "quipu-tests", &["quipu-protocol", "quipu-sdk", "quipu-postgres"]),

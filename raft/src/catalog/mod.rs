@@ -8,6 +8,7 @@
 //!   CreateLog ──▶ logs: founders, wanted   AllocateProducers ──▶ ids
 //!   AlterLog ───▶  │  configuration
 //!   DeleteLog ──▶  └ deleted; its id is never reused
+//!   ChangeTopic ──▶ all partitions of a topic, which are logs
 //!   CreateCoordinators ──▶ groups that keep reader groups, with the logs
 //!   BeginMove, CancelMove, FinishMove ──▶ the replicas that a log wants
 //!   ChangeNode, FinishDrain ──▶ nodes that are drained or removed, and the voters
@@ -31,7 +32,7 @@ pub use commands::{
     create_coordinators, create_log, create_log_of, delete_log, encode, finish_drain, finish_move, move_by_operator,
     register, replace_replica,
 };
-pub use state::{Catalog, CatalogLog, CatalogNode, GroupKind, Move, Origin, Place, Policy, Survived, Zone};
+pub use state::{Catalog, CatalogLog, CatalogNode, GroupKind, Move, Origin, Place, Policy, Survived, Topic, Zone};
 pub(crate) use state::{bootstrap_nodes, logs_matching};
 
 use crate::machine::CompactionPoint;

@@ -56,6 +56,15 @@ impl Machine for GroupCoordinator {
                     Ok(if is_its { group.match_logs(matched, room) } else { 0 })
                 })
             }
+            Some(Command::ConsumerGroup(command))
+                if command.group.parse().is_ok_and(|name| self.groups.contains_key(&name)) =>
+            {
+                CoordinatorAnswer::Refused(Refused::OtherKind)
+            }
+            Some(Command::ConsumerGroup(command)) => {
+                self.consumers.apply(command, self.time.now()).unwrap_or_else(CoordinatorAnswer::Refused)
+            }
+            Some(Command::SweepConsumerGroups(sweep)) => self.consumers.sweep(&sweep.deleted_logs, self.time.now()),
             Some(Command::DeleteGroups(deletion)) => self.delete(&deletion),
             Some(Command::OpenSession(stored::OpenWriterSession { timeout_ms, owner, fence_key })) => {
                 self.sessions.open(timeout_ms, &Owner::from_stored(owner), fence_key)
@@ -83,6 +92,9 @@ impl GroupCoordinator {
         self.forget_empty();
         let parsed = (join.group.parse::<ReaderGroupName>(), join.pattern.parse::<LogPattern>());
         let (Ok(name), Ok(pattern)) = parsed else { return CoordinatorAnswer::Refused(Refused::UnknownGroup) };
+        if self.consumers.all().contains_key(name.as_str()) {
+            return CoordinatorAnswer::Refused(Refused::OtherKind);
+        }
         let mut group = match self.groups.get(&name) {
             Some(group) if group.members.is_empty() => ReaderGroup { pattern, ..group.clone() },
             Some(group) if group.pattern != pattern => {

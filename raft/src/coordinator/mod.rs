@@ -18,7 +18,8 @@
 //! log is always reassigned at a higher one. The log refuses positions under a lower generation
 //! than the highest that it has received.
 //!
-//! Coordinators also store the sessions of clients that lead logs: see `writer_sessions`.
+//! Coordinators also store the sessions of clients that lead logs (`writer_sessions`), and the groups of
+//! Kafka's clients (`consumers`).
 //!
 //! Invariants:
 //! - Each assignment of a log to a member of a reader group has a higher generation than all earlier ones. A generation
@@ -33,6 +34,7 @@
 mod apply;
 mod assignment;
 mod commands;
+mod consumers;
 mod heartbeats;
 mod matching;
 mod owner;
@@ -43,16 +45,17 @@ mod writer_sessions;
 
 pub use assignment::{LogAssignment, SharedLog, plan};
 pub use commands::{Matched, NewMember, encode};
+pub use consumers::ConsumerGroup;
 pub use owner::Owner;
 pub(crate) use replica::CoordinatorFootprint;
-pub use replica::{CoordinatorError, CoordinatorReplica, MemberAssignment};
+pub use replica::{CoordinatorError, CoordinatorReplica, JoinedGeneration, MemberAssignment};
 pub use state::{GroupCoordinator, Member, ReaderGroup};
 pub use writer_sessions::WriterSession;
 
 pub use quipu_protocol::{MAX_SESSION_MS, MIN_SESSION_MS};
 
 use crate::machine::CompactionPoint;
-pub use crate::types::coordinator_outcomes::{CoordinatorAnswer, Refused};
+pub use crate::types::coordinator_outcomes::{ConsumerRefusal, CoordinatorAnswer, Refused};
 
 /// Maximum number of reader groups of a coordinator.
 pub const MAX_GROUPS: usize = 10_000;
@@ -70,6 +73,10 @@ pub const MAX_CLIENT_BYTES: usize = 256;
 /// Maximum number of writer sessions of a coordinator.
 pub const MAX_WRITER_SESSIONS: usize = 20_000;
 
+/// Maximum number of committed offsets in all consumer groups of a coordinator.
+pub const MAX_OFFSETS: usize = 250_000;
+/// Maximum size of the names, metadata and assignments in these groups, in bytes.
+pub const MAX_CONSUMER_BYTES: usize = 32 << 20;
 /// Default session timeout in ms.
 pub const DEFAULT_SESSION_MS: u64 = 6_000;
 

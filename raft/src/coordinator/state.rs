@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message;
 use quipu_formats::stored;
-use quipu_protocol::{Generation, LogId, LogPattern, MemberId, ReaderGroupName, Timestamp};
+use quipu_protocol::{Generation, LogId, LogPattern, MemberId, Offset, ReaderGroupName, Timestamp};
 
 use super::assignment::{LogAssignment, SharedLog, plan};
+use super::consumers::ConsumerGroups;
 use super::writer_sessions::WriterSessions;
 use super::{MAX_CLIENT_BYTES, MAX_SESSION_MS, MIN_SESSION_MS, Owner};
 use crate::machine::{GroupTime, MachineError};
@@ -25,6 +26,7 @@ pub struct GroupCoordinator {
     pub(super) generation: Generation,
     pub(super) groups: BTreeMap<ReaderGroupName, ReaderGroup>,
     pub(super) sessions: WriterSessions,
+    pub(super) consumers: ConsumerGroups,
 }
 
 /// A reader group.
@@ -78,6 +80,7 @@ impl Default for GroupCoordinator {
             generation: Generation::default(),
             groups: BTreeMap::new(),
             sessions: WriterSessions::default(),
+            consumers: ConsumerGroups::default(),
         }
     }
 }
@@ -93,6 +96,11 @@ impl GroupCoordinator {
     pub(crate) fn numbered_after(last: u64) -> Self {
         let sessions = WriterSessions::numbered_after(last);
         Self { next_member: last + 1, generation: Generation::new(last), sessions, ..Self::default() }
+    }
+
+    /// Takes the committed offsets of a coordinator from before a recovery. None stays above the `end` of its log.
+    pub(crate) fn keep_offsets_of(&mut self, former: Self, end: impl Fn(LogId) -> Offset) {
+        (self.time, self.consumers) = (former.time, former.consumers.recovered(former.time.now(), end));
     }
 
     /// The last generation of any group.
@@ -112,6 +120,7 @@ impl GroupCoordinator {
             next_member: self.next_member,
             generation: self.generation.get(),
             groups: groups.collect(),
+            consumer_groups: self.consumers.to_stored(),
         };
         snapshot.encode_to_vec().into()
     }
@@ -147,6 +156,7 @@ impl GroupCoordinator {
             generation: Generation::new(snapshot.generation),
             groups,
             sessions: WriterSessions::from_snapshot(snapshot.last_session, &snapshot.sessions).map_err(bad)?,
+            consumers: ConsumerGroups::from_stored(snapshot.consumer_groups),
         })
     }
 }

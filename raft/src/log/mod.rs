@@ -62,7 +62,7 @@ pub use cursors::{
 pub use errors::{AppendError, CommandError, CursorError, ReadError, TrimError};
 pub use machine::{HoldUsage, LogMachine, Retained, Retention};
 pub(crate) use offsets::read_offset_row;
-pub use producers::{MAX_PRODUCERS, PRODUCER_EXPIRY_MS, REMEMBERED_APPENDS, allocated_at, next_producer_id};
+pub use producers::{MAX_PRODUCERS, Newcomers, PRODUCER_EXPIRY_MS, REMEMBERED_APPENDS, allocated_at, next_producer_id};
 pub(crate) use queue::QueueFootprint;
 pub use queue::{AppendConditions, LogOptions};
 pub use read::ReadResult;
@@ -454,6 +454,15 @@ impl LogReplica {
         let _awake = activity.keep_awake();
         let has_leader = group.wait_for_leader().await;
         activity.expect_request(if has_leader { Duration::ZERO } else { RETRY_WAIT });
+    }
+
+    /// Holds a request until the election after a wake-up has ended, at most until `limit` after that wake-up.
+    pub async fn wait_for_first_leader(&self, limit: Duration) {
+        let Inner { group, activity, environment, .. } = &*self.inner;
+        if let Some(left) = (activity.started() + limit).checked_sub(environment.clock.monotonic()) {
+            let _awake = activity.keep_awake();
+            let _ = environment.clock.timeout(left, group.leader_known()).await;
+        }
     }
 
     /// Waits until the record at `offset` can be read here. Fails once this replica has stopped.

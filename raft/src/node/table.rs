@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use quipu_protocol::{DiskHold, LogId, ReplicaId, Term, Timestamp};
+use quipu_protocol::{DiskHold, LogId, OffsetRange, ReplicaId, Term, Timestamp};
 use quipu_storage::KvError;
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::Notify;
@@ -126,11 +126,21 @@ pub(crate) struct Sleeper {
     pub(crate) is_applied: bool,
     /// See [`LogView::record_bytes`]. Known after the first check.
     pub(crate) record_bytes: u64,
+    /// Known after the first check, or the first read.
+    pub(crate) range: Option<SleepingRange>,
     /// Time of the next check.
     check_at: Option<Duration>,
     /// See [`LogView::disk_usage`]. Known after the first check.
     bytes: u64,
     hold: Option<Box<DiskHold>>,
+}
+
+/// Range of a sleeping replica. With it, readers at the end of a log need no view.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SleepingRange {
+    pub(crate) offsets: OffsetRange,
+    /// True if the replica votes, has applied all its entries, and agrees with the catalog on the members.
+    pub(crate) is_settled: bool,
 }
 
 /// Repairs of one replica since the node started.

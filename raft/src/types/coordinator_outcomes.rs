@@ -15,6 +15,8 @@ pub enum CoordinatorAnswer {
         /// Session timeout in ms. A member without heartbeats for so long is removed.
         session_ms: u64,
     },
+    /// A consumer is a member. Its answer is this generation, or a later one.
+    Admitted(i32),
     /// Number of a new writer session.
     Opened(u64),
     /// Number of members, logs or sessions that were changed.
@@ -38,6 +40,12 @@ pub enum Refused {
         /// Pattern of the group.
         pattern: String,
     },
+    /// Reader groups and consumer groups share their names.
+    #[error("a group of the other kind (reader group or Kafka's consumer group) has this name: choose another one")]
+    OtherKind,
+    /// A rule of Kafka's group protocol forbids it.
+    #[error(transparent)]
+    Consumer(#[from] ConsumerRefusal),
     /// No log matches.
     #[error("no log matches")]
     NoLogs,
@@ -64,11 +72,32 @@ pub enum Refused {
     },
 }
 
+/// Refusals of Kafka's group protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ConsumerRefusal {
+    /// The group has another generation.
+    #[error("the group has another generation: join again")]
+    IllegalGeneration,
+    /// The group's members are joining again.
+    #[error("the group is rebalancing: join again")]
+    Rebalancing,
+    /// Another member has the static member's instance id.
+    #[error("another member has joined with this instance id")]
+    FencedInstance,
+    /// The member supports no protocol that all others do.
+    #[error("the member has no protocol in common with the group")]
+    InconsistentProtocol,
+    /// The change needs a group without members.
+    #[error("the group has members: stop its consumers first")]
+    NotEmpty,
+}
+
 outcomes! { CoordinatorAnswer:
     Result<(MemberId, Generation, u64), Refused> {
         Joined { member, generation, session_ms } => Ok((member, generation, session_ms)),
         Refused(refused) => Err(refused)
     }
+    Result<i32, Refused> { Admitted(generation) => Ok(generation), Refused(refused) => Err(refused) }
     Result<u64, Refused> { Opened(number) => Ok(number), Refused(refused) => Err(refused) }
     Result<usize, Refused> { Done(count) => Ok(count), Refused(refused) => Err(refused) }
 }

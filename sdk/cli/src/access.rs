@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use quipu_output as output;
 use quipu_output::Table;
 use quipu_protocol::access::ParseError;
-use quipu_sdk::{Access, Action, Client, LogName, LogPattern, Permission, UserName};
+use quipu_sdk::{Access, Action, Client, LogName, LogPattern, Permission, TopicName, UserName};
 use serde_json::json;
 
 use crate::failure::Failure;
@@ -38,11 +38,15 @@ Actions:
   create      create the log
   alter       change the log's configuration
   delete      delete the log, its checkpoints or its oldest records
-  monitor     see the log's name, configuration and offsets; every other action includes it
+  monitor     see the log's name, configuration and offsets; the actions above include it
+  group       use the consumer groups of Kafka's clients whose ids match the pattern; a consumer
+              also needs read on its topics
   administer  all other actions, and granting them; on *, also managing users and nodes
 
 Examples:
   quipu access grant billing create,append,read 'billing/*'
+  quipu access grant billing read --topic orders
+  quipu access grant billing group 'billing-*'
   quipu access grant auditor read _audit
   quipu access grant ann administer '*'")]
 pub(crate) struct GrantArguments {
@@ -68,12 +72,17 @@ struct Change {
     /// The user's name.
     user: UserName,
     /// Actions, separated by commas: append, read, checkpoint, create, alter, delete, monitor,
-    /// administer.
+    /// group, administer.
     #[arg(value_name = "ACTION,…")]
     actions: Actions,
     /// A log's name, in which * stands for any characters and ? for one. Quote it for the shell.
-    /// The audit log, _audit, matches only its own name.
-    pattern: LogPattern,
+    /// The audit log, _audit, matches only its own name. For the action group: a pattern of group ids.
+    #[arg(required_unless_present = "topic", conflicts_with = "topic")]
+    pattern: Option<LogPattern>,
+    /// All partitions of this topic, instead of PATTERN: the same as 'TOPIC/*'. For a plain log, give
+    /// its name as PATTERN.
+    #[arg(long, value_name = "TOPIC")]
+    topic: Option<TopicName>,
 }
 
 /// List permissions, by user. Users may list their own.
@@ -97,9 +106,9 @@ Examples:
 pub(crate) struct CheckArguments {
     /// The user's name.
     user: UserName,
-    /// One of append, read, create, alter, delete, monitor and administer.
+    /// One of append, read, create, alter, delete, monitor, group and administer.
     action: Action,
-    /// The log's name.
+    /// The log's name, or the group's id.
     log: LogName,
 }
 
@@ -116,14 +125,18 @@ impl FromStr for Actions {
 }
 
 impl Change {
+    fn pattern(&self) -> LogPattern {
+        self.topic.as_ref().map(LogPattern::partitions_of).or_else(|| self.pattern.clone()).expect("one is required")
+    }
+
     fn permissions(&self) -> Vec<Permission> {
-        self.actions.0.iter().map(|action| Permission { action: *action, pattern: self.pattern.clone() }).collect()
+        self.actions.0.iter().map(|action| Permission { action: *action, pattern: self.pattern() }).collect()
     }
 
     /// The permissions as text: `append, read on "orders/*"`.
     fn text(&self) -> String {
         let actions: Vec<&str> = self.actions.0.iter().copied().map(Action::name).collect();
-        format!("{} on {:?}", actions.join(", "), self.pattern.as_str())
+        format!("{} on {:?}", actions.join(", "), self.pattern().as_str())
     }
 }
 
@@ -140,6 +153,9 @@ impl AccessCommand {
 }
 
 async fn grant(change: &Change, access: &Access) -> Result<(), Failure> {
+    if change.topic.is_some() && change.actions.0.contains(&Action::Group) {
+        return Err(Failure::Usage("the action group needs a pattern of group ids instead of --topic".to_owned()));
+    }
     let (user, text) = (&change.user, change.text());
     let changed = access.grant(user, &change.permissions()).await?;
     let done = if changed { format!("granted {text} to {user}") } else { format!("no change: {user} has {text}") };
@@ -223,7 +239,7 @@ mod tests {
 
     fn change(actions: &str, pattern: &str) -> Change {
         let (actions, pattern) = (actions.parse().expect("actions"), pattern.parse().expect("a pattern"));
-        Change { user: "ann".parse().expect("a name"), actions, pattern }
+        Change { user: "ann".parse().expect("a name"), actions, pattern: Some(pattern), topic: None }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::io;
 use quipu_sdk::{
     AccessError, AlterLogError, AppendError, CheckpointError, ConfigError, CreateLogError, CursorError, DeleteLogError,
     GroupError, LogError, NameError, PlacementError, ProposeError, ReadError, ReplicaError, RequestError, ResyncError,
-    SendError, TrimError, WriterError,
+    SendError, TopicError, TrimError, WriterError,
 };
 
 /// Exit codes of failures. Scripts rely on them.
@@ -23,7 +23,7 @@ pub mod code {
 }
 
 /// Reason why a command ended early, with the message for its user.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Failure {
     /// The request, the input or the configuration was refused.
     Refused(String),
@@ -158,7 +158,7 @@ macro_rules! from_errors {
 from_errors!(RequestError, LogError, ReadError, ResyncError; |error| Self::from_read(error, error.is_retryable()));
 from_errors!(
     AccessError, CreateLogError, AlterLogError, DeleteLogError, CheckpointError, WriterError, GroupError,
-    CursorError, SendError, AppendError, ReplicaError, ProposeError, PlacementError;
+    CursorError, SendError, AppendError, ReplicaError, ProposeError, PlacementError, TopicError;
     |error| Self::from_change(error, error.is_retryable(), error.has_no_side_effects())
 );
 

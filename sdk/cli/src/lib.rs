@@ -17,6 +17,7 @@ mod checkpoint;
 pub mod connection;
 mod cursor;
 mod decode;
+mod escape;
 pub mod failure;
 mod group;
 mod hold;
@@ -27,6 +28,7 @@ mod log_argument;
 mod log_level;
 mod moves;
 mod node;
+mod partitions;
 mod policy;
 mod profile;
 mod profile_file;
@@ -42,6 +44,7 @@ mod status;
 mod stdout;
 mod tail;
 mod top;
+mod topic;
 mod transfer_bar;
 mod units;
 mod user;
@@ -66,6 +69,8 @@ pub struct ClientCommand(Command);
 enum Command {
     #[command(subcommand)]
     Log(log::LogCommand),
+    #[command(subcommand)]
+    Topic(topic::TopicCommand),
     Append(append::AppendArguments),
     Read(read::ReadArguments),
     Tail(tail::TailArguments),
@@ -120,9 +125,10 @@ impl ClientCommand {
         let client = || connection.client(environment);
         match self.0 {
             Command::Log(command) => command.run(&client()?, environment).await,
+            Command::Topic(command) => command.run(&client()?).await,
             Command::Node(command) => command.run(&client()?, environment).await,
             Command::Rebalance(arguments) => rebalance::run(&arguments, &client()?, environment).await,
-            Command::Append(arguments) => append::run(arguments, connection.timeout(), &client()?).await,
+            Command::Append(arguments) => append::run(arguments, connection.timeout(), &client()?, environment).await,
             Command::Read(arguments) => read::run(arguments, &client()?, environment).await,
             Command::Tail(arguments) => tail::run(arguments, &connection.following_client(environment)?).await,
             Command::Certs(command) => command.run(connection, environment).await,

@@ -8,19 +8,24 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use quipu_output::counted;
 use quipu_sdk::{
-    Barrier, Client, Consistency, Environment, LogId, NodeId, Offset, OnTrimmed, ReadFrom, ReadRecord, ReaderConfig,
+    Barrier, Client, Consistency, Environment, LogId, LogName, NodeId, Offset, OnTrimmed, ReadFrom, ReadRecord, Reader,
+    ReaderConfig,
 };
 
 use super::failure::Failure;
 use super::record::Format;
 use super::report;
 use super::since::Since;
-use crate::log_argument::{self, LogArgument};
+use crate::log_argument::LogArgument;
+use crate::partitions;
 
-/// Print records of a log.
+/// Print records of a log or a topic.
 ///
 /// Reads up to the log's present end, which includes every record acknowledged so far. An offset
 /// below the log's start or above its end is an error.
+///
+/// The partitions of a topic are printed one after the other, and limits apply to their sum. With
+/// --format json, the field `log` names the partition.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -34,7 +39,7 @@ Examples:
   quipu read orders --replica 2 --at-least $(quipu log end orders)
   quipu read orders --local --max-age 1s")]
 pub(crate) struct ReadArguments {
-    #[arg(help = log_argument::HELP)]
+    #[arg(help = partitions::HELP)]
     name: String,
     /// Start at this offset, at the log's start, or at its end.
     #[arg(long, value_name = "OFFSET|start|end", default_value = "start", conflicts_with = "since")]
@@ -138,33 +143,70 @@ pub(crate) async fn run(arguments: ReadArguments, client: &Client, environment: 
         max_age: arguments.max_age,
         ..ReaderConfig::default()
     };
-    let mut reader = client.reader(&arguments.name.parse::<LogArgument>()?, config)?;
-    let mut output = BufWriter::with_capacity(1 << 16, std::io::stdout().lock());
-    let max_bytes = arguments.max_bytes.map_or(u64::MAX, NonZeroU64::get);
-    let (mut bytes, mut records) = (0, 0_u64);
-    loop {
-        match reader.next().await {
-            Ok(Some(record)) => {
-                bytes += size(&record);
-                if records > 0 && bytes > max_bytes {
+    let mut reader = client.reader(&arguments.name.parse::<LogArgument>()?, config.clone())?;
+    let mut printed = Printed::default();
+    match reader.next().await {
+        Ok(first) => printed.print(&arguments, first, reader, None).await?,
+        Err(error) => {
+            let topic = partitions::instead_of_log(&arguments.name, error, client).await?;
+            let flags = [
+                ("--from OFFSET", matches!(config.from, ReadFrom::Offset(_))),
+                ("--replica", node.is_some()),
+                ("--at-least", after.is_some()),
+            ];
+            partitions::refuse_flags(&arguments.name, &flags)?;
+            for partition in &topic.partitions {
+                if printed.is_full {
                     break;
                 }
-                records += 1;
-                arguments.format.write(&mut output, &record)?;
-            }
-            Ok(None) => break,
-            Err(error) => {
-                // Prints the records before the error.
-                output.flush()?;
-                return Err(error.into());
+                let max_records = config.max_records.map(|most| most - printed.records);
+                let mut reader = client.reader(partition.log_ref(), ReaderConfig { max_records, ..config.clone() })?;
+                let read =
+                    async { printed.print(&arguments, reader.next().await?, reader, Some(&partition.log)).await };
+                read.await.map_err(|failure| failure.context(&partition.log))?;
             }
         }
     }
-    output.flush()?;
-    if reader.skipped() > 0 {
-        report(&format!("{} skipped", counted(reader.skipped(), "trimmed record was", "trimmed records were")));
+    if printed.skipped > 0 {
+        report(&format!("{} skipped", counted(printed.skipped, "trimmed record was", "trimmed records were")));
     }
     Ok(())
+}
+
+/// Totals of the logs that were read so far.
+#[derive(Default)]
+struct Printed {
+    records: u64,
+    bytes: u64,
+    skipped: u64,
+    /// True once a record has exceeded --max-bytes.
+    is_full: bool,
+}
+
+impl Printed {
+    /// Prints `next` and the further records of `reader`.
+    async fn print(
+        &mut self,
+        arguments: &ReadArguments,
+        mut next: Option<ReadRecord>,
+        mut reader: Reader,
+        partition: Option<&LogName>,
+    ) -> Result<(), Failure> {
+        // After an error, dropping it prints the earlier records.
+        let mut output = BufWriter::with_capacity(1 << 16, std::io::stdout().lock());
+        while let Some(record) = next {
+            self.bytes += size(&record);
+            self.is_full = self.records > 0 && arguments.max_bytes.is_some_and(|most| self.bytes > most.get());
+            if self.is_full {
+                break;
+            }
+            self.records += 1;
+            arguments.format.write_in(&mut output, partition, &record)?;
+            next = reader.next().await?;
+        }
+        self.skipped += reader.skipped();
+        Ok(output.flush()?)
+    }
 }
 
 /// Number of bytes in a record's key, value and headers.

@@ -28,6 +28,19 @@ impl Format {
         output.write_all(b"\n")
     }
 
+    /// Writes a record of a log, or of a topic's `partition`. Only JSON names the partition.
+    pub(crate) fn write_in(
+        self,
+        output: &mut impl Write,
+        partition: Option<&LogName>,
+        record: &ReadRecord,
+    ) -> io::Result<()> {
+        match (self, partition) {
+            (Self::Json, Some(log)) => self.write_of(output, log, record),
+            _ => self.write(output, record),
+        }
+    }
+
     /// Writes a record with the name of its log, for the output of several logs.
     pub(crate) fn write_of(self, output: &mut impl Write, log: &LogName, record: &ReadRecord) -> io::Result<()> {
         match self {

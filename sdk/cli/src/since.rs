@@ -36,7 +36,7 @@ impl FromStr for Since {
             let milliseconds = text.parse().map_err(|_| format!("expected at most {} ms since 1970", i64::MAX))?;
             return Ok(Self::At(Timestamp::new(milliseconds)));
         }
-        let expected = "expected a time such as 2026-11-25T12:00:00+01:00, a date, or milliseconds since 1970";
+        let expected = "expected a time such as 2026-11-25T12:00:00+01:00, a date, -5m, or milliseconds since 1970";
         let (local, offset) = split_offset(text).ok_or(expected)?;
         // A date stands for its midnight.
         let local = if local.len() == "2026-11-25".len() { format!("{local}T00:00:00") } else { local.to_owned() };

@@ -1,30 +1,34 @@
-//! `quipu tail`: follows a log.
+//! `quipu tail`: follows a log or a topic.
 
 use std::io::{BufWriter, Write as _};
 
 use clap::Args;
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use quipu_output::counted;
-use quipu_sdk::{Client, ReaderConfig};
+use quipu_sdk::{Client, LogName, ReadError, ReadFrom, ReadRecord, Reader, ReaderConfig};
 
 use super::failure::Failure;
 use super::read::{Position, Trimmed};
 use super::record::Format;
 use super::{report, stdout};
-use crate::log_argument::{self, LogArgument};
+use crate::log_argument::LogArgument;
+use crate::partitions;
 
 /// Print records as they are appended.
 ///
 /// Runs until it is stopped, and continues after elections and failures of nodes. Prints each
 /// record once, without gaps. If the cluster cannot be reached, this is reported on standard error,
 /// and retried.
+///
+/// Follows all partitions that a topic has at the start. Only records of the same partition are in
+/// order. With --format json, the field `log` names the partition.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   quipu tail orders
   quipu tail orders --from start --format json")]
 pub(crate) struct TailArguments {
-    #[arg(help = log_argument::HELP)]
+    #[arg(help = partitions::HELP)]
     name: String,
     /// Start at this offset, at the log's start, or at its end.
     #[arg(long, value_name = "OFFSET|start|end", default_value = "end")]
@@ -45,33 +49,57 @@ pub(crate) async fn run(arguments: TailArguments, client: &Client) -> Result<(),
 async fn print(arguments: TailArguments, client: &Client) -> Result<(), Failure> {
     let on_trimmed = arguments.on_trimmed.into();
     let config = ReaderConfig { from: arguments.from.0, follow: true, on_trimmed, ..ReaderConfig::default() };
-    let mut reader = client.reader(&arguments.name.parse::<LogArgument>()?, config)?;
-    let mut skipped = 0;
+    let reader = client.reader(&arguments.name.parse::<LogArgument>()?, config.clone())?;
+    let mut records = Box::pin(records_of(reader, None));
+    let error = match records.next().await {
+        Some((_, Err(error))) => error,
+        first => return print_all(stream::iter(first).chain(records), arguments.format).await,
+    };
+    let topic = partitions::instead_of_log(&arguments.name, error, client).await?;
+    partitions::refuse_flags(&arguments.name, &[("--from OFFSET", matches!(config.from, ReadFrom::Offset(_)))])?;
+    let mut all = stream::SelectAll::new();
+    for partition in &topic.partitions {
+        all.push(Box::pin(records_of(client.reader(partition.log_ref(), config.clone())?, Some(&partition.log))));
+    }
+    print_all(all, arguments.format).await
+}
+
+/// Outcome of a read, with its partition if a topic is followed.
+type Next<'a> = (Option<&'a LogName>, Result<ReadRecord, ReadError>);
+
+/// Returns the records of `reader`, and reports skipped ones.
+fn records_of(reader: Reader, partition: Option<&LogName>) -> impl Stream<Item = Next<'_>> {
+    stream::unfold(Box::new(reader), move |mut reader| async move {
+        let before = reader.skipped();
+        let next = reader.next().await;
+        let skipped = reader.skipped() - before;
+        if skipped > 0 {
+            report(&format!("{} skipped", counted(skipped, "trimmed record was", "trimmed records were")));
+        }
+        Some(((partition, next.transpose()?), reader))
+    })
+    .fuse()
+}
+
+async fn print_all<'a>(mut records: impl Stream<Item = Next<'a>> + Unpin, format: Format) -> Result<(), Failure> {
+    // After an error, dropping it prints the earlier records.
     let mut output = BufWriter::with_capacity(1 << 16, std::io::stdout().lock());
     loop {
         // Flushes the output before it waits for the next record.
-        let next = match reader.next().now_or_never() {
+        let next = match records.next().now_or_never() {
             Some(next) => next,
             None => {
                 output.flush()?;
-                reader.next().await
+                records.next().await
             }
         };
-        let newly_skipped = reader.skipped() - skipped;
-        if newly_skipped > 0 {
-            report(&format!("{} skipped", counted(newly_skipped, "trimmed record was", "trimmed records were")));
-            skipped = reader.skipped();
-        }
         match next {
-            Ok(Some(record)) => arguments.format.write(&mut output, &record)?,
-            Ok(None) => {
+            Some((Some(partition), Err(error))) => return Err(Failure::from(error).context(partition)),
+            Some((partition, record)) => format.write_in(&mut output, partition, &record?)?,
+            None => {
                 return Err(Failure::Refused(
                     "the reader stopped at the log's end instead of waiting: this is a bug of quipu".to_owned(),
                 ));
-            }
-            Err(error) => {
-                output.flush()?;
-                return Err(error.into());
             }
         }
     }

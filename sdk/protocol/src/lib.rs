@@ -40,7 +40,7 @@ pub use log_config::{
     MAX_KEPT_CHECKPOINTS, Writers,
 };
 pub use log_pattern::LogPattern;
-pub use names::{CursorName, LogName, NameError, ReaderGroupName, SessionName, UserName};
+pub use names::{ConsumerGroupId, CursorName, LogName, NameError, ReaderGroupName, SessionName, TopicName, UserName};
 pub use node_address::NodeAddress;
 pub use offset::{Offset, OffsetRange, Position};
 pub use outcomes::{CursorRefusal, Resolution};

@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 
+use crate::TopicName;
 use crate::names::{check, is_plain};
 use crate::{LogName, NameError};
 
@@ -27,6 +28,11 @@ impl LogPattern {
         Self("*".to_owned())
     }
 
+    /// The pattern `topic/*`, which matches all partitions.
+    pub fn partitions_of(topic: &TopicName) -> Self {
+        Self(format!("{topic}/*"))
+    }
+
     /// The only name that matches; `None` if the pattern contains `*` or `?`.
     pub fn as_name(&self) -> Option<LogName> {
         self.0.parse().ok()
@@ -45,7 +51,7 @@ impl LogPattern {
     }
 
     /// Matches a name, or a pattern, in which only a `*` of this pattern matches a `*`.
-    fn matches_text(&self, text: &str) -> bool {
+    pub(crate) fn matches_text(&self, text: &str) -> bool {
         let (pattern, name) = (self.0.as_bytes(), text.as_bytes());
         let (mut p, mut n) = (0, 0);
         // Position to continue from if the text after the last star does not match: the star then

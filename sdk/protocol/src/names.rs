@@ -1,9 +1,11 @@
-//! Names of logs, reader groups, cursors, resync sessions and users.
+//! Names of logs, topics, groups, cursors, resync sessions and users.
 //!
 //! | type | length in bytes | characters |
 //! |---|---|---|
 //! | [`LogName`] | 1 to 255 | `A-Z a-z 0-9 . _ / -` |
 //! | [`ReaderGroupName`] | 1 to 200 | the same |
+//! | [`TopicName`] | 1 to 249 | `A-Z a-z 0-9 . _ -` |
+//! | [`ConsumerGroupId`] | 1 to 1,024 | any |
 //! | [`CursorName`] | 1 to 255 | any but control characters |
 //! | [`SessionName`] | 1 to 255 | the same |
 //! | [`UserName`] | 1 to 64 | `A-Z a-z 0-9 . _ @ -` |
@@ -87,7 +89,56 @@ name! {
     |character| character == '@' || (character != '/' && is_plain(character))
 }
 
+name! {
+    /// Name of a topic, as Kafka allows it.
+    TopicName: "a topic name", 249, "is made of A-Z a-z 0-9 . _ -", |character| character != '/' && is_plain(character)
+}
+
+name! {
+    /// Name of a consumer group of Kafka's clients.
+    ConsumerGroupId: "a consumer group's id", 1024, "", |_| true
+}
+
+impl TopicName {
+    /// Maximum number of partitions of a topic.
+    pub const MAX_PARTITIONS: u32 = 10_000;
+
+    /// Name of the log of a partition: `orders/3`.
+    ///
+    /// # Panics
+    /// Unless `number` is below [`MAX_PARTITIONS`](Self::MAX_PARTITIONS).
+    pub fn partition(&self, number: u32) -> LogName {
+        assert!(number < Self::MAX_PARTITIONS, "no topic has a partition {number}");
+        LogName(format!("{self}/{number}"))
+    }
+
+    /// Name of the plain log that counts as this topic, if it exists.
+    pub fn as_log(&self) -> LogName {
+        LogName(self.0.clone())
+    }
+}
+
+/// Both have the same order.
+impl Borrow<str> for TopicName {
+    fn borrow(&self) -> &str {
+        &self.0
+    }
+}
+
+impl ConsumerGroupId {
+    /// See [`ReaderGroupName::stable_hash`]. Equal names of both kinds have equal hashes.
+    pub fn stable_hash(&self) -> u64 {
+        stable_hash(&self.0)
+    }
+}
+
 impl LogName {
+    /// Topic and number, if the name has the form of a partition's. The topic need not exist.
+    pub fn as_partition(&self) -> Option<(&str, u32)> {
+        let (topic, number) = self.0.split_once('/')?;
+        Some((topic, number.parse().ok()?))
+    }
+
     const AUDIT: &str = "_audit";
 
     /// Name of the audit log, which only nodes write. Patterns with `*` or `?` never match it.
@@ -158,8 +209,12 @@ impl Borrow<str> for LogName {
 impl ReaderGroupName {
     /// Hash of the name that never changes: FNV-1a with 64 bits.
     pub fn stable_hash(&self) -> u64 {
-        self.0.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+        stable_hash(&self.0)
     }
+}
+
+fn stable_hash(text: &str) -> u64 {
+    text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
 }
 
 #[cfg(test)]

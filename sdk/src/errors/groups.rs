@@ -8,7 +8,7 @@ use quipu_protocol::{LogName, ReaderGroupName};
 use super::{ReadError, RequestError};
 use crate::ConfigError;
 
-/// Error of an operation on a reader group.
+/// Error of an operation on a reader group, or of a change of a consumer group.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum GroupError {
     /// There is no such group.

@@ -15,6 +15,7 @@ mod read;
 mod refusal;
 mod replica;
 mod request;
+mod topics;
 
 pub use access::AccessError;
 pub use append::{AppendError, SendError};
@@ -27,6 +28,7 @@ pub use read::{Divergence, ReadError};
 pub(crate) use refusal::{CallError, Refusal};
 pub use replica::{Lost, ProposeError, ReplicaError};
 pub use request::{ClusterMismatch, Denial, FailedAttempt, RequestError};
+pub use topics::TopicError;
 
 use crate::ConfigError;
 
@@ -98,6 +100,7 @@ client_errors! {
     RequestError,
     ResyncError,
     SendError,
+    TopicError,
     TrimError,
     WriterError,
 }

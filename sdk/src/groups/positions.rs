@@ -49,6 +49,11 @@ impl CursorPositions {
         let cursor = format!("group:{group}").parse();
         Self { cluster, cursor: cursor.expect("a group's name is short and has no control characters") }
     }
+
+    /// Name of the group's cursor in each log.
+    pub(crate) const fn cursor(&self) -> &CursorName {
+        &self.cursor
+    }
 }
 
 impl Positions for CursorPositions {

@@ -28,6 +28,14 @@ pub(crate) struct ConfigArguments {
     /// /metrics at --http needs both. Default: none.
     #[arg(long, value_name = "ADDRESS")]
     metrics: Option<String>,
+    /// Address to listen on for Kafka's clients, host:port, such as 0.0.0.0:9092. Give one to every
+    /// node. With --certs, clients need TLS and a login. Default: none.
+    #[arg(long, value_name = "ADDRESS")]
+    kafka: Option<String>,
+    /// Address to which Kafka's clients connect after their first request, host:port. Set it behind
+    /// NAT or in a container. Default: --kafka, with this node's host in --peers instead of 0.0.0.0.
+    #[arg(long, value_name = "ADDRESS")]
+    kafka_advertise: Option<String>,
     /// Directory with ca.crt, tls.crt and tls.key of this node, from `quipu certs`. Turns on TLS,
     /// users and permissions. Changed files are used within a second. Default: no TLS.
     #[arg(long, value_name = "DIRECTORY")]
@@ -83,6 +91,12 @@ impl ConfigArguments {
         }
         if let Some(metrics) = self.metrics {
             draft = draft.metrics(metrics);
+        }
+        if let Some(address) = self.kafka {
+            draft = draft.kafka(address);
+        }
+        if let Some(address) = self.kafka_advertise {
+            draft = draft.kafka_advertise(address);
         }
         if let Some(directory) = self.certs {
             draft = draft.certs_directory(directory);

@@ -15,6 +15,7 @@ use quipu_cli::report;
 use quipu_cli::signals::Signals;
 use quipu_protocol::NodeId;
 use quipu_protocol::environment::Environment;
+use quipu_server::config::{Draft, Origin};
 
 use quipu::local_cluster::{LocalCluster, LocalClusterConfig, LocalClusterError, Transport};
 
@@ -28,12 +29,17 @@ const HTTP_PORT_DISTANCE: u16 = 100;
 /// [`MAX_RESTART_PAUSE`].
 const RESTART_PAUSE: Duration = Duration::from_millis(500);
 const MAX_RESTART_PAUSE: Duration = Duration::from_secs(30);
+/// Defaults that differ from those of `quipu serve`.
+const DEFAULTS: [(&str, u64); 2] = [("kafka.auto_create_topics", 1), ("kafka.initial_rebalance_delay_ms", 0)];
 
 /// Run a cluster of several nodes on this machine.
 ///
 /// Node i listens on 127.0.0.1, port BASE_PORT+i-1, and serves HTTP (/metrics, /healthz, /readyz)
 /// on port BASE_PORT+100+i-1. Its data is in DIRECTORY/node-i, and its log in DIRECTORY/node-i.log.
 /// A line is printed for each node once it serves.
+///
+/// The nodes also serve Kafka's clients, which create topics on first use. Standard error shows the
+/// addresses.
 ///
 /// If a node ends or cannot start, this is reported, and the others continue. Ctrl-C or SIGTERM
 /// stops all nodes. Start the command again with the same directory to continue with the same data.
@@ -53,6 +59,10 @@ pub(crate) struct UpArguments {
     /// exceed 65535.
     #[arg(long, value_name = "PORT", default_value_t = 7001)]
     base_port: u16,
+    /// Port of the first node for Kafka's clients. The other nodes use the following ports. Default:
+    /// 9092, or 9192, 9292, … if those ports are in use.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    kafka_port: Option<u16>,
     /// Turn on TLS, users and permissions, and print the two lines that a client needs. Makes a CA and
     /// the certificates of the nodes and of the user admin in DIRECTORY/certs, and renews them 30 days
     /// before they expire. Node 1 redeems join tokens. From then on, DIRECTORY requires this flag.
@@ -89,6 +99,12 @@ impl UpArguments {
         })?;
         let mut arguments = vec![format!("--log={}", self.log)];
         arguments.extend(self.config.iter().map(|file| format!("--config={}", file.display())));
+        // The file overrides the defaults. The nodes report its errors.
+        let file = self.config.as_ref().and_then(|file| Draft::new().file(file).ok()).unwrap_or_default().entries();
+        let is_open = |key| file.iter().any(|entry| entry.key == key && matches!(entry.origin, Origin::Default));
+        arguments.extend(
+            DEFAULTS.into_iter().filter(|(key, _)| is_open(*key)).map(|(key, value)| format!("--set={key}={value}")),
+        );
         arguments.extend(self.settings.iter().map(|setting| format!("--set={setting}")));
         let config = LocalClusterConfig {
             program,
@@ -122,7 +138,7 @@ pub(crate) async fn run(arguments: UpArguments) -> ExitCode {
     let outcome = tokio::select! {
         biased;
         _ = signals.next() => Ok(()),
-        outcome = supervise(&mut cluster, &environment, arguments.restart) => outcome,
+        outcome = supervise(&mut cluster, &environment, &arguments) => outcome,
         () = renewing => Ok(()),
     };
     let stopped = cluster.stop(STOP_TIMEOUT).await;
@@ -133,20 +149,48 @@ pub(crate) async fn run(arguments: UpArguments) -> ExitCode {
 }
 
 /// Starts every node and keeps them running. Returns only when none is left.
-async fn supervise(cluster: &mut LocalCluster, environment: &Environment, restart: bool) -> Result<(), String> {
+async fn supervise(
+    cluster: &mut LocalCluster,
+    environment: &Environment,
+    arguments: &UpArguments,
+) -> Result<(), String> {
     let in_use = |error| format!("{error}; if another cluster uses this port, choose another one with --base-port");
     cluster.addresses_are_free().await.map_err(in_use)?;
+    cluster
+        .enable_kafka(arguments.kafka_port)
+        .await
+        .map_err(|error| format!("{error}: choose others with --kafka-port"))?;
+    let (restart, kafka_hint) = (arguments.restart, Some(kafka_hint(cluster)));
     let (awaited, failed_starts) = (BTreeMap::new(), BTreeMap::new());
     let exports = cluster.certificates().map(|all| exports(&cluster.addresses(), &all.admin().to_string_lossy()));
-    let supervisor = Supervisor { cluster, environment, restart, awaited, failed_starts, has_served: false, exports };
+    let supervisor =
+        Supervisor { cluster, environment, restart, awaited, failed_starts, has_served: false, exports, kafka_hint };
     supervisor.run().await
 }
 
 /// Returns the commands for a shell after which `quipu` uses the cluster with these certificates.
 fn exports(addresses: &[String], certificates: &str) -> String {
-    let is_plain = certificates.chars().all(|it| it.is_ascii_alphanumeric() || "/._-".contains(it));
-    let word = if is_plain { certificates.to_owned() } else { format!("'{}'", certificates.replace('\'', r"'\''")) };
-    format!("export QUIPU_BOOTSTRAP={}\nexport QUIPU_CERTS={word}", addresses.join(","))
+    format!("export QUIPU_BOOTSTRAP={}\nexport QUIPU_CERTS={}", addresses.join(","), quoted(certificates))
+}
+
+/// Returns the addresses for Kafka's clients, and a command to try.
+fn kafka_hint(cluster: &LocalCluster) -> String {
+    let addresses: Vec<String> = cluster.nodes().into_iter().filter_map(|node| cluster.kafka_address(node)).collect();
+    let mut kcat = format!("echo hello | kcat -P -b {} -t greetings", addresses[0]);
+    if let Some(certificates) = cluster.certificates() {
+        let admin = quoted(&certificates.admin().to_string_lossy());
+        kcat += " -X security.protocol=ssl";
+        for (key, file) in [("ca", "ca.crt"), ("certificate", "tls.crt"), ("key", "tls.key")] {
+            kcat += &format!(" -X ssl.{key}.location={admin}/{file}");
+        }
+    }
+    format!("Kafka's clients connect to {}. Try:\n  {kcat}", addresses.join(","))
+}
+
+/// Quotes a word if a shell needs that.
+fn quoted(word: &str) -> String {
+    let is_plain = word.chars().all(|it| it.is_ascii_alphanumeric() || "/._-".contains(it));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 /// Prints a line. The cluster continues if nobody reads standard output any more.
@@ -178,6 +222,8 @@ struct Supervisor<'a> {
     has_served: bool,
     /// Lines for the clients of a secured cluster, until they are printed.
     exports: Option<String>,
+    /// Lines for the users of Kafka's clients, until they are printed.
+    kafka_hint: Option<String>,
 }
 
 impl Supervisor<'_> {
@@ -193,9 +239,12 @@ impl Supervisor<'_> {
             // The lines come last, but do not wait for a node that cannot start.
             if self.has_served
                 && self.awaited.keys().all(|node| self.failed_starts.contains_key(node))
-                && let Some(exports) = self.exports.take()
+                && let Some(hint) = self.kafka_hint.take()
             {
-                print(&exports);
+                report(&hint);
+                if let Some(exports) = self.exports.take() {
+                    print(&exports);
+                }
             }
             tokio::select! {
                 biased;

@@ -42,6 +42,7 @@ fn help_describes_every_command() {
         "recover",
         "config",
         "log",
+        "topic",
         "append",
         "read",
         "tail",

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use quipu_protocol::NodeId;
 
 use super::draft::Draft;
-use super::keys::{HTTP, JOIN, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT, PEERS, ZONE};
+use super::keys::{HTTP, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT, PEERS, ZONE};
 use super::settings::{INTERNAL, SETTINGS, Setting, Settings};
 use super::{ConfigError, MAX_NODES, ServerConfig};
 
@@ -15,10 +15,12 @@ impl Draft {
     pub fn check(&self) -> Result<(), ConfigError> {
         check_settings(&self.settings)?;
         check_peers(self.node.map(NodeId::new), &self.peers)?;
-        let listen = self.effective_listen();
-        if let Some(listen) = listen {
-            check_address(LISTEN, listen, Port::MayBeZero)?;
-        }
+        check_listeners(&[
+            (LISTEN, self.effective_listen()),
+            (HTTP, self.http.as_deref()),
+            (METRICS, self.metrics.as_deref()),
+            (KAFKA_LISTEN, self.kafka.as_deref()),
+        ])?;
         if let Some(endpoint) = &self.otlp_endpoint {
             check_address(OTLP_ENDPOINT, without_scheme(endpoint), Port::Known)?;
         }
@@ -32,25 +34,28 @@ impl Draft {
             let expected = "1 to 63 letters, digits, dots, hyphens and underscores, such as eu-west-1a";
             return Err(ConfigError::BadValue { key: ZONE.to_owned(), found: format!("{zone:?}"), expected });
         }
-        if let Some(metrics) = &self.metrics {
-            check_address(METRICS, metrics, Port::MayBeZero)?;
+        if let Some(address) = &self.kafka_advertise {
+            check_address(KAFKA_ADVERTISE, address, Port::Known)?;
+            if !is_reachable(host(address)) {
+                let expected = "an address that clients can connect to (0.0.0.0 is for kafka.listen)";
+                return Err(ConfigError::BadValue {
+                    key: KAFKA_ADVERTISE.to_owned(),
+                    found: address.clone(),
+                    expected,
+                });
+            }
         }
-        let Some(http) = &self.http else { return Ok(()) };
-        check_address(HTTP, http, Port::MayBeZero)?;
-        match listen {
-            Some(listen) if listen == http && !http.ends_with(":0") => Err(ConfigError::Contradiction {
-                first: format!("{LISTEN} = {listen}"),
-                second: format!("{HTTP} = {http}"),
-                relation: "each of them needs an address of its own",
-            }),
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
     /// Required keys that are not set.
     pub fn missing(&self) -> Vec<&'static str> {
         let node = self.node.is_none().then_some(NODE_ID);
-        node.into_iter().chain((self.peers.is_empty() && !self.joins_from_listen()).then_some(PEERS)).collect()
+        let kafka = (self.kafka_advertise.is_some() && self.kafka.is_none()).then_some(KAFKA_LISTEN);
+        node.into_iter()
+            .chain((self.peers.is_empty() && !self.joins_from_listen()).then_some(PEERS))
+            .chain(kafka)
+            .collect()
     }
 
     /// True if the node joins a cluster, and others reach it at the address on which it listens.
@@ -78,11 +83,16 @@ impl Draft {
             let own = "the address at which others reach this node, as --peers ID=HOST:PORT";
             return Err(missing(PEERS, if self.join.is_some() { own } else { "--peers" }));
         }
+        if self.missing().contains(&KAFKA_LISTEN) {
+            return Err(missing(KAFKA_LISTEN, "--kafka"));
+        }
         Ok(ServerConfig {
             node: NodeId::new(node),
             listen,
             http: self.http,
             metrics: self.metrics,
+            kafka: self.kafka,
+            kafka_advertise: self.kafka_advertise,
             certs_directory: self.certs_directory,
             otlp_endpoint: self.otlp_endpoint.as_deref().map(without_scheme).map(ToOwned::to_owned),
             join: self.join,
@@ -98,7 +108,7 @@ impl ServerConfig {
     /// Checks that a node without certificates listens on loopback only, unless `security.insecure` is set.
     /// `quipu serve` calls this. A program that embeds a node may have another network.
     pub fn check_exposure(&self) -> Result<(), ConfigError> {
-        let mut addresses = [Some(self.listen()), self.http(), self.metrics()].into_iter().flatten();
+        let mut addresses = [Some(self.listen()), self.http(), self.metrics(), self.kafka()].into_iter().flatten();
         match addresses.find(|address| !is_loopback(host(address))) {
             Some(address) if self.certs_directory.is_none() && self.settings.insecure == 0 => {
                 Err(ConfigError::Exposed { address: address.to_owned(), node: self.node })
@@ -112,6 +122,23 @@ impl ServerConfig {
 fn without_scheme(endpoint: &str) -> &str {
     let rest = endpoint.strip_prefix("http://").unwrap_or(endpoint);
     rest.strip_suffix('/').unwrap_or(rest)
+}
+
+/// Checks the addresses to listen on, and that no two of them are equal.
+fn check_listeners(listeners: &[(&str, Option<&str>)]) -> Result<(), ConfigError> {
+    let mut seen = BTreeMap::new();
+    for &(key, address) in listeners {
+        let Some(address) = address else { continue };
+        check_address(key, address, Port::MayBeZero)?;
+        if let Some(other) = seen.insert(address, key).filter(|_| !address.ends_with(":0")) {
+            return Err(ConfigError::Contradiction {
+                first: format!("{other} = {address}"),
+                second: format!("{key} = {address}"),
+                relation: "each of them needs an address of its own",
+            });
+        }
+    }
+    Ok(())
 }
 
 fn check_settings(settings: &Settings) -> Result<(), ConfigError> {
@@ -182,7 +209,7 @@ fn check_peers(node: Option<NodeId>, peers: &BTreeMap<NodeId, String>) -> Result
 }
 
 /// The host of an address, without the brackets around IPv6.
-fn host(address: &str) -> &str {
+pub(super) fn host(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
 }
@@ -199,7 +226,7 @@ fn ip(host: &str) -> Option<IpAddr> {
 }
 
 /// Returns false for addresses to which nobody can connect.
-fn is_reachable(host: &str) -> bool {
+pub(super) fn is_reachable(host: &str) -> bool {
     match ip(host) {
         Some(IpAddr::V4(ip)) => ip.octets()[0] != 0 && !ip.is_multicast() && !ip.is_broadcast(),
         Some(IpAddr::V6(ip)) => !ip.is_unspecified() && !ip.is_multicast(),

@@ -8,7 +8,8 @@ use toml::{Table, Value};
 
 use super::ConfigError;
 use super::keys::{
-    CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, JOIN, LISTEN, METRICS, NODE_ID, OTHERS, OTLP_ENDPOINT, PEERS, ZONE,
+    CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, LISTEN, METRICS, NODE_ID, OTHERS,
+    OTLP_ENDPOINT, PEERS, ZONE,
 };
 use super::nearest::nearest;
 use super::origin::{Entry, Origin};
@@ -24,6 +25,8 @@ pub struct Draft {
     pub(super) listen: Option<String>,
     pub(super) http: Option<String>,
     pub(super) metrics: Option<String>,
+    pub(super) kafka: Option<String>,
+    pub(super) kafka_advertise: Option<String>,
     pub(super) certs_directory: Option<PathBuf>,
     pub(super) otlp_endpoint: Option<String>,
     pub(super) join: Option<String>,
@@ -96,7 +99,9 @@ impl Draft {
         match value {
             Value::String(endpoint) if key == OTLP_ENDPOINT => Ok(self.otlp_endpoint(endpoint)),
             Value::String(path) if key == CERTS_DIR => Ok(self.certs_directory(path)),
-            value if key == OTLP_ENDPOINT || key == CERTS_DIR => Err(bad(key, value, "a string")),
+            Value::String(address) if key == KAFKA_LISTEN => Ok(self.kafka(address)),
+            Value::String(address) if key == KAFKA_ADVERTISE => Ok(self.kafka_advertise(address)),
+            value if OTHERS.contains(&key) => Err(bad(key, value, "a string")),
             _ if Setting::find(key).is_none() => Err(unknown(key)),
             Value::Boolean(yes) if Setting::find(key).is_some_and(|setting| setting.unit == Unit::Switch) => {
                 self.set(key, u64::from(*yes))
@@ -159,6 +164,21 @@ impl Draft {
     pub fn metrics(mut self, address: impl Into<String>) -> Self {
         self.metrics = Some(address.into());
         self.says(METRICS)
+    }
+
+    /// Sets the address to listen on for Kafka's clients. Default: none.
+    #[must_use]
+    pub fn kafka(mut self, address: impl Into<String>) -> Self {
+        self.kafka = Some(address.into());
+        self.says(KAFKA_LISTEN)
+    }
+
+    /// Sets the address to which Kafka's clients connect. Default: see
+    /// [`kafka_advertised`](super::ServerConfig::kafka_advertised).
+    #[must_use]
+    pub fn kafka_advertise(mut self, address: impl Into<String>) -> Self {
+        self.kafka_advertise = Some(address.into());
+        self.says(KAFKA_ADVERTISE)
     }
 
     /// Sets the directory with the node's certificates, which turns on TLS. Default: none.
@@ -234,14 +254,13 @@ impl Draft {
     /// Changes one setting, as `key=value`.
     pub fn set_text(self, text: &str) -> Result<Self, ConfigError> {
         let (key, value) = key_and_value("--set", text)?;
-        if key == OTLP_ENDPOINT {
-            return Ok(self.otlp_endpoint(value));
+        match key {
+            OTLP_ENDPOINT => Ok(self.otlp_endpoint(value)),
+            CERTS_DIR => Ok(self.certs_directory(value)),
+            KAFKA_LISTEN => Ok(self.kafka(value)),
+            KAFKA_ADVERTISE => Ok(self.kafka_advertise(value)),
+            _ => self.set(key, number(Setting::find(key).ok_or_else(|| unknown(key))?, value)?),
         }
-        if key == CERTS_DIR {
-            return Ok(self.certs_directory(value));
-        }
-        let setting = Setting::find(key).ok_or_else(|| unknown(key))?;
-        self.set(key, number(setting, value)?)
     }
 
     /// Changes an internal parameter, as `key=value`. Tests and simulations reach some states
@@ -264,6 +283,8 @@ impl Draft {
             (JOIN, self.join.clone()),
             (ZONE, self.zone.clone()),
             (PEERS, (!peers.is_empty()).then(|| peers.join(","))),
+            (KAFKA_LISTEN, self.kafka.clone()),
+            (KAFKA_ADVERTISE, self.kafka_advertise.clone()),
             (CERTS_DIR, self.certs_directory.as_ref().map(|path| path.display().to_string())),
         ];
         let endpoint = [(OTLP_ENDPOINT, self.otlp_endpoint.clone())];
@@ -307,7 +328,7 @@ fn is_section(name: &str) -> bool {
 
 fn unknown(key: &str) -> ConfigError {
     let known = SETTINGS.iter().map(|setting| setting.key).chain(OTHERS);
-    let sections = ["raft", "log", "journal", "storage", "server", "security", "telemetry"];
+    let sections = ["raft", "log", "journal", "storage", "server", "kafka", "security", "telemetry"];
     ConfigError::UnknownKey { key: key.to_owned(), nearest: nearest(key, known.chain(sections)) }
 }
 

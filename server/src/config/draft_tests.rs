@@ -35,6 +35,19 @@ fn node_listens_at_its_own_entry_in_peers_by_default() {
 }
 
 #[test]
+fn kafka_advertises_an_address_that_clients_can_reach() {
+    let advertised = |draft: Draft| draft.validate().expect("is valid").kafka_advertised(9);
+    for (listen, expect) in [("k:0", "k:9"), ("[::1]:9", "[::1]:9"), ("0.0.0.0:9", "a:9"), ("[::]:9", "a:9")] {
+        assert_eq!(advertised(three_nodes().kafka(listen)), expect);
+    }
+    let file = three_nodes().toml("[kafka]\nlisten = \"k:9\"\nadvertise = \"nat:1\"").expect("parses");
+    assert_eq!(advertised(file.clone()), "nat:1");
+    assert!(refusal(file.clone().set_text("kafka.advertise=0.0.0.0:1")).contains("clients can connect to"));
+    assert!(refusal(file.set_text("kafka.listen=a:7001")).contains("an address of its own"));
+    assert!(refusal(three_nodes().set_text("kafka.advertise=nat:1")).contains("kafka.listen is missing"));
+}
+
+#[test]
 fn unknown_keys_are_refused_with_the_nearest_known_one() {
     let check = |text: &str, expect: &str| assert_eq!(refusal(three_nodes().toml(text)), expect, "{text}");
     check("[raft]\nheartbeet_ms = 1", "unknown key \"raft.heartbeet_ms\"; did you mean \"raft.heartbeat_ms\"?");
@@ -168,5 +181,5 @@ fn each_value_is_shown_with_its_origin() {
     check("http", None, "default");
     check("raft.heartbeat_ms", Some("60"), "QUIPU_RAFT_HEARTBEAT_MS");
     check("log.check_records", Some("true"), "default");
-    assert_eq!(entries.len(), SETTINGS.len() + 10);
+    assert_eq!(entries.len(), SETTINGS.len() + 12);
 }

@@ -11,8 +11,8 @@ use std::ffi::{OsStr, OsString};
 
 use super::draft::Draft;
 use super::keys::{
-    self, CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, JOIN, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT, PEERS, PREFIX,
-    ZONE, variable_of,
+    self, CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, LISTEN, METRICS, NODE_ID,
+    OTLP_ENDPOINT, PEERS, PREFIX, ZONE, variable_of,
 };
 use super::nearest::nearest;
 use super::origin::Origin;
@@ -104,6 +104,8 @@ impl Draft {
             HTTP => Ok(self.http(text)),
             METRICS => Ok(self.metrics(text)),
             OTLP_ENDPOINT => Ok(self.otlp_endpoint(text)),
+            KAFKA_LISTEN => Ok(self.kafka(text)),
+            KAFKA_ADVERTISE => Ok(self.kafka_advertise(text)),
             PEERS => self.peers_text(text),
             NODE_ID => match text.parse() {
                 Ok(node) if node >= 1 => Ok(self.node(node)),

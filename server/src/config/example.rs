@@ -52,6 +52,16 @@ pub fn example() -> String {
         if section != current {
             let _ = write!(text, "\n[{section}]");
             current = section;
+            if section == "kafka" {
+                text.push_str(
+                    "\n# Address to listen on for Kafka's clients. Default: none.\n\
+                     # listen = \"0.0.0.0:9092\"\n\
+                     \n\
+                     # Address to which Kafka's clients connect after their first request. Default:\n\
+                     # kafka.listen, with this node's host in [peers] instead of 0.0.0.0 or [::].\n\
+                     # advertise = \"quipu-1.example.com:9092\"\n",
+                );
+            }
             if section == "security" {
                 text.push_str(
                     "\n# Directory with ca.crt, tls.crt and tls.key. Turns on TLS, users and\n\

@@ -12,10 +12,24 @@ pub(super) const DATA_DIR: &str = "data_dir";
 pub(super) const JOIN: &str = "join";
 pub(super) const ZONE: &str = "zone";
 pub(super) const PEERS: &str = "peers";
+pub(super) const KAFKA_LISTEN: &str = "kafka.listen";
+pub(super) const KAFKA_ADVERTISE: &str = "kafka.advertise";
 pub(super) const OTLP_ENDPOINT: &str = "telemetry.otlp_endpoint";
 /// All of them, in order of the example file.
-pub(super) const OTHERS: [&str; 10] =
-    [NODE_ID, LISTEN, HTTP, METRICS, DATA_DIR, JOIN, ZONE, PEERS, CERTS_DIR, OTLP_ENDPOINT];
+pub(super) const OTHERS: [&str; 12] = [
+    NODE_ID,
+    LISTEN,
+    HTTP,
+    METRICS,
+    DATA_DIR,
+    JOIN,
+    ZONE,
+    PEERS,
+    KAFKA_LISTEN,
+    KAFKA_ADVERTISE,
+    CERTS_DIR,
+    OTLP_ENDPOINT,
+];
 
 /// Beginning of all variables.
 pub(super) const PREFIX: &str = "QUIPU_";

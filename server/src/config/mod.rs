@@ -51,6 +51,8 @@ pub struct ServerConfig {
     listen: String,
     http: Option<String>,
     metrics: Option<String>,
+    kafka: Option<String>,
+    kafka_advertise: Option<String>,
     certs_directory: Option<PathBuf>,
     otlp_endpoint: Option<String>,
     join: Option<String>,
@@ -79,6 +81,21 @@ impl ServerConfig {
     /// Address for `/metrics` in plaintext and without a login, `host:port`; `None` without one.
     pub fn metrics(&self) -> Option<&str> {
         self.metrics.as_deref()
+    }
+
+    /// Address to listen on for Kafka's clients, `host:port`; `None` without one.
+    pub fn kafka(&self) -> Option<&str> {
+        self.kafka.as_deref()
+    }
+
+    /// Address to which Kafka's clients connect, `host:port`. Default: the host of [`kafka`](Self::kafka)
+    /// with `bound_port`. The host of [`advertised`](Self::advertised) replaces `0.0.0.0` and `[::]`.
+    pub fn kafka_advertised(&self, bound_port: u16) -> String {
+        self.kafka_advertise.clone().unwrap_or_else(|| {
+            let listen = self.kafka().filter(|listen| checks::is_reachable(checks::host(listen)));
+            let address = listen.unwrap_or_else(|| self.advertised());
+            format!("{}:{bound_port}", address.rsplit_once(':').map_or(address, |(host, _)| host))
+        })
     }
 
     /// Directory with the node's certificates; `None` without one.

@@ -59,6 +59,7 @@ pub struct Setting {
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
+const DAY_MS: u64 = 86_400_000;
 
 const GROUP: GroupOptions = GroupOptions::DEFAULT;
 const JOURNAL: JournalConfig = JournalConfig::DEFAULT;
@@ -169,11 +170,25 @@ settings! {
         metrics_logs = "server.metrics_logs", Count, 100, 0 => 10_000,
             "Number of logs with their own series in /metrics, the oldest ones first. quipu_logs_not_shown is the number of the others.";
         metrics_cursors = "server.metrics_cursors", Count, 1_000, 0 => 100_000,
-            "Number of cursors with their own series in /metrics, of logs that this node leads. quipu_cursors_not_shown is the number of the others.";
+            "Number of cursors with their own series in /metrics, of logs that this node leads. quipu_cursors_not_shown is the number of the others. Also limits the series of consumer groups.";
         reflection = "server.reflection", Switch, 1, 0 => 1,
             "Support gRPC reflection (grpc.reflection.v1), for tools such as grpcurl.";
         shutdown_grace_ms = "server.shutdown_grace_ms", Milliseconds, 10_000, 0 => 600_000,
             "Maximum time for a shutdown to finish requests and to hand leaderships over.";
+        kafka_auto_create_topics = "kafka.auto_create_topics", Switch, 0, 0 => 1,
+            "Create an unknown topic when one of Kafka's clients asks for it, and allows its creation.";
+        kafka_default_partitions = "kafka.default_partitions", Count, 1, 1 => 10_000,
+            "Number of partitions of a topic that Kafka's clients create without naming one.";
+        kafka_retention_ms = "kafka.retention_ms", Milliseconds, 7 * DAY_MS, 0 => 3_650 * DAY_MS,
+            "Retention time of a topic that Kafka's clients create without retention.ms; 0 is unlimited.";
+        kafka_offsets_retention_ms = "kafka.offsets_retention_ms", Milliseconds, 7 * DAY_MS, 60_000 => 3_650 * DAY_MS,
+            "A consumer group that has had neither members nor commits for this long is deleted, with its offsets.";
+        kafka_initial_rebalance_delay_ms = "kafka.initial_rebalance_delay_ms", Milliseconds, 3_000, 0 => 300_000,
+            "Time for which an empty consumer group waits for further members, before its first rebalance.";
+        kafka_min_session_timeout_ms = "kafka.min_session_timeout_ms", Milliseconds, 1_000, 200 => 300_000,
+            "Smallest session.timeout.ms that a member of a consumer group may request.";
+        kafka_idle_timeout_ms = "kafka.idle_timeout_ms", Milliseconds, 600_000, 1_000 => DAY_MS,
+            "A connection of Kafka's clients is closed after this time without a request.";
         insecure = "security.insecure", Switch, 0, 0 => 1,
             "Allow a node without certificates to listen on other addresses than loopback. Anybody who reaches it can then read, change and delete all logs.";
         allow_plaintext = "security.allow_plaintext", Switch, 0, 0 => 1,

@@ -72,6 +72,21 @@ calls! {
     }
 }
 
+calls! { v1::topics_server::Topics {
+    create_topic(v1::CreateTopicRequest) -> v1::TopicChanged;
+    alter_topic(v1::AlterTopicRequest) -> v1::TopicChanged;
+    delete_topic(v1::DeleteTopicRequest) -> v1::TopicChanged;
+    list_topics(v1::ListTopicsRequest) -> v1::ListTopicsResponse;
+    describe_topic(v1::DescribeTopicRequest) -> v1::DescribeTopicResponse;
+} }
+
+calls! { v1::consumer_groups_server::ConsumerGroups {
+    list_consumer_groups(v1::ListConsumerGroupsRequest) -> v1::ListConsumerGroupsResponse;
+    describe_consumer_group(v1::DescribeConsumerGroupRequest) -> v1::DescribeConsumerGroupResponse;
+    seek_consumer_group(v1::SeekConsumerGroupRequest) -> v1::ConsumerGroupChanged;
+    delete_consumer_group(v1::DeleteConsumerGroupRequest) -> v1::ConsumerGroupChanged;
+} }
+
 calls! {
     v1::cursors_server::Cursors {
         commit_cursor(v1::CommitCursorRequest) -> v1::CommitCursorResponse;

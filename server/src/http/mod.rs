@@ -19,7 +19,6 @@
 mod metrics;
 
 use std::convert::Infallible;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +41,7 @@ use quipu_raft::PlacementError;
 use tokio_util::sync::CancellationToken;
 
 use crate::health::Health;
-use crate::listener::{self, ConnectionLimit};
+use crate::listener::{self, Bound, ConnectionLimit};
 use crate::security::{Accepted, Caller, Connection, Need, Port};
 use crate::services::SharedNode;
 
@@ -68,19 +67,6 @@ pub(crate) enum Paths {
     All,
     /// `/metrics` only, in plaintext and without a login.
     OpenMetrics,
-}
-
-/// An address on which the node listens.
-pub(crate) struct Bound {
-    listener: Box<dyn Listener>,
-    address: SocketAddr,
-}
-
-/// Listens on `address`. Connections are not served yet.
-pub(crate) async fn listen(environment: &Environment, address: &str) -> io::Result<Bound> {
-    let listener = environment.network.listen(address).await?;
-    let address = listener.local_address()?;
-    Ok(Bound { listener, address })
 }
 
 /// HTTP server of the node. Dropping it stops it.

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_protocol::access::{KeyId, Limit, Quota};
-use quipu_protocol::environment::{Clock, HttpVersion, PeerIdentity, Tls};
+use quipu_protocol::environment::{Clock, PeerIdentity, Tls};
 use quipu_protocol::{Timestamp, UserName, point, v1};
 use quipu_raft::AccessRules;
 use tokio::sync::watch;
@@ -46,17 +46,9 @@ pub(crate) struct Connections {
 /// A port of the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Port {
+    /// For gRPC or for Kafka's protocol, which share their limits.
     Grpc,
     Http,
-}
-
-impl Port {
-    pub(super) const fn protocol(self) -> HttpVersion {
-        match self {
-            Self::Grpc => HttpVersion::Http2,
-            Self::Http => HttpVersion::Http1,
-        }
-    }
 }
 
 /// One connection.

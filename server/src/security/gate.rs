@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::future::{AbortHandle, Abortable, abortable};
-use quipu_protocol::environment::{BoxFuture, Connection, Handshake};
+use quipu_protocol::environment::{BoxFuture, Connection, Handshake, HttpVersion};
 use quipu_protocol::transport::Incoming;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -43,6 +43,20 @@ enum State {
 impl Accepted {
     /// Accepts a connection on `port`. Without `security`, it is used as it is.
     pub(crate) fn new(security: Option<&Arc<Security>>, connection: Incoming, port: Port) -> Self {
+        Self::speaking(
+            security,
+            connection,
+            port,
+            if port == Port::Grpc { HttpVersion::Http2 } else { HttpVersion::Http1 },
+        )
+    }
+
+    /// Accepts a connection of one of Kafka's clients, whose handshake selects no protocol.
+    pub(crate) fn of_kafka(security: Option<&Arc<Security>>, connection: Incoming) -> Self {
+        Self::speaking(security, connection, Port::Grpc, HttpVersion::Http1)
+    }
+
+    fn speaking(security: Option<&Arc<Security>>, connection: Incoming, port: Port, protocol: HttpVersion) -> Self {
         let closed = abortable(pending());
         let Some(security) = security.cloned() else {
             return Self { state: State::Open(Box::new(connection)), client: None, closed };
@@ -51,7 +65,7 @@ impl Accepted {
         let client = Arc::clone(&registration.client);
         let (gate, shaking) = (Box::new(Gate::new(Box::new(connection), registration)), Arc::clone(&client));
         let handshake = async move {
-            let accepted = security.connections.tls().accept(gate, shaking.from, port.protocol()).await;
+            let accepted = security.connections.tls().accept(gate, shaking.from, protocol).await;
             let Handshake { connection, peer } =
                 accepted.inspect_err(|error| security.on_failed_handshake(&shaking, error))?;
             security.on_handshake(&shaking, peer);

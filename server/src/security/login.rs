@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use quipu_protocol::access::{KeyId, Quota, ScramCredentials, Subject, parse_basic_header, sha256};
 use quipu_protocol::environment::PeerIdentity;
-use quipu_protocol::v1;
+use quipu_protocol::{UserName, v1};
 
 use super::audit::{Event, Outcome};
 use super::connections::{Connection, Login, Rejection, VerifiedSecret};
@@ -22,8 +22,9 @@ const CONNECTION_RETRY_MS: u64 = 1_000;
 
 const NEEDS_TLS: &str = "this node requires TLS: pass the cluster's CA certificate, for example with --certs";
 const NEEDS_LOGIN: &str = "this node requires a login: a user's certificate, or a name and a secret";
+pub(super) const TWO_CREDENTIALS: &str = "the client has sent a certificate and a secret: use only one of them";
 /// The same for an unknown name and for a wrong secret.
-const WRONG_SECRET: &str = "wrong user name or secret";
+pub(super) const WRONG_SECRET: &str = "wrong user name or secret";
 
 impl Security {
     /// Adds a connection whose handshake another protocol has made.
@@ -107,16 +108,27 @@ impl Security {
             && may_be_new(client, header)
         {
             // The delay shows that the secret was wrong, so the attempt counts even without an answer.
-            let unanswered = UnlessDisarmed::new(|| self.record_failed_login(client, header, call, reason));
+            let unanswered = UnlessDisarmed::new(|| self.record_failed_login(client, name_in(header), call, reason));
             self.catch_up().await?;
             if !Arc::ptr_eq(&rules, &self.rules()) {
                 outcome = self.try_log_in(client, header, call).await;
             }
             unanswered.disarm();
         }
-        outcome.map_err(|rejection| match rejection {
+        outcome.map_err(|rejection| self.reject(client, name_in(header), call, &rejection))
+    }
+
+    /// Records the failed login of a client that has claimed to be `user`, and returns its answer.
+    pub(super) fn reject(
+        &self,
+        client: &Connection,
+        user: Option<UserName>,
+        call: &str,
+        rejection: &Rejection,
+    ) -> v1::Error {
+        match *rejection {
             Rejection::Invalid(reason) => {
-                self.record_failed_login(client, header, call, reason);
+                self.record_failed_login(client, user, call, reason);
                 v1::Error::unauthenticated(reason)
             }
             Rejection::TooManyConnections(limit) => {
@@ -125,7 +137,7 @@ impl Security {
             }
             Rejection::Full(limit) => v1::Error::overloaded("the users' share of server.max_connections", limit),
             Rejection::Closed => reconnect(),
-        })
+        }
     }
 
     async fn try_log_in(&self, client: &Connection, header: Option<&[u8]>, call: &str) -> Result<Principal, Rejection> {
@@ -136,7 +148,7 @@ impl Security {
                 self.verify(header).await.ok_or(Rejection::Invalid(WRONG_SECRET))?
             }
             (Some(PeerIdentity::Certified(_)), Some(_)) => {
-                return Err(Rejection::Invalid("the client has sent a certificate and a secret: use only one of them"));
+                return Err(Rejection::Invalid(TWO_CREDENTIALS));
             }
             (Some(PeerIdentity::Certified(certificate)), None) => {
                 Login { principal: Principal::of(certificate), secret: None }
@@ -145,7 +157,7 @@ impl Security {
         self.accept_login(client, login, call)
     }
 
-    fn accept_login(&self, client: &Connection, login: Login, call: &str) -> Result<Principal, Rejection> {
+    pub(super) fn accept_login(&self, client: &Connection, login: Login, call: &str) -> Result<Principal, Rejection> {
         let (principal, secret) = (login.principal.clone(), login.secret.as_ref().map(|it| it.stored_key.clone()));
         let event = Event { principal: Some(&principal), key: client.key(), from: client.from, call, target: "" };
         self.connections.log_in(client, login).inspect_err(|rejection| {
@@ -179,16 +191,12 @@ impl Security {
         })
     }
 
-    fn record_failed_login(&self, client: &Connection, header: Option<&[u8]>, call: &str, reason: &str) {
+    fn record_failed_login(&self, client: &Connection, user: Option<UserName>, call: &str, reason: &str) {
         count(&self.counters.failed_logins);
         let principal = match client.peer.get() {
             Some(PeerIdentity::Certified(certificate)) => Some(Principal::of(certificate)),
             // An unknown name is left out: it may be a secret in the wrong place.
-            _ => header
-                .and_then(parse_basic_header)
-                .map(|(name, _)| name)
-                .filter(|name| self.rules().user(name).is_some())
-                .map(Principal::User),
+            _ => user.filter(|name| self.rules().user(name).is_some()).map(Principal::User),
         };
         let event = Event { principal: principal.as_ref(), key: client.key(), from: client.from, call, target: "" };
         self.audit.record(&event, Outcome::LoginFailed, reason);
@@ -212,6 +220,10 @@ impl Connection {
         });
         check.await
     }
+}
+
+fn name_in(header: Option<&[u8]>) -> Option<UserName> {
+    header.and_then(parse_basic_header).map(|(name, _)| name)
 }
 
 /// Returns the principal if the connection's login also holds for a call with this header.

@@ -32,6 +32,7 @@ mod need;
 mod node_tls;
 mod quotas;
 mod rules;
+mod scram;
 mod stored_bytes;
 
 use std::sync::Arc;
@@ -55,6 +56,7 @@ pub(crate) use need::Need;
 pub use node_tls::SecurityError;
 pub(crate) use node_tls::secure;
 pub(crate) use quotas::Traffic;
+pub(crate) use scram::ScramExchange;
 
 /// Interval at which the catalog's rules are checked for changes.
 const RULES_INTERVAL: Duration = Duration::from_millis(100);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quipu_protocol::access::{Action, Permission};
-use quipu_protocol::{LogName, LogPattern, ReaderGroupName, v1};
+use quipu_protocol::{ConsumerGroupId, LogName, LogPattern, ReaderGroupName, TopicName, v1};
 
 /// The permission that a call needs.
 ///
@@ -24,6 +24,12 @@ pub(crate) enum Need {
     Logs(Action, LogPattern),
     /// The same for the pattern of a reader group, which a denial does not reveal.
     Group(Action, LogPattern, ReaderGroupName),
+    /// The action on all partitions of the topic, or on the plain log of its name.
+    Topic(Action, TopicName),
+    /// `group` on the id.
+    ConsumerGroup(ConsumerGroupId),
+    /// The same, or `monitor` on `*`.
+    SeeConsumerGroup(ConsumerGroupId),
     /// Being this user, or `administer` on `*`. Anybody meets it if the name is empty.
     Owner(Arc<str>),
     /// `monitor` on `*`.
@@ -47,6 +53,14 @@ impl Need {
             Self::Logs(action, pattern) | Self::Group(action, pattern, _) => {
                 permissions.any(|it| it.allows_all(*action, pattern))
             }
+            Self::Topic(action, topic) => {
+                let (partitions, log) = (LogPattern::partitions_of(topic), topic.as_log());
+                permissions.any(|it| it.allows_all(*action, &partitions) || it.allows(*action, &log))
+            }
+            Self::ConsumerGroup(group) => permissions.any(|it| it.allows_group(group)),
+            Self::SeeConsumerGroup(group) => {
+                permissions.any(|it| it.allows_group(group) || it.allows_all(Action::Monitor, &LogPattern::all()))
+            }
             Self::Metrics => permissions.any(|it| it.allows_all(Action::Monitor, &LogPattern::all())),
             Self::Operate | Self::Manage | Self::Oneself(_) | Self::Owner(_) => {
                 permissions.any(|it| it.allows_all(Action::Administer, &LogPattern::all()))
@@ -63,6 +77,8 @@ impl Need {
             Self::Log(_, log) => log.to_string(),
             Self::Logs(_, pattern) | Self::Group(_, pattern, _) => pattern.to_string(),
             Self::Oneself(user) => user.clone(),
+            Self::Topic(_, topic) => topic.to_string(),
+            Self::ConsumerGroup(group) | Self::SeeConsumerGroup(group) => group.to_string(),
             _ => String::new(),
         }
     }
@@ -99,6 +115,8 @@ impl Need {
                 "",
                 format!("user {user} lacks the permission {action} on the logs of reader group {group}"),
             ),
+            Self::Topic(action, topic) => lacks(*action, LogPattern::partitions_of(topic).as_str()),
+            Self::ConsumerGroup(group) | Self::SeeConsumerGroup(group) => lacks(Action::Group, group.as_str()),
             Self::Metrics => lacks(Action::Monitor, "*"),
             Self::Owner(_) => {
                 denied(Action::Administer.name(), "*", format!("the writer session does not belong to user {user}"))

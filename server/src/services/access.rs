@@ -214,5 +214,6 @@ fn describe(permit: &Permit, name: &UserName, user: &User) -> v1::User {
         permissions: user.permissions.iter().map(Into::into).collect(),
         quotas: Some(user.quotas),
         logs: permit.node().logs_of(name),
+        salt: user.secret.as_ref().map(|(secret, _)| secret.salt.clone()).unwrap_or_default(),
     }
 }

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures_util::{FutureExt as _, Stream};
 use quipu_protocol::access::Action;
@@ -33,6 +34,10 @@ use super::{cursors, log_id, parse, shutting_down};
 /// Number of logs that a stream caches. Idle ones are dropped when it is reached.
 const MAX_CACHED_LOGS: usize = 64;
 
+/// Time for which a stream may check batches before it pauses for other tasks. Small batches can expand very much.
+const TIME_SLICE: Duration = Duration::from_millis(50);
+const PAUSE: Duration = Duration::from_millis(1);
+
 /// Appends one batch.
 pub(super) async fn append_one(permit: &Permit, request: v1::AppendRequest) -> Result<v1::AppendResponse, v1::Error> {
     let conditions = conditions(&request);
@@ -50,6 +55,7 @@ fn conditions(request: &v1::AppendRequest) -> Result<AppendConditions, v1::Error
         writer_epoch: request.writer_epoch.map(WriterEpoch::new),
         expected_end: request.expected_end.map(Offset::new),
         cursors: cursors::carried(&request.cursors)?,
+        ..AppendConditions::default()
     })
 }
 
@@ -78,6 +84,9 @@ pub struct Pipeline<E> {
     answers: VecDeque<v1::AppendResponse>,
     /// Invariant: the sums of all queues, each below its limit (but a single batch always fits).
     in_flight: Window,
+    /// Time spent on checks of batches since the last pause, and that pause.
+    worked: Duration,
+    pause: Option<BoxFuture<'static, ()>>,
     shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
     _busy: TaskTrackerToken,
 }
@@ -112,6 +121,8 @@ impl<E> Pipeline<E> {
             queues: BTreeMap::new(),
             answers: VecDeque::new(),
             in_flight: Window::open(&shared.windows),
+            worked: Duration::ZERO,
+            pause: None,
             shutdown: Box::pin(shared.shutdown.clone().cancelled_owned()),
             _busy: shared.active_requests.token(),
             permit,
@@ -132,10 +143,22 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
     fn poll_requests(&mut self, cx: &mut Context<'_>) {
         // During a shutdown, no more requests are read, and those in flight are answered.
         while self.has_room() && !self.permit.shared().shutdown.is_cancelled() {
+            if self.worked > TIME_SLICE {
+                if self
+                    .pause
+                    .get_or_insert_with(|| self.permit.shared().environment.clock.sleep(PAUSE))
+                    .poll_unpin(cx)
+                    .is_pending()
+                {
+                    return;
+                }
+                (self.worked, self.pause) = (Duration::ZERO, None);
+            }
             match std::mem::replace(&mut self.requests, RequestState::Closed(None)) {
                 RequestState::Open(mut stream) => match Pin::new(&mut stream).poll_next(cx) {
                     Poll::Pending => {
                         self.requests = RequestState::Open(stream);
+                        self.worked = Duration::ZERO;
                         return;
                     }
                     Poll::Ready(None) => return,
@@ -191,7 +214,11 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
         };
         let bytes = request.batch.len();
         let conditions = conditions(&request);
-        match conditions.and_then(|conditions| log.append(request.batch, conditions, self.permit.span())) {
+        let clock = &self.permit.shared().environment.clock;
+        let began = clock.monotonic();
+        let proposed = conditions.and_then(|conditions| log.append(request.batch, conditions, self.permit.span()));
+        self.worked += clock.monotonic().saturating_sub(began);
+        match proposed {
             Ok(outcome) => {
                 queue.pending.push_back(InFlight { request: request.request, bytes, outcome });
                 self.in_flight.add(bytes);

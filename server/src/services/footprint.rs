@@ -18,7 +18,11 @@ impl Shared {
         gauges.push(gauge("connections", self.connections.open(), settings.max_connections));
         gauges.push(gauge("http-connections", self.http_connections.open(), settings.http_connections));
         gauges.push(gauge("requests", self.active_requests.len(), requests));
-        gauges.extend([self.read_ahead.footprint(), self.read_buffers.footprint()]);
+        gauges.extend([
+            self.read_ahead.footprint("read-ahead-readers"),
+            self.fetch_ahead.footprint("read-ahead-partitions"),
+            self.read_buffers.footprint(),
+        ]);
         if let Some(security) = &self.security {
             let bounded = [
                 ("connections-before-login", security.connections.pending()),

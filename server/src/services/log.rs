@@ -5,13 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use quipu_formats::stored;
-use quipu_protocol::batch::{self, BatchHeader, BatchLimits};
+use quipu_protocol::batch::{self, BatchLimits, Inspected, KafkaBatch};
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::trace::TraceContext;
 use quipu_protocol::{CursorName, LogId, LogName, OffsetRange, v1};
 use quipu_raft::{
     AppendConditions, Appended, BarrierError, CommandError, CursorAction, CursorAnswer, LogHandle, LogReplica,
-    WeakReplica, check_batch, limits_timestamps,
+    Newcomers, WeakReplica, check_batch, limits_timestamps,
 };
 
 use super::permit::{LogRef, Permit};
@@ -19,7 +19,7 @@ use super::traced_append::TracedAppend;
 use super::{SharedNode, error_mapping, shutting_down};
 
 /// Outcome of a proposed append.
-pub(super) type PendingAppend = BoxFuture<'static, Result<Appended, v1::Error>>;
+pub(crate) type PendingAppend = BoxFuture<'static, Result<Appended, v1::Error>>;
 
 /// A log with a replica on this node, which probably leads it.
 #[derive(Clone)]
@@ -71,13 +71,42 @@ impl Log {
     pub(super) fn append(
         self,
         batch: Bytes,
+        conditions: AppendConditions,
+        client_span: Option<TraceContext>,
+    ) -> Result<PendingAppend, v1::Error> {
+        let inspected = batch::inspect(&batch, &self.limits())?;
+        self.propose(batch, &inspected, conditions, client_span)
+    }
+
+    /// Like [`append`](Self::append), for one of Kafka's clients, whose conditions are in the records.
+    pub(super) fn append_for_kafka(self, batch: KafkaBatch, newcomers: Newcomers) -> Result<PendingAppend, v1::Error> {
+        let KafkaBatch { bytes, inspected, expected_end, writer_epoch } = batch;
+        self.propose(
+            bytes,
+            &inspected,
+            AppendConditions { writer_epoch, expected_end, cursors: Vec::new(), newcomers },
+            None,
+        )
+    }
+
+    fn propose(
+        self,
+        batch: Bytes,
+        inspected: &Inspected,
         mut conditions: AppendConditions,
         client_span: Option<TraceContext>,
     ) -> Result<PendingAppend, v1::Error> {
         if self.shared.shutdown.is_cancelled() {
             return Err(shutting_down());
         }
-        let producer = self.check(&batch)?.producer;
+        let accepted = check_batch(
+            &self.replica.settings(),
+            &inspected.header,
+            inspected.oldest,
+            self.shared.environment.clock.wall(),
+        );
+        accepted.map_err(|refused| v1::Error::not_accepted(refused.setting(), refused))?;
+        let producer = inspected.header.producer;
         for carried in &mut conditions.cursors {
             carried.commit = carried.commit.take().map(|commit| self.check_commit(commit)).transpose()?;
         }
@@ -96,19 +125,13 @@ impl Log {
         .boxed())
     }
 
-    /// Checks `batch`, also against the present configuration of the log.
-    fn check(&self, batch: &[u8]) -> Result<BatchHeader, v1::Error> {
+    fn limits(&self) -> BatchLimits {
         let settings = &self.shared.settings;
-        let log = self.replica.settings();
-        let limits = BatchLimits {
+        BatchLimits {
             max_batch_bytes: in_memory(self.replica.max_batch_bytes()),
             max_decompressed_bytes: in_memory(settings.max_decompressed_bytes),
-            check_records: settings.check_records == 1 || limits_timestamps(&log),
-        };
-        let inspected = batch::inspect(batch, &limits)?;
-        let accepted = check_batch(&log, &inspected.header, inspected.oldest, self.shared.environment.clock.wall());
-        accepted.map_err(|refused| v1::Error::not_accepted(refused.setting(), refused))?;
-        Ok(inspected.header)
+            check_records: settings.check_records == 1 || limits_timestamps(&self.replica.settings()),
+        }
     }
 
     /// Replica of the log on this node. Fails during a shutdown.
@@ -153,7 +176,7 @@ impl Log {
 }
 
 /// Converts a limit in bytes, for machines that cannot address as many.
-fn in_memory(bytes: u64) -> usize {
+pub(super) fn in_memory(bytes: u64) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   crate::grpc ────────────┐
-//!   another wire protocol ──┴─▶ Services ─▶ permissions ─▶ Permit ─▶ a function ─▶ RaftNode
+//!   crate::kafka ───────────┴─▶ Services ─▶ permissions ─▶ Permit ─▶ a function ─▶ RaftNode
 //!    converts messages
 //! ```
 //!
@@ -18,13 +18,16 @@ mod admission;
 mod append;
 pub(crate) mod background;
 mod checkpoints;
+mod consumer_groups;
 mod cursors;
+mod directory;
 mod error_mapping;
 pub(crate) mod footprint;
 mod log;
 mod logs;
 mod metrics;
 mod operator;
+mod partition;
 mod permissions;
 mod permit;
 mod placement;
@@ -34,6 +37,8 @@ pub(crate) mod read_buffers;
 mod reader_groups;
 pub(crate) mod resync;
 mod staleness;
+pub(crate) mod topic_properties;
+mod topics;
 mod traced_append;
 pub(crate) mod windows;
 mod writer_sessions;
@@ -58,7 +63,11 @@ use crate::telemetry::LogFilter;
 
 pub use admission::Requests;
 pub use append::Pipeline;
+pub(crate) use consumer_groups::{GroupError, GroupHandle, group_lags};
+pub(crate) use directory::Directory;
+pub(crate) use log::PendingAppend;
 pub(crate) use metrics::Metrics;
+pub(crate) use partition::Partition;
 pub use permit::Sender;
 pub use read::Reader;
 pub use read_buffers::Buffered;
@@ -117,8 +126,13 @@ pub(crate) struct Shared {
     pub(crate) windows: Arc<windows::Windows>,
     pub(crate) background: background::BackgroundReads,
     pub(crate) read_ahead: read_ahead::ReadAheadSlots,
+    /// For Kafka's consumers, which may keep a place while they pause.
+    pub(crate) fetch_ahead: read_ahead::ReadAheadSlots,
     pub(crate) read_buffers: Arc<read_buffers::ReadBuffers>,
+    /// Held while a batch that expands very much is checked on a thread of its own.
+    pub(crate) expanding: tokio::sync::Mutex<()>,
     pub(crate) resync_sessions: resync::ResyncSessions,
+    pub(crate) catalog_refreshes: directory::CatalogRefreshes,
     /// `None` if another part of the program decides what is logged.
     pub(crate) log_filter: Option<LogFilter>,
     /// Counters of the services.

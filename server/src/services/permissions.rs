@@ -17,7 +17,8 @@ use super::append::Pipeline;
 use super::permit::{Cost, Permit, Rule, Sender};
 use super::read::Reader;
 use super::read_buffers::Buffered;
-use super::{Services, parse};
+use super::topic_properties::PROPERTIES;
+use super::{Directory, Services, parse};
 use crate::security::Need;
 
 /// Generates a method for each row: `module::call(Request) -> Response = |request| rule;`.
@@ -56,6 +57,14 @@ impl Services {
     }
 }
 
+/// Kafka's requests name many topics or groups, and each has its own outcome.
+impl Services {
+    /// Opens the directory for one request. Each topic, partition and group in it needs its own permission.
+    pub(crate) async fn directory(&self, sender: Sender) -> Result<Directory, v1::Error> {
+        Ok(Directory::new(Permit::obtain(&self.0, sender, Rule::from(Need::Login).in_lane(), 0).await?))
+    }
+}
+
 /// Readers keep positions in the logs that they read, and pipelines in those that they write.
 const CURSORS: &[Action] = &[Read, Append];
 
@@ -78,7 +87,7 @@ permissions! {
     logs::create_log(v1::CreateLogRequest) -> v1::CreateLogResponse =
         |it| named(&[Create], &it.name)?.audited(format!("{} {}", it.name, it.config.unwrap_or_default()).trim_end().to_owned());
     logs::alter_log(v1::AlterLogRequest) -> v1::AlterLogResponse =
-        |it| named(&[Alter], &it.name)?.audited(format!("{} {}", it.name, it.change.unwrap_or_default())).urgent_if(frees_space(it));
+        |it| named(&[Alter], &it.name)?.audited(format!("{} {}", it.name, it.change.unwrap_or_default())).urgent_if(frees_space(it.change));
     logs::delete_log(v1::DeleteLogRequest) -> v1::DeleteLogResponse =
         |it| named(&[Delete], &it.name)?.urgent(it.name.clone());
     // Lists only the logs that the caller may monitor.
@@ -91,6 +100,30 @@ permissions! {
         |it| if it.addresses_only { Need::Login.into() } else { any_log(&[Monitor]).costs(Cost::Answer) };
     logs::allocate_producer(v1::AllocateProducerRequest) -> v1::AllocateProducerResponse =
         |it| if it.log.is_empty() { any_log(&[Append]) } else { log(&[Append], &it.log)? }.changes();
+
+    topics::create_topic(v1::CreateTopicRequest) -> v1::TopicChanged = |it|
+        Rule::from(Need::Logs(Create, LogPattern::partitions_of(&parse("name", &it.name)?)))
+            .audited(topic_change(&it.name, it.partitions, it.config.unwrap_or_default(), &it.properties, it.dry_run));
+    // These three need the action on `T/*`, or on `T` if that is a plain log. New partitions also need `create`.
+    topics::alter_topic(v1::AlterTopicRequest) -> v1::TopicChanged = |it| topic(Alter, &it.name)?
+        .audited(topic_change(&it.name, it.partitions, it.change.unwrap_or_default(), &it.properties, it.dry_run))
+        .urgent_if(it.partitions == 0 && it.properties.is_empty() && frees_space(it.change));
+    topics::delete_topic(v1::DeleteTopicRequest) -> v1::TopicChanged = |it| topic(Delete, &it.name)?.urgent(it.name.clone());
+    topics::describe_topic(v1::DescribeTopicRequest) -> v1::DescribeTopicResponse = |it|
+        topic(Monitor, &it.name)?.costs(Cost::Answer);
+    // Lists only the topics that the caller may monitor.
+    topics::list_topics(v1::ListTopicsRequest) -> v1::ListTopicsResponse = |_| any_log(&[Monitor]).costs(Cost::Answer);
+
+    // These two show only the groups and the topics that the caller may see.
+    consumer_groups::list_consumer_groups(v1::ListConsumerGroupsRequest) -> v1::ListConsumerGroupsResponse = |_|
+        any_log(&[Monitor, Action::Group]).costs(Cost::Answer);
+    consumer_groups::describe_consumer_group(v1::DescribeConsumerGroupRequest) -> v1::DescribeConsumerGroupResponse = |it|
+        Rule::from(Need::SeeConsumerGroup(parse("group", &it.group)?)).costs(Cost::Answer);
+    // Also needs `read` on each partition.
+    consumer_groups::seek_consumer_group(v1::SeekConsumerGroupRequest) -> v1::ConsumerGroupChanged = |it|
+        Rule::from(Need::ConsumerGroup(parse("group", &it.group)?)).audited(it.group.clone());
+    consumer_groups::delete_consumer_group(v1::DeleteConsumerGroupRequest) -> v1::ConsumerGroupChanged = |it|
+        Rule::from(Need::ConsumerGroup(parse("group", &it.group)?)).urgent(it.group.clone());
 
     cursors::commit_cursor(v1::CommitCursorRequest) -> v1::CommitCursorResponse =
         |it| log(CURSORS, &it.log)?.costs(Cost::Request).in_lane();
@@ -204,6 +237,26 @@ fn named(actions: &'static [Action], name: &str) -> Result<Rule, v1::Error> {
     Ok(Need::Log(actions, parse("name", name)?).into())
 }
 
+fn topic(action: Action, name: &str) -> Result<Rule, v1::Error> {
+    Ok(Need::Topic(action, parse("name", name)?).into())
+}
+
+/// Describes a change of a topic. Shortens only properties that are refused later.
+fn topic_change(
+    name: &str,
+    partitions: u32,
+    settings: impl ToString,
+    properties: &[v1::TopicProperty],
+    is_dry_run: bool,
+) -> String {
+    let mut parts = vec![name.to_owned(), settings.to_string()];
+    parts.extend((partitions > 0).then(|| format!("partitions {partitions}")));
+    parts.extend(properties.iter().take(PROPERTIES.len()).map(|it| format!("{:.64}={:.64}", it.name, it.value())));
+    parts.extend(is_dry_run.then(|| "dry run".to_owned()));
+    parts.retain(|part| !part.is_empty());
+    parts.join(", ")
+}
+
 fn any_log(actions: &'static [Action]) -> Rule {
     Need::AnyLog(actions).into()
 }
@@ -229,8 +282,8 @@ fn administer_patterns(request: &v1::ChangePermissionsRequest) -> Result<Rule, v
 }
 
 /// Returns true if the request changes nothing but limits of the records that a log keeps.
-fn frees_space(request: &v1::AlterLogRequest) -> bool {
-    let change = request.change.unwrap_or_default();
+fn frees_space(change: Option<LogAlteration>) -> bool {
+    let change = change.unwrap_or_default();
     let LogAlteration { retention_bytes, retention_ms, max_hold_bytes, .. } = change;
     ![retention_bytes, retention_ms, max_hold_bytes].contains(&Some(None))
         && change == LogAlteration { retention_bytes, retention_ms, max_hold_bytes, ..LogAlteration::default() }

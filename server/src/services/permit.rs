@@ -160,6 +160,14 @@ impl Permit {
         self.for_log(&[Action::Append], log).await
     }
 
+    /// Obtains a further permit for the same sender, for the calls that need `need`.
+    pub(super) async fn for_need(&self, need: Need) -> Result<Self, v1::Error> {
+        if !self.caller().is_authorized(&need) {
+            Box::pin(self.caller().authorize(&need)).await?;
+        }
+        Ok(self.derive(need))
+    }
+
     fn derive(&self, need: Need) -> Self {
         let shared = Arc::clone(&self.shared);
         let sender = self.sender.clone();

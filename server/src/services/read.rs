@@ -88,7 +88,13 @@ async fn settled_range(
 }
 
 /// Converts the error of a read. If the replica has stopped, its data may have been deleted.
-fn refusal(shared: &SharedNode, name: &LogName, replica: &LogHandle, at: Offset, error: ReadError) -> v1::Error {
+pub(super) fn refusal(
+    shared: &SharedNode,
+    name: &LogName,
+    replica: &LogHandle,
+    at: Offset,
+    error: ReadError,
+) -> v1::Error {
     match error {
         ReadError::Storage(reason) | ReadError::Unavailable(reason) if replica.is_outdated() => {
             tracing::debug!(log = %name, %reason, "a replica that was read from has stopped");
@@ -96,6 +102,12 @@ fn refusal(shared: &SharedNode, name: &LogName, replica: &LogHandle, at: Offset,
         }
         error => error_mapping::of_read(shared.node_id, at, error),
     }
+}
+
+/// Size limit of an answer, by the caller's quota and the node's free memory.
+pub(super) fn answer_limit(shared: &SharedNode, caller: &Caller) -> u64 {
+    let share = caller.rate(Traffic::Read).map_or(u64::MAX, |rate| rate.div_ceil(ANSWERS_PER_SECOND));
+    share.min(if shared.read_buffers.is_short() { SMALL_ANSWER_BYTES as u64 } else { u64::MAX })
 }
 
 /// One answer of a read.
@@ -251,9 +263,8 @@ impl Reader {
             if self.shared.shutdown.is_cancelled() {
                 return Err(shutting_down());
             }
-            let share = self.caller.rate(Traffic::Read).map_or(u64::MAX, |rate| rate.div_ceil(ANSWERS_PER_SECOND));
-            let small = if self.shared.read_buffers.is_short() { SMALL_ANSWER_BYTES as u64 } else { u64::MAX };
-            let max_bytes = self.max_bytes.min(share).min(small);
+
+            let max_bytes = self.max_bytes.min(answer_limit(&self.shared, &self.caller));
             // Determined before the read, whose data can only be newer then.
             let before = self.conditions.check_age(&self.shared, &mut self.replica).await?;
             let buffer = self.shared.read_buffers.reserve(max_bytes.max(self.last_bytes)).await;

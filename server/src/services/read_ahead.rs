@@ -1,4 +1,4 @@
-//! Reads a log in large portions ahead of its answers, for background reads.
+//! Reads a log in large portions ahead of its answers, for background reads and for Kafka's consumers.
 //!
 //! The journal reads whole frames, which may be much larger than an answer. While one portion is sent,
 //! the disk reads the next one. So a reader needs memory for two portions, and the
@@ -31,9 +31,9 @@ impl Default for ReadAheadSlots {
 }
 
 impl ReadAheadSlots {
-    pub(crate) fn footprint(&self) -> Gauge {
+    pub(crate) fn footprint(&self, name: &'static str) -> Gauge {
         let value = (MAX_READERS - self.0.available_permits()) as u64;
-        Gauge { name: "read-ahead-readers", value, bound: MAX_READERS as u64 }
+        Gauge { name, value, bound: MAX_READERS as u64 }
     }
 }
 
@@ -79,6 +79,15 @@ impl ReadAhead {
         }
         self.slot = (self.rest.is_some() || self.next.is_some()).then_some(slot);
         Ok(chunk)
+    }
+
+    /// Returns the last result, which the next read repeats.
+    pub(super) fn put_back(&mut self, mut read: ReadResult) {
+        if let Some(rest) = self.rest.take() {
+            read.batches.extend(rest.batches);
+            read.next = rest.next;
+        }
+        self.rest = self.slot.is_some().then_some(read);
     }
 
     async fn next_portion(&mut self, log: &mut LogHandle, from: Offset) -> Result<ReadResult, ReadError> {

@@ -57,8 +57,9 @@ pub(crate) struct SendQueue {
 }
 
 /// An encoded answer, which has its memory until the connection drops it.
-struct Unsent {
+pub(crate) struct Unsent {
     data: Vec<u8>,
+    bytes: u64,
     queue: Arc<SendQueue>,
     _buffer: Buffer,
 }
@@ -156,9 +157,16 @@ impl ReadBuffers {
 impl SendQueue {
     /// Adds an encoded answer. `buffer` is free once all parts of the result are dropped.
     pub(crate) fn add(self: &Arc<Self>, data: Vec<u8>, buffer: Buffer) -> Bytes {
+        let mut unsent = self.track(data.len() as u64, buffer);
+        unsent.data = data;
+        Bytes::from_owner(unsent)
+    }
+
+    /// Counts an answer of so many `bytes` that the caller keeps, until the result is dropped.
+    pub(crate) fn track(self: &Arc<Self>, bytes: u64, buffer: Buffer) -> Unsent {
         self.on_progress();
-        self.bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
-        Bytes::from_owner(Unsent { data, queue: Arc::clone(self), _buffer: buffer })
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        Unsent { data: Vec::new(), bytes, queue: Arc::clone(self), _buffer: buffer }
     }
 
     /// Takes the part of `answer` that the connection gets next. It asks for more only after it has made
@@ -172,7 +180,8 @@ impl SendQueue {
         }
     }
 
-    fn on_progress(&self) {
+    /// Records that the connection has accepted data.
+    pub(crate) fn on_progress(&self) {
         let now = u64::try_from(self.buffers.clock.monotonic().as_millis()).unwrap_or(u64::MAX);
         self.progress_ms.store(now, Ordering::Relaxed);
     }
@@ -192,7 +201,7 @@ impl AsRef<[u8]> for Unsent {
 
 impl Drop for Unsent {
     fn drop(&mut self) {
-        self.queue.bytes.fetch_sub(self.data.len() as u64, Ordering::Relaxed);
+        self.queue.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 

@@ -206,9 +206,7 @@ impl<'a> ReaderGroup<'a> {
             CoordinatorError::Refused(Refused::UnknownGroup) => v1::Error::unknown_reader_group(name),
             CoordinatorError::Refused(Refused::UnknownMember) => v1::Error::unknown_reader_member(name, member),
             CoordinatorError::Refused(Refused::OtherPattern { pattern }) => v1::Error::other_pattern(name, &pattern),
-            CoordinatorError::Refused(Refused::TooMany { bound, limit, actual }) => {
-                v1::Error::too_large(bound, limit, actual)
-            }
+
             other => of_coordinator(self.permit.node(), &self.replica, other),
         }
     }
@@ -242,6 +240,12 @@ pub(super) fn of_coordinator(node: &RaftNode, replica: &CoordinatorReplica, erro
         CoordinatorError::Stopped(_) => elsewhere(None),
         CoordinatorError::Refused(Refused::QuotaExceeded { quota, limit }) => {
             v1::Error::quota_exceeded(quota.name(), limit)
+        }
+        CoordinatorError::Refused(refused @ (Refused::OtherKind | Refused::Consumer(_))) => {
+            v1::Error::invalid_argument("group", refused)
+        }
+        CoordinatorError::Refused(Refused::TooMany { bound, limit, actual }) => {
+            v1::Error::too_large(bound, limit, actual)
         }
         error @ CoordinatorError::OutcomeUnknown => v1::Error::outcome_unknown(error),
         error @ (CoordinatorError::Unavailable { .. } | CoordinatorError::Refused(_)) => v1::Error::unavailable(error),

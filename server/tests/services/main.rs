@@ -9,6 +9,7 @@ mod cursors;
 mod holds;
 mod http;
 mod identity;
+mod kafka;
 mod lifecycle;
 mod log_ids;
 mod network;

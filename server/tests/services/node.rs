@@ -58,7 +58,7 @@ pub(crate) fn config_with(node: u64, changed: &[(&str, u64)]) -> ServerConfig {
     let settings = "[journal]\nsegment_bytes = 4194304\n";
     let draft =
         Draft::new().node(node).toml(settings).and_then(|draft| draft.peers_text(&format!("{node}=node:{node}")));
-    let draft = draft.map(|draft| draft.http(format!("http:{node}")));
+    let draft = draft.map(|draft| draft.http(format!("http:{node}")).kafka(format!("kafka:{node}")));
     let draft = draft.and_then(|draft| draft.set("raft.founding_delay_ms", 0));
     let draft = changed.iter().fold(draft, |draft, (key, value)| draft.and_then(|draft| draft.set(key, *value)));
     draft.and_then(Draft::validate).expect("a valid configuration")

@@ -82,6 +82,8 @@ async fn reflection_lists_the_public_services_only() {
         "quipu.v1.Checkpoints",
         "quipu.v1.Resync",
         "quipu.v1.Cluster",
+        "quipu.v1.ConsumerGroups",
+        "quipu.v1.Topics",
         "quipu.v1.Cursors",
         "quipu.v1.Operator",
         "quipu.v1.Placement",

@@ -33,7 +33,9 @@ async fn group_prints_each_record_once_through_joins_and_a_lost_node() {
     assert_eq!(sorted(join(&cluster, "2").succeeds().await.text()), ["orders/eu\tcake", "orders/us\tcake"]);
     let listed = cluster.quipu(["group", "list", "--json"]).succeeds().await.json();
     assert_eq!((&listed["group"], &listed["members"]), (&"billing".into(), &0.into()));
-    cluster.quipu(["group", "describe", "audit"]).is_refused().await.complains_of("there is no reader group audit");
+    cluster.quipu(["group", "describe", "audit"]).is_refused().await.complains_of("there is no group audit");
+    cluster.quipu(["append", "orders/eu"]).input("pie\n").succeeds().await;
+    assert_eq!(cluster.quipu(["group", "list", "--reader-lag", "--json"]).succeeds().await.json()["lag"], 1);
     cluster.quipu(["group", "join", "a b", "*"]).is_refused().await.complains_of("a reader group's name is made of");
 }
 

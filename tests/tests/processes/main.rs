@@ -43,6 +43,7 @@ mod security;
 mod shutdown;
 mod space;
 mod sqlite;
+mod topics;
 mod trimming;
 mod unresponsive;
 mod up;

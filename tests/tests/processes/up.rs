@@ -167,6 +167,29 @@ async fn up_refuses_addresses_in_use() {
     assert!(!elsewhere.join("node-1").exists(), "no node was started");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[expect(clippy::disallowed_methods, reason = "a real port")]
+async fn two_clusters_serve_kafka_at_different_addresses() {
+    let (one, other) = (Cluster::of(3).prepare(), Cluster::of(3).prepare());
+    let (mut first, mut second) = tokio::join!(Up::run(&one, &[]), Up::run(&other, &[]));
+    let mut addresses = BTreeSet::new();
+    for up in [&mut first, &mut second] {
+        let mut lines = BufReader::new(up.child.stderr.take().expect("a pipe")).lines();
+        let mut line = String::new();
+        while !line.contains("kcat") {
+            line = tokio::time::timeout(TIMEOUT, lines.next_line())
+                .await
+                .expect("in time")
+                .expect("a pipe")
+                .expect("a line");
+        }
+        let address = line.split(' ').find(|word| word.starts_with("127.")).expect("an address");
+        tokio::net::TcpStream::connect(address).await.expect("a node listens");
+        assert!(addresses.insert(address.to_owned()), "both use {address}");
+        assert_eq!(up.signal(Signal::TERM).await.code(), Some(0));
+    }
+}
+
 /// A running `quipu up`.
 struct Up {
     child: Child,

@@ -20,6 +20,7 @@ use quipu_protocol::{
 };
 use quipu_storage::journal::EntryId;
 
+use super::placement::Loads;
 use crate::catalog::changes::Affected;
 use crate::catalog::{
     Actor, COMPACTION_POINT, COORDINATORS, Catalog, CatalogLog, CatalogNode, DEFAULT_REPLICAS, FIRST_ALLOTTED_REPLICA,
@@ -49,6 +50,9 @@ impl Machine for Catalog {
             Some(Command::CreateLog(creation)) => self.create_log(creation),
             Some(Command::AlterLog(alteration)) => self.alter_log(&alteration),
             Some(Command::DeleteLog(deletion)) => self.delete_log(&deletion),
+            Some(Command::ChangeTopic(change)) => {
+                self.change_topic(change).map_or_else(Outcome::Error, Outcome::TopicChanged)
+            }
             Some(Command::AllocateProducers(request)) => self.allocate_producers(request),
             Some(Command::ReplaceReplica(damaged)) => self.replace_replica(&damaged),
             Some(Command::CreateCoordinators(creation)) => self.create_coordinators(&creation),
@@ -147,6 +151,7 @@ impl Catalog {
         match outcome {
             Ok(changed) => {
                 self.set_balancing(false);
+                self.nodes.entry(id).and_modify(|node| node.kafka_address.clone_from(&registration.kafka_address));
                 if self.set_zone(id, &registration.zone) || changed {
                     self.changed(Affected::All);
                 }
@@ -174,6 +179,7 @@ impl Catalog {
             phase: v1::NodePhase::Active,
             successor: None,
             zone: registration.zone.clone(),
+            kafka_address: String::new(),
             is_dead: false,
         };
         self.nodes.insert(id, node);
@@ -187,6 +193,7 @@ impl Catalog {
         let catalog_replica = self.next_replica();
         if let Some(node) = self.nodes.get_mut(&id) {
             node.retired.insert(node.incarnation);
+            node.kafka_address.clear();
             node.address.clone_from(&registration.address);
             node.incarnation = Incarnation::new(registration.incarnation);
             node.boot_count = BootCount::new(registration.boot_count);
@@ -217,20 +224,23 @@ impl Catalog {
             };
         }
         let owner: Option<UserName> = creation.owner.parse().ok();
-        if let Some(owner) = &owner
-            && let Some(limit) = self.access.limit(owner, Quota::Logs).amount()
-            && self.logs_of(owner) >= limit
-        {
-            return Outcome::Error(ApiError::quota_exceeded(Quota::Logs.name(), limit));
-        }
-        match self.config(&name, asked) {
+        let checked = self.check_quota(owner.as_ref(), 1).and_then(|()| self.check_no_topic(&name));
+        match checked.and_then(|()| self.config(&name, asked)) {
             Ok(config) => self.add_log(name, config, owner, &creation.reachable),
             Err(error) => Outcome::Error(error),
         }
     }
 
+    /// Checks that `owner` may create so many `more` logs.
+    pub(super) fn check_quota(&self, owner: Option<&UserName>, more: u64) -> Result<(), ApiError> {
+        match owner.and_then(|owner| Some((self.logs_of(owner), self.access.limit(owner, Quota::Logs).amount()?))) {
+            Some((logs, limit)) if logs + more > limit => Err(ApiError::quota_exceeded(Quota::Logs.name(), limit)),
+            _ => Ok(()),
+        }
+    }
+
     /// Completes a requested configuration with defaults, and validates it.
-    fn config(&self, name: &LogName, asked: LogConfig) -> Result<LogConfig, ApiError> {
+    pub(super) fn config(&self, name: &LogName, asked: LogConfig) -> Result<LogConfig, ApiError> {
         let replicas =
             if name.is_audit() { self.audit_replicas(asked.replicas)? } else { self.replicas(asked.replicas)? };
         if asked.max_batch_bytes.is_none() {
@@ -271,7 +281,10 @@ impl Catalog {
 
     fn alter_log(&mut self, alteration: &stored::AlterLog) -> Outcome {
         let id = LogId::new(alteration.log);
-        let config = match self.altered_config(id, alteration.change.unwrap_or_default()) {
+        let config = match self
+            .check_no_partition(id, "alter")
+            .and_then(|()| self.altered_config(id, alteration.change.unwrap_or_default()))
+        {
             Ok(config) => config,
             Err(error) => return Outcome::Error(error),
         };
@@ -282,7 +295,7 @@ impl Catalog {
         Outcome::LogAltered(v1::AlterLogResponse { log: self.summary(id), changed })
     }
 
-    fn altered_config(&self, id: LogId, change: LogAlteration) -> Result<LogConfig, ApiError> {
+    pub(super) fn altered_config(&self, id: LogId, change: LogAlteration) -> Result<LogConfig, ApiError> {
         let log = self.logs.get(&id).filter(|log| log.kind == GroupKind::Records);
         let log = log.ok_or_else(|| ApiError::unknown_log(&format!("with id {id}")))?;
         let config = change.applied_to(log.config)?;
@@ -299,26 +312,40 @@ impl Catalog {
         if self.is_deleted(id) {
             return Outcome::LogDeleted(LogDeleted { deleted: false });
         }
-        let is_meant = |log: &&CatalogLog| log.kind == GroupKind::Records && log.name.as_str() == deletion.name;
-        match self.logs.get(&id).map(Box::as_ref).filter(is_meant) {
-            None => Outcome::Error(ApiError::unknown_log(&deletion.name)),
-            Some(log) => {
-                self.names.remove(&log.name);
-                self.loads.remove(log);
-                self.logs.remove(&id);
-                self.moving.remove(&id);
-                self.hand_placed.remove(&id);
-                self.owners.remove(id);
-                for origin in &mut self.origins {
-                    origin.logs.remove(&id);
-                }
-                self.changed(Affected::One(id));
-                Outcome::LogDeleted(LogDeleted { deleted: true })
-            }
+        if !self.logs.get(&id).is_some_and(|log| log.kind == GroupKind::Records && log.name.as_str() == deletion.name) {
+            return Outcome::Error(ApiError::unknown_log(&deletion.name));
         }
+        match self.topic_of(id).filter(|(topic, _)| !topic.is_plain_log) {
+            Some((topic, number)) => {
+                if let Err(error) = self.replace_partition(&topic, number) {
+                    return Outcome::Error(error);
+                }
+            }
+            None => self.remove_log(id),
+        }
+        Outcome::LogDeleted(LogDeleted { deleted: true })
     }
 
-    fn add_log(&mut self, name: LogName, config: LogConfig, owner: Option<UserName>, reachable: &[u64]) -> Outcome {
+    pub(super) fn remove_log(&mut self, id: LogId) {
+        let Some(log) = self.logs.remove(&id) else { return };
+        self.names.remove(&log.name);
+        self.loads.remove(&log);
+        self.moving.remove(&id);
+        self.hand_placed.remove(&id);
+        self.owners.remove(id);
+        for origin in &mut self.origins {
+            origin.logs.remove(&id);
+        }
+        self.changed(Affected::One(id));
+    }
+
+    pub(super) fn add_log(
+        &mut self,
+        name: LogName,
+        config: LogConfig,
+        owner: Option<UserName>,
+        reachable: &[u64],
+    ) -> Outcome {
         let id = self.add_group(GroupKind::Records, name.clone(), config, reachable);
         self.names.insert(name, id);
         self.owners.add(id, owner);
@@ -330,8 +357,18 @@ impl Catalog {
         let reachable = reachable.iter().copied().map(NodeId::new).collect();
         let nodes = match kind == GroupKind::ReaderGroups || name.is_audit() {
             true => self.place_with_voters(&reachable),
-            false => self.place(config.replicas.unwrap_or_default() as usize, &reachable),
+            false => self.place(config.replicas.unwrap_or_default() as usize, &reachable, &Loads::default()),
         };
+        self.add_group_on(nodes, kind, name, config)
+    }
+
+    pub(super) fn add_group_on(
+        &mut self,
+        nodes: Vec<NodeId>,
+        kind: GroupKind,
+        name: LogName,
+        config: LogConfig,
+    ) -> LogId {
         let wanted: Vec<Place> = nodes.into_iter().map(|node| Place { replica: self.next_replica(), node }).collect();
         // A founder on a disk that does not exist would never vote.
         let founders = wanted.iter().copied().filter(|place| !self.nodes[&place.node].lacks_disk()).collect();

@@ -8,6 +8,7 @@ mod phases;
 mod placement;
 mod policy;
 mod recovery;
+mod topics;
 mod zones;
 
 pub(crate) use apply::bootstrap_nodes;
@@ -36,6 +37,7 @@ pub use moves::Move;
 pub(super) use origins::MAX_ORIGINS;
 pub use origins::{Origin, Survived};
 pub use policy::Policy;
+pub use topics::Topic;
 pub use zones::Zone;
 
 /// The catalog's state.
@@ -70,6 +72,7 @@ pub struct Catalog {
     /// Load of each node. Derived from `logs`.
     pub(super) loads: Loads,
     pub(super) owners: Owners,
+    topics: topics::Topics,
     pub(super) access: Arc<AccessRules>,
     pub(super) next_log: u64,
     pub(super) next_replica: u64,
@@ -103,6 +106,8 @@ pub struct CatalogNode {
     pub successor: Option<NodeId>,
     /// Its zone; empty for none.
     pub zone: String,
+    /// Address for Kafka's clients, `host:port`; empty for none.
+    pub kafka_address: String,
     /// True if it has been silent for so long that other nodes get its replicas.
     pub is_dead: bool,
 }
@@ -163,6 +168,7 @@ impl Default for Catalog {
             coordinators: BTreeSet::new(),
             loads: Loads::default(),
             owners: Owners::default(),
+            topics: topics::Topics::default(),
             access: Arc::default(),
             next_log: LogId::CATALOG.get() + 1,
             next_replica: FIRST_ALLOTTED_REPLICA,
@@ -381,7 +387,10 @@ impl Catalog {
             id: id.get(),
             disks: disks.iter().map(|disk| disk.get()).collect(),
         };
+        let (topics, deleted_topics) = self.topics.to_stored();
         let snapshot = stored::Catalog {
+            topics,
+            deleted_topics,
             cluster_id: self.cluster.get(),
             nodes: self.nodes.iter().map(|(&id, node)| node.to_stored(id)).collect(),
             logs: self.logs.iter().map(|(&id, log)| log.to_stored(id, self.owners.of(id))).collect(),
@@ -443,6 +452,8 @@ impl Catalog {
         }
         let coordinators = catalog.logs.iter().filter(|(_, log)| log.kind == GroupKind::ReaderGroups);
         catalog.coordinators = coordinators.map(|(id, _)| *id).collect();
+        catalog.topics =
+            topics::Topics::from_stored(snapshot.topics, snapshot.deleted_topics, &catalog.names).map_err(bad)?;
         Ok(catalog)
     }
 }
@@ -466,6 +477,7 @@ impl CatalogNode {
             retired: self.retired.iter().map(|it| it.get()).collect(),
             phase: self.phase.into(),
             zone: self.zone.clone(),
+            kafka_address: self.kafka_address.clone(),
             is_dead: self.is_dead,
             successor: self.successor.map_or(0, NodeId::get),
         }
@@ -477,6 +489,7 @@ impl CatalogNode {
             successor: moves::node_or_none(node.successor),
             address: node.address,
             zone: node.zone,
+            kafka_address: node.kafka_address,
             is_dead: node.is_dead,
             incarnation: Incarnation::new(node.incarnation),
             boot_count: BootCount::new(node.boot_count),

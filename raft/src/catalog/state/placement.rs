@@ -33,19 +33,25 @@ impl Catalog {
     }
 
     /// Selects `replicas` nodes for a new log: reachable ones first, then in different zones, then those with the fewest
-    /// replicas, then by number. Only active nodes count, and those without a disk come last.
+    /// replicas of its `topic`, then of all logs, then by number. Only active nodes count, and those without a disk come last.
     /// The first one of the result leads the log. It is the reachable one that leads the fewest logs.
     ///
     /// The cluster must have so many nodes.
-    pub(in crate::catalog) fn place(&self, replicas: usize, reachable: &BTreeSet<NodeId>) -> Vec<NodeId> {
+    pub(in crate::catalog) fn place(
+        &self,
+        replicas: usize,
+        reachable: &BTreeSet<NodeId>,
+        topic: &Loads,
+    ) -> Vec<NodeId> {
         let load = |node: &NodeId| self.loads.of(*node);
         let lacks_disk = |node: &NodeId| self.nodes[node].lacks_disk();
         let silent = |node: &NodeId| !reachable.contains(node);
 
-        let mut nodes = self
-            .spread(replicas, |node, neighbours| (lacks_disk(&node), silent(&node), neighbours, load(&node).replicas));
+        let mut nodes = self.spread(replicas, |node, neighbours| {
+            (lacks_disk(&node), silent(&node), neighbours, topic.of(node).replicas, load(&node).replicas)
+        });
         assert!(replicas == nodes.len(), "{replicas} replicas on {} nodes", nodes.len());
-        nodes.sort_by_key(|node| (silent(node), load(node).leads, *node));
+        nodes.sort_by_key(|node| (silent(node), topic.of(*node).leads, load(node).leads, *node));
         nodes
     }
 

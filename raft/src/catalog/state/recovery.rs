@@ -66,6 +66,7 @@ impl Catalog {
         }
         if let Some(node) = self.nodes.get_mut(&here.node) {
             node.address = here.address;
+            node.kafka_address.clear();
         }
         Arc::make_mut(&mut self.access).remove_tokens();
         self.refound_internal_groups(here.node);

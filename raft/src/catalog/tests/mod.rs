@@ -15,6 +15,7 @@ use crate::machine::Machine;
 
 mod logs;
 mod moves;
+mod topics;
 
 const NOW: i64 = 1_700_000_000_000;
 

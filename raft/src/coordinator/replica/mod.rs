@@ -1,5 +1,7 @@
 //! Replica of a coordinator, and the members' requests to its leader.
 
+mod consumer_timers;
+mod consumers;
 mod maintenance;
 mod sessions;
 
@@ -22,6 +24,8 @@ use crate::catalog::Catalog;
 use crate::clocks::NodeClock;
 use crate::group::{BarrierError, Group, ProposeError, Resources, Role, StartError, StopReason, Transport};
 use crate::types::Outcome;
+
+pub use consumers::JoinedGeneration;
 
 /// Maximum time to wait until this node's copy of the catalog has the logs that the coordinator
 /// refers to.
@@ -49,6 +53,7 @@ pub(super) struct Shared {
     stamps: NodeClock,
     heartbeats: Arc<Mutex<HeartbeatTracker>>,
     timers: Arc<Mutex<SessionTimers>>,
+    consumer_timers: Arc<consumer_timers::ConsumerTimers>,
 }
 
 /// Logs that are assigned to a member.
@@ -100,10 +105,23 @@ impl CoordinatorReplica {
     ) -> Result<Self, StartError> {
         let environment = resources.environment.clone();
         let group = Group::start(resources, GroupCoordinator::default()).await?;
-        let shared = Shared { group, catalog, environment, stamps, heartbeats: Arc::default(), timers: Arc::default() };
+        let shared = Shared {
+            group,
+            catalog,
+            environment,
+            stamps,
+            heartbeats: Arc::default(),
+            timers: Arc::default(),
+            consumer_timers: Arc::default(),
+        };
         let running = shared.clone();
         let maintenance = async move {
-            futures_util::future::join(maintenance::run(running.clone()), running.expire_sessions()).await;
+            futures_util::future::join3(
+                maintenance::run(running.clone()),
+                running.clone().expire_consumers(),
+                running.expire_sessions(),
+            )
+            .await;
         };
         let maintenance = shared.environment.tasks.spawn("coordinator", Box::pin(maintenance));
         Ok(Self { inner: Arc::new(Inner { shared, _maintenance: maintenance }) })
@@ -121,6 +139,7 @@ impl CoordinatorReplica {
             members: coordinator.groups().values().map(|group| group.members.len()).sum(),
             logs: coordinator.groups().values().map(|group| group.logs.len()).sum(),
             writer_sessions: coordinator.sessions.count(),
+            consumers: coordinator.consumers.usage(),
         })
     }
 
@@ -292,6 +311,7 @@ pub(crate) struct CoordinatorFootprint {
     pub(crate) members: usize,
     pub(crate) logs: usize,
     pub(crate) writer_sessions: usize,
+    pub(crate) consumers: super::consumers::Usage,
 }
 
 fn session_of(group: &ReaderGroup, member: MemberId) -> Result<Duration, Refused> {

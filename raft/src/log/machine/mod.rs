@@ -39,7 +39,7 @@ use quipu_storage::journal::{EntryId, ReplicaKey};
 use super::checkpoints::LogCheckpoints;
 use super::cursors::Cursors;
 use super::offsets::{MAX_APPENDED_BYTES, MAX_OFFSET, OffsetRow, RecentRows, saved_from};
-use super::producers::Producers;
+use super::producers::{Newcomers, Producers};
 use super::times::TimeIndex;
 use super::writer::{Writer, WriterStatus};
 use crate::clocks::Stamp;
@@ -316,7 +316,9 @@ impl LogMachine {
             return BatchOutcome::Malformed;
         }
         let outcome = match header.producer {
-            Some(producer) => self.producers.append(producer, header.count, self.end, self.time.now()),
+            Some(producer) => {
+                self.producers.append(producer, header.count, self.end, self.time.now(), newcomers(&conditions))
+            }
             None => BatchOutcome::Appended(types::range(self.end, header.count.into())),
         };
         if matches!(outcome, BatchOutcome::Appended(_)) {
@@ -334,7 +336,7 @@ impl LogMachine {
         conditions: &stored::AppendConditions,
     ) -> Option<BatchOutcome> {
         if let Some(producer) = header.producer {
-            if let Some(unclear) = self.producers.unknown_outcome(producer) {
+            if let Some(unclear) = self.producers.unknown_outcome(producer, newcomers(conditions)) {
                 return Some(unclear);
             }
             if let Some(range) = self.producers.find_repeated(producer, header.count) {
@@ -352,6 +354,10 @@ impl LogMachine {
                 refused.map(|(cursor, refusal)| BatchOutcome::CursorRefused { cursor, refusal })
             })
     }
+}
+
+fn newcomers(conditions: &stored::AppendConditions) -> Newcomers {
+    conditions.resumes_below.map_or(Newcomers::Strict, |id| Newcomers::Resuming { below: ProducerId::new(id) })
 }
 
 /// Decodes a command. Every replica does this for every entry, and again when it compacts the log.

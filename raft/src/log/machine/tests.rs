@@ -137,7 +137,7 @@ fn trim(machine: &mut LogMachine, index: u64, to: u64) -> OffsetRange {
 }
 
 fn conditions(ordinal: u32, writer_epoch: Option<u64>, expected_end: Option<u64>) -> stored::AppendConditions {
-    stored::AppendConditions { ordinal, writer_epoch, expected_end, cursors: Vec::new() }
+    stored::AppendConditions { ordinal, writer_epoch, expected_end, ..Default::default() }
 }
 
 fn apply_under(

@@ -13,7 +13,8 @@
 //! ```
 //!
 //! Stricter than Kafka, which accepts any sequence from an unknown id: there, after an expiry,
-//! sequence 5 can be applied before 0, and a retry can be applied twice.
+//! sequence 5 can be applied before 0, and a retry can be applied twice. Kafka's clients rely on that,
+//! and get it only where the log cannot know better: see [`Newcomers::Resuming`].
 //!
 //! # Invariants
 //! - The producers are a function of the log's commands: they expire by log time, and the bounds
@@ -68,6 +69,20 @@ pub fn next_producer_id(next: ProducerId, now: Timestamp) -> ProducerId {
 /// Time at which `id` was allotted.
 pub fn allocated_at(id: ProducerId) -> Timestamp {
     Timestamp::new(id.get() >> COUNTER_BITS)
+}
+
+/// Rule for the first batch of a producer that the log does not know.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Newcomers {
+    /// It has the sequence 0, and its id is newer than all forgotten ones.
+    #[default]
+    Strict,
+    /// It may also have any sequence if its id may have been forgotten. Kafka's clients keep their ids
+    /// for ever, and would be locked out otherwise.
+    Resuming {
+        /// Lower ids count as forgotten too: they may have written to a deleted topic of the same name.
+        below: ProducerId,
+    },
 }
 
 /// The producers of one log.
@@ -154,8 +169,9 @@ impl Producers {
 
     /// Answer to a batch of which it is unknown if it repeats an applied one; `None` if that is
     /// known.
-    pub(crate) fn unknown_outcome(&self, producer: Producer) -> Option<BatchOutcome> {
+    pub(crate) fn unknown_outcome(&self, producer: Producer, rule: Newcomers) -> Option<BatchOutcome> {
         match self.known.get(&producer.id) {
+            None if self.may_resume(producer.id, rule) => None,
             None => (!self.may_be_new(producer.id)).then_some(BatchOutcome::UnknownProducer),
             Some(known) => {
                 known.is_over(producer.epoch).then_some(BatchOutcome::ProducerFenced { current: known.epoch })
@@ -169,15 +185,32 @@ impl Producers {
         id > self.forgotten && self.unissued.is_none_or(|unissued| id < unissued)
     }
 
+    fn may_resume(&self, id: ProducerId, rule: Newcomers) -> bool {
+        matches!(rule, Newcomers::Resuming { below } if id <= self.forgotten || id < below)
+    }
+
     /// Accepts `count` records from `producer` at offset `base`. A refused append changes nothing.
-    pub(crate) fn append(&mut self, producer: Producer, count: u32, base: Offset, now: Timestamp) -> BatchOutcome {
+    pub(crate) fn append(
+        &mut self,
+        producer: Producer,
+        count: u32,
+        base: Offset,
+        now: Timestamp,
+        rule: Newcomers,
+    ) -> BatchOutcome {
         debug_assert!(count > 0, "a batch has records");
         let append = Remembered { first: producer.sequence, last: producer.sequence.advance(count - 1), base };
         let starts = producer.sequence == Sequence::new(0);
         match self.known.get_mut(&producer.id) {
             None => {
-                if !starts || !self.may_be_new(producer.id) {
-                    return BatchOutcome::UnknownProducer;
+                match self.may_be_new(producer.id) {
+                    true if starts => {}
+                    _ if self.may_resume(producer.id, rule) => quipu_protocol::point!("producer-resumed"),
+                    // Its earlier batches are being retried.
+                    true if rule != Newcomers::Strict => {
+                        return BatchOutcome::OutOfSequence { expected: Sequence::new(0) };
+                    }
+                    _ => return BatchOutcome::UnknownProducer,
                 }
                 if !self.make_room(now) {
                     return BatchOutcome::TooManyProducers { limit: MAX_PRODUCERS as u64 };

@@ -1,5 +1,6 @@
 use prost::Message;
 
+use super::Newcomers::{Resuming, Strict};
 use super::*;
 
 const NOW: Timestamp = Timestamp::new(1_700_000_000_000);
@@ -22,7 +23,7 @@ fn duplicate(base: u64, count: u64) -> BatchOutcome {
 
 /// Appends and asserts that it is accepted.
 fn accept(producers: &mut Producers, producer: Producer, count: u32, base: u64, now: Timestamp) {
-    assert_eq!(producers.append(producer, count, Offset::new(base), now), appended(base, count.into()));
+    assert_eq!(producers.append(producer, count, Offset::new(base), now, Strict), appended(base, count.into()));
 }
 
 #[test]
@@ -30,15 +31,15 @@ fn exact_repeat_gets_its_first_answer() {
     let mut producers = Producers::default();
     accept(&mut producers, at(id(1), 0, 0), 3, 10, NOW);
     accept(&mut producers, at(id(1), 0, 3), 2, 20, NOW);
-    assert_eq!(producers.append(at(id(1), 0, 0), 3, Offset::new(30), NOW), duplicate(10, 3));
-    assert_eq!(producers.append(at(id(1), 0, 3), 2, Offset::new(30), NOW), duplicate(20, 2));
+    assert_eq!(producers.append(at(id(1), 0, 0), 3, Offset::new(30), NOW, Strict), duplicate(10, 3));
+    assert_eq!(producers.append(at(id(1), 0, 3), 2, Offset::new(30), NOW, Strict), duplicate(20, 2));
 }
 
 #[test]
 fn repeated_sequence_with_another_record_count_is_out_of_sequence() {
     let mut producers = Producers::default();
     accept(&mut producers, at(id(1), 0, 0), 3, 10, NOW);
-    let outcome = producers.append(at(id(1), 0, 0), 2, Offset::new(30), NOW);
+    let outcome = producers.append(at(id(1), 0, 0), 2, Offset::new(30), NOW, Strict);
     assert_eq!(outcome, BatchOutcome::OutOfSequence { expected: Sequence::new(3) });
 }
 
@@ -46,7 +47,7 @@ fn repeated_sequence_with_another_record_count_is_out_of_sequence() {
 fn gap_is_out_of_sequence_and_changes_nothing() {
     let mut producers = Producers::default();
     accept(&mut producers, at(id(1), 0, 0), 1, 0, NOW);
-    let outcome = producers.append(at(id(1), 0, 2), 1, Offset::new(1), NOW);
+    let outcome = producers.append(at(id(1), 0, 2), 1, Offset::new(1), NOW, Strict);
     assert_eq!(outcome, BatchOutcome::OutOfSequence { expected: Sequence::new(1) });
     accept(&mut producers, at(id(1), 0, 1), 1, 1, NOW);
 }
@@ -57,15 +58,15 @@ fn lower_producer_epoch_is_fenced_even_for_a_repeated_batch() {
     accept(&mut producers, at(id(1), 0, 0), 1, 0, NOW);
     accept(&mut producers, at(id(1), 4, 0), 1, 1, NOW);
     let fenced = BatchOutcome::ProducerFenced { current: ProducerEpoch::new(4) };
-    assert_eq!(producers.append(at(id(1), 0, 1), 1, Offset::new(2), NOW), fenced);
-    assert_eq!(producers.append(at(id(1), 0, 0), 1, Offset::new(2), NOW), fenced);
+    assert_eq!(producers.append(at(id(1), 0, 1), 1, Offset::new(2), NOW, Strict), fenced);
+    assert_eq!(producers.append(at(id(1), 0, 0), 1, Offset::new(2), NOW, Strict), fenced);
 }
 
 #[test]
 fn higher_producer_epoch_starts_at_sequence_0() {
     let mut producers = Producers::default();
     accept(&mut producers, at(id(1), 0, 0), 1, 0, NOW);
-    let outcome = producers.append(at(id(1), 1, 1), 1, Offset::new(1), NOW);
+    let outcome = producers.append(at(id(1), 1, 1), 1, Offset::new(1), NOW, Strict);
     assert_eq!(outcome, BatchOutcome::OutOfSequence { expected: Sequence::new(0) });
     accept(&mut producers, at(id(1), 1, 0), 1, 1, NOW);
 }
@@ -73,7 +74,7 @@ fn higher_producer_epoch_starts_at_sequence_0() {
 #[test]
 fn unknown_producer_starts_at_sequence_0() {
     let mut producers = Producers::default();
-    assert_eq!(producers.append(at(id(1), 0, 5), 1, Offset::ZERO, NOW), BatchOutcome::UnknownProducer);
+    assert_eq!(producers.append(at(id(1), 0, 5), 1, Offset::ZERO, NOW, Strict), BatchOutcome::UnknownProducer);
     accept(&mut producers, at(id(1), 0, 0), 1, 0, NOW);
 }
 
@@ -84,7 +85,7 @@ fn retry_of_a_forgotten_producer_is_not_stored_twice() {
     let late = Timestamp::new(NOW.get() + PRODUCER_EXPIRY_MS + 1);
     producers.expire(late);
     assert!(producers.known.is_empty());
-    assert_eq!(producers.append(at(id(1), 0, 0), 1, Offset::new(1), late), BatchOutcome::UnknownProducer);
+    assert_eq!(producers.append(at(id(1), 0, 0), 1, Offset::new(1), late, Strict), BatchOutcome::UnknownProducer);
 }
 
 #[test]
@@ -94,7 +95,7 @@ fn producer_expires_after_its_last_append() {
     let later = Timestamp::new(NOW.get() + 1000);
     accept(&mut producers, at(id(1), 0, 1), 1, 1, later);
     producers.expire(Timestamp::new(NOW.get() + PRODUCER_EXPIRY_MS + 1));
-    assert_eq!(producers.append(at(id(1), 0, 1), 1, Offset::new(2), later), duplicate(1, 1));
+    assert_eq!(producers.append(at(id(1), 0, 1), 1, Offset::new(2), later, Strict), duplicate(1, 1));
     producers.expire(Timestamp::new(later.get() + PRODUCER_EXPIRY_MS + 1));
     assert!(producers.known.is_empty() && producers.by_time.is_empty());
 }
@@ -105,7 +106,7 @@ fn sequence_wraps_to_zero() {
     accept(&mut producers, at(id(1), 0, 0), i32::MAX as u32, 0, NOW);
     // 2³¹−1 is the last sequence; this batch takes it and 0.
     accept(&mut producers, at(id(1), 0, i32::MAX), 2, i32::MAX as u64, NOW);
-    assert_eq!(producers.append(at(id(1), 0, i32::MAX), 2, Offset::ZERO, NOW), duplicate(i32::MAX as u64, 2));
+    assert_eq!(producers.append(at(id(1), 0, i32::MAX), 2, Offset::ZERO, NOW, Strict), duplicate(i32::MAX as u64, 2));
     accept(&mut producers, at(id(1), 0, 1), 1, i32::MAX as u64 + 2, NOW);
 }
 
@@ -116,8 +117,8 @@ fn log_remembers_as_many_appends_as_a_producer_has_in_flight() {
     for (sequence, offset) in (0..=remembered).zip(0..) {
         accept(&mut producers, at(id(1), 0, sequence), 1, offset, NOW);
     }
-    assert_eq!(producers.append(at(id(1), 0, 1), 1, Offset::ZERO, NOW), duplicate(1, 1));
-    let forgotten = producers.append(at(id(1), 0, 0), 1, Offset::ZERO, NOW);
+    assert_eq!(producers.append(at(id(1), 0, 1), 1, Offset::ZERO, NOW, Strict), duplicate(1, 1));
+    let forgotten = producers.append(at(id(1), 0, 0), 1, Offset::ZERO, NOW, Strict);
     assert_eq!(forgotten, BatchOutcome::OutOfSequence { expected: Sequence::new(remembered + 1) });
 }
 
@@ -138,16 +139,16 @@ fn full() -> Producers {
 fn active_producers_are_never_forgotten_and_new_ones_wait() {
     let mut producers = full();
     let busy = Timestamp::new(NOW.get() + PRODUCER_ACTIVE_MS);
-    assert_eq!(producers.append(at(id(MOST), 0, 0), 1, Offset::ZERO, busy), REFUSED);
+    assert_eq!(producers.append(at(id(MOST), 0, 0), 1, Offset::ZERO, busy, Strict), REFUSED);
     for n in 0..MOST {
-        assert_eq!(producers.append(at(id(n), 0, 0), 1, Offset::new(9), busy), duplicate(0, 1), "producer {n}");
+        assert_eq!(producers.append(at(id(n), 0, 0), 1, Offset::new(9), busy, Strict), duplicate(0, 1), "producer {n}");
     }
     // The first one is idle now, and the second is not.
     let idle = Timestamp::new(busy.get() + 1);
     accept(&mut producers, at(id(MOST), 0, 0), 1, 5, idle);
-    assert_eq!(producers.append(at(id(MOST + 1), 0, 0), 1, Offset::ZERO, idle), REFUSED);
-    assert_eq!(producers.append(at(id(0), 0, 0), 1, Offset::ZERO, idle), BatchOutcome::UnknownProducer);
-    assert_eq!(producers.append(at(id(1), 0, 0), 1, Offset::ZERO, idle), duplicate(0, 1));
+    assert_eq!(producers.append(at(id(MOST + 1), 0, 0), 1, Offset::ZERO, idle, Strict), REFUSED);
+    assert_eq!(producers.append(at(id(0), 0, 0), 1, Offset::ZERO, idle, Strict), BatchOutcome::UnknownProducer);
+    assert_eq!(producers.append(at(id(1), 0, 0), 1, Offset::ZERO, idle, Strict), duplicate(0, 1));
     assert_eq!((producers.known.len(), producers.by_time.len()), (MAX_PRODUCERS, MAX_PRODUCERS));
 }
 
@@ -158,7 +159,7 @@ fn resolved_append_is_never_stored_even_if_no_producer_can_be_added() {
     assert_eq!(producers.resolve(at(id(MOST), 0, 0), busy), Resolution::NotAppended);
     assert_eq!(producers.count(), MAX_PRODUCERS);
     let idle = Timestamp::new(busy.get() + PRODUCER_ACTIVE_MS);
-    assert_eq!(producers.append(at(id(MOST), 0, 0), 1, Offset::ZERO, idle), BatchOutcome::UnknownProducer);
+    assert_eq!(producers.append(at(id(MOST), 0, 0), 1, Offset::ZERO, idle, Strict), BatchOutcome::UnknownProducer);
     accept(&mut producers, at(id(MOST + 1), 0, 0), 1, 5, idle);
 }
 
@@ -237,7 +238,7 @@ fn append_resolved_as_not_stored_is_never_stored() {
     accept(&mut producers, at(id(1), 0, 0), 3, 10, NOW);
     assert_eq!(producers.resolve(at(id(1), 0, 3), NOW), Resolution::NotAppended);
     let fenced = BatchOutcome::ProducerFenced { current: ProducerEpoch::new(1) };
-    assert_eq!(producers.append(at(id(1), 0, 3), 1, Offset::new(20), NOW), fenced);
+    assert_eq!(producers.append(at(id(1), 0, 3), 1, Offset::new(20), NOW, Strict), fenced);
     assert_eq!(producers.resolve(at(id(1), 0, 3), NOW), Resolution::NotAppended);
     assert_eq!(producers.resolve(at(id(1), 0, 4), NOW), Resolution::NotAppended);
     // Earlier appends still get their offsets, and the next epoch begins at 0.
@@ -251,7 +252,7 @@ fn first_append_of_a_producer_can_be_resolved_before_it_arrives() {
     let mut producers = Producers::default();
     assert_eq!(producers.resolve(at(id(1), 0, 0), NOW), Resolution::NotAppended);
     let fenced = BatchOutcome::ProducerFenced { current: ProducerEpoch::new(1) };
-    assert_eq!(producers.append(at(id(1), 0, 0), 1, Offset::new(0), NOW), fenced);
+    assert_eq!(producers.append(at(id(1), 0, 0), 1, Offset::new(0), NOW, Strict), fenced);
     accept(&mut producers, at(id(1), 1, 0), 1, 0, NOW);
 }
 
@@ -261,7 +262,7 @@ fn append_of_a_future_producer_epoch_can_be_resolved() {
     accept(&mut producers, at(id(1), 0, 0), 1, 0, NOW);
     assert_eq!(producers.resolve(at(id(1), 3, 0), NOW), Resolution::NotAppended);
     let fenced = BatchOutcome::ProducerFenced { current: ProducerEpoch::new(4) };
-    assert_eq!(producers.append(at(id(1), 3, 0), 1, Offset::new(1), NOW), fenced);
+    assert_eq!(producers.append(at(id(1), 3, 0), 1, Offset::new(1), NOW, Strict), fenced);
 }
 
 #[test]
@@ -288,7 +289,7 @@ fn last_producer_epoch_ends_without_another_one() {
     accept(&mut producers, at(id(1), i16::MAX, 0), 1, 0, NOW);
     assert_eq!(producers.resolve(at(id(1), i16::MAX, 1), NOW), Resolution::NotAppended);
     let fenced = BatchOutcome::ProducerFenced { current: ProducerEpoch::new(i16::MAX) };
-    assert_eq!(producers.append(at(id(1), i16::MAX, 1), 1, Offset::new(1), NOW), fenced);
+    assert_eq!(producers.append(at(id(1), i16::MAX, 1), 1, Offset::new(1), NOW, Strict), fenced);
     assert_eq!(producers.find_repeated(at(id(1), i16::MAX, 0), 1), None);
     assert_eq!(producers.resolve(at(id(1), i16::MAX, 0), NOW), resolved(0, 1));
 }
@@ -353,8 +354,8 @@ fn producer_id_not_issued_by_the_catalog_is_refused_and_not_remembered() {
     let mut producers = Producers::default();
     producers.begin_entry(ProducerId::default(), Some(unissued()));
     for made_up in [unissued(), ProducerId::new(i64::MAX)] {
-        assert_eq!(producers.append(at(made_up, 0, 0), 1, Offset::ZERO, NOW), BatchOutcome::UnknownProducer);
-        assert_eq!(producers.unknown_outcome(at(made_up, 0, 0)), Some(BatchOutcome::UnknownProducer));
+        assert_eq!(producers.append(at(made_up, 0, 0), 1, Offset::ZERO, NOW, Strict), BatchOutcome::UnknownProducer);
+        assert_eq!(producers.unknown_outcome(at(made_up, 0, 0), Strict), Some(BatchOutcome::UnknownProducer));
         assert_eq!(producers.resolve(at(made_up, 0, 0), NOW), Resolution::Forgotten);
     }
     assert_eq!(producers.count(), 0);
@@ -370,12 +371,12 @@ fn forgotten_made_up_producer_id_does_not_block_new_producers() {
     let late = Timestamp::new(NOW.get() + PRODUCER_EXPIRY_MS + 1);
     producers.expire(late);
     let new = |after: i64| at(ProducerId::new((late.get() + after) << COUNTER_BITS), 0, 0);
-    assert_eq!(producers.append(new(0), 1, Offset::new(2), late), BatchOutcome::UnknownProducer);
+    assert_eq!(producers.append(new(0), 1, Offset::new(2), late, Strict), BatchOutcome::UnknownProducer);
 
     let bound = |after: i64| Some(ProducerId::new((late.get() + after) << COUNTER_BITS));
     producers.begin_entry(ProducerId::default(), bound(20_000));
     // It may have been forgotten before the bound was known.
-    assert_eq!(producers.append(new(0), 1, Offset::new(2), late), BatchOutcome::UnknownProducer);
+    assert_eq!(producers.append(new(0), 1, Offset::new(2), late, Strict), BatchOutcome::UnknownProducer);
     producers.begin_entry(ProducerId::default(), bound(40_000));
     accept(&mut producers, new(20_001), 1, 2, Timestamp::new(late.get() + 20_001));
 }
@@ -397,6 +398,21 @@ fn log_with_a_time_ahead_of_the_catalog_accepts_new_producers() {
     let ahead = Timestamp::new(NOW.get() + 365 * PRODUCER_EXPIRY_MS);
     accept(&mut producers, at(id(1), 0, 0), 1, 0, NOW);
     producers.expire(ahead);
-    assert_eq!(producers.append(at(id(1), 0, 0), 1, Offset::new(1), ahead), BatchOutcome::UnknownProducer, "forgotten");
+    assert_eq!(
+        producers.append(at(id(1), 0, 0), 1, Offset::new(1), ahead, Strict),
+        BatchOutcome::UnknownProducer,
+        "forgotten"
+    );
     accept(&mut producers, at(id(2), 0, 0), 1, 1, ahead);
+}
+
+#[test]
+fn kafka_producer_resumes_only_where_the_log_may_have_lost_its_sequence() {
+    let mut producers = Producers { forgotten: id(1), ..Producers::default() };
+    let mut first = |n, below| producers.append(at(id(n), 0, 5), 1, Offset::ZERO, NOW, Resuming { below: id(below) });
+
+    assert_eq!(first(1, 0), appended(0, 1), "it was forgotten");
+    assert_eq!(first(1, 0), duplicate(0, 1));
+    assert_eq!(first(2, 2), BatchOutcome::OutOfSequence { expected: Sequence::new(0) });
+    assert_eq!(first(2, 3), appended(0, 1), "it is older than the deletion of a former topic");
 }

@@ -36,6 +36,7 @@ use quipu_storage::journal::Journal;
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::commands::{Commands, IssuedProducers};
+use super::producers::Newcomers;
 use super::{AppendError, Appended, CommandError, LogMachine};
 use crate::clocks::NodeClock;
 use crate::group::{Group, PeerSpace, ProposeError, Role, StopReason};
@@ -130,6 +131,8 @@ pub struct AppendConditions {
     /// Commits of different cursors, at most [`MAX_CARRIED_COMMITS`](super::MAX_CARRIED_COMMITS).
     /// The append is refused if a cursor refuses its commit. They take effect together.
     pub cursors: Vec<stored::CarriedCommit>,
+    /// Rule for a producer that the log does not know.
+    pub newcomers: Newcomers,
 }
 
 /// Sends the answer to one append.
@@ -437,6 +440,10 @@ fn conditions_of(taken: &[QueuedAppend]) -> Vec<stored::AppendConditions> {
         writer_epoch: waiting.conditions.writer_epoch.map(WriterEpoch::get),
         expected_end: waiting.conditions.expected_end.map(Offset::get),
         cursors: waiting.conditions.cursors.clone(),
+        resumes_below: match waiting.conditions.newcomers {
+            Newcomers::Strict => None,
+            Newcomers::Resuming { below } => Some(below.get()),
+        },
     };
     numbered.map(conditions).collect()
 }

@@ -66,11 +66,11 @@ fn conditions_stay_with_their_batch_and_take_no_space_if_absent() {
     let conditions = AppendConditions {
         writer_epoch: Some(WriterEpoch::new(3)),
         expected_end: Some(Offset::new(7)),
-        cursors: Vec::new(),
+        ..Default::default()
     };
     let _outcomes = [push(&queue, 1), queue.try_push(batch(2), conditions, None, NOW).unwrap(), push(&queue, 3)];
     let expected =
-        stored::AppendConditions { ordinal: 1, writer_epoch: Some(3), expected_end: Some(7), cursors: Vec::new() };
+        stored::AppendConditions { ordinal: 1, writer_epoch: Some(3), expected_end: Some(7), ..Default::default() };
     assert_eq!(conditions_of(&queue.take(u64::MAX)), [expected]);
 }
 

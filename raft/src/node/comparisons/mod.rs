@@ -115,6 +115,7 @@ impl Comparisons {
         let mut reply = CompareReply::default();
         for LastEntry { group, last } in replicas {
             let log = LogId::new(*group);
+            reply.without_vote.extend((!self.votes_in(log)).then_some(*group));
             let own = self.context.journal().replicas_of(log).pop().and_then(|key| self.context.last_entry(key));
             match rank(own.map(convert::send_entry_id)).cmp(&rank(*last)) {
                 // The log may have moved away. Without entries, this node must not confirm those of the peer.
@@ -125,6 +126,16 @@ impl Comparisons {
             }
         }
         Ok(reply)
+    }
+
+    /// Returns true if the local replica of `log` is intact, and has every entry that this node has acknowledged.
+    pub(crate) fn votes_in(&self, log: LogId) -> bool {
+        let here = self.context.config().node;
+        let is_placed =
+            self.catalog.view(|catalog| catalog.logs().get(&log).is_some_and(|log| !log.is_arriving_at(here)));
+        let logs = self.table.lock();
+        let is_intact = logs.get(log).is_some_and(|here| !matches!(here.state, LogState::Failed { .. }));
+        is_placed == Some(true) && is_intact && !logs.is_joining(log)
     }
 
     fn sleeping_entry(&self, group: LogId) -> Option<LastEntry> {

@@ -5,7 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::future::join;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
 use quipu_formats::peer::LastEntry;
@@ -15,11 +17,15 @@ use tokio::sync::{Notify, oneshot};
 use super::{ANSWER_TIMEOUT, Comparisons, MAX_LOGS};
 use crate::log::LogView;
 
+/// Least time between two rounds of questions.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
+
 /// Questions that were not sent yet. Each belongs to a reader that waits.
 #[derive(Default)]
 pub(super) struct NewestChecks {
     questions: Mutex<BTreeMap<LogId, Vec<oneshot::Sender<()>>>>,
     asked: Notify,
+    hurried: Notify,
 }
 
 /// A question in flight. Dropping it answers with no.
@@ -40,7 +46,9 @@ impl Comparisons {
                 // A silent peer must not delay the next questions.
                 self.context.spawn("newest-check", Arc::clone(&self).ask_peers(page));
             }
-            self.context.clock().sleep(self.context.config().group.heartbeat).await;
+            let clock = self.context.clock();
+            let pause = clock.timeout(self.context.config().group.heartbeat, self.newest_checks.hurried.notified());
+            let _ = join(clock.sleep(SHORTEST_PAUSE), pause).await;
         }
     }
 
@@ -54,10 +62,21 @@ impl Comparisons {
         if !members.is_empty() && members != nodes.collect() {
             return false;
         }
+        self.is_newest(log).await
+    }
+
+    /// Like [`has_newest_entries`](Self::has_newest_entries), for a replica whose members are those in the catalog.
+    pub(crate) async fn is_newest(&self, log: LogId) -> bool {
         let (reader, confirmed) = oneshot::channel();
         self.newest_checks.questions.lock().entry(log).or_default().push(reader);
         self.newest_checks.asked.notify_one();
         confirmed.await.is_ok()
+    }
+
+    /// Sends the next questions without the usual pause, because a client waits for an answer. librdkafka asks
+    /// for the offsets of its partitions one after the other.
+    pub(crate) fn hurry(&self) {
+        self.newest_checks.hurried.notify_one();
     }
 
     async fn ask_peers(self: Arc<Self>, page: Vec<(LogId, Vec<oneshot::Sender<()>>)>) {
@@ -80,7 +99,7 @@ impl Comparisons {
                 return;
             }
             let Some((replicas, reply)) = answers.next().await else { return };
-            let Ok(mut newer) = reply.map(|reply| reply.newer) else { continue };
+            let Ok(mut newer) = reply.map(|reply| [reply.newer, reply.without_vote].concat()) else { continue };
             newer.sort_unstable();
             for LastEntry { group, .. } in replicas.into_iter().filter(|it| newer.binary_search(&it.group).is_err()) {
                 questions.entry(group).and_modify(|question| question.missing -= 1);

@@ -47,9 +47,24 @@ impl RaftNode {
     /// Name the nodes with a replica, if they are known.
     pub async fn coordinator_of_shard(&self, shard: u64) -> Result<CoordinatorReplica, CoordinatorLookupError> {
         let coordinators = self.coordinators().await?;
-        // There are few, and at least one.
-        let number = shard % (coordinators.len() as u64).max(1);
-        self.coordinator(&coordinators, usize::try_from(number).unwrap_or_default()).await
+        self.coordinator(&coordinators, number_of(shard, &coordinators)).await
+    }
+
+    /// Id of the coordinator that `shard` selects. Creates the coordinators if there are none.
+    pub async fn coordinator_id(&self, shard: u64) -> Option<LogId> {
+        let known = || self.parts.catalog.view(Catalog::coordinators).unwrap_or_default();
+        if known().is_empty() {
+            // This node need not get a replica.
+            let _ = Box::pin(self.coordinator_for_shard(shard)).await;
+        }
+        let coordinators = known();
+        coordinators.get(number_of(shard, &coordinators)).copied()
+    }
+
+    /// The replicas of coordinators that run on this node.
+    pub fn local_coordinators(&self) -> Vec<CoordinatorReplica> {
+        let ids = self.parts.catalog.view(Catalog::coordinators).unwrap_or_default();
+        ids.into_iter().filter_map(|id| self.parts.table.lock().get(id)?.state.coordinator().cloned()).collect()
     }
 
     /// Like [`coordinator_of`](Self::coordinator_of), but creates the cluster's coordinators if
@@ -136,6 +151,10 @@ impl RaftNode {
         let listed = look();
         if listed.is_empty() { Err(CoordinatorLookupError::None) } else { Ok(listed) }
     }
+}
+
+fn number_of(shard: u64, coordinators: &[LogId]) -> usize {
+    usize::try_from(shard % (coordinators.len() as u64).max(1)).unwrap_or_default()
 }
 
 fn starting(reason: String) -> CoordinatorLookupError {

@@ -61,6 +61,10 @@ impl RaftNode {
             of("reader-members", coordinator::MAX_MEMBERS_IN_ALL, |usage| usage.members),
             of("reader-logs", coordinator::MAX_LOGS_IN_ALL, |usage| usage.logs),
             of("writer-sessions", coordinator::MAX_WRITER_SESSIONS, |usage| usage.writer_sessions),
+            of("consumer-groups", coordinator::MAX_GROUPS, |usage| usage.consumers.groups),
+            of("consumers", coordinator::MAX_MEMBERS_IN_ALL, |usage| usage.consumers.members),
+            of("committed-offsets", coordinator::MAX_OFFSETS, |usage| usage.consumers.offsets),
+            of("consumer-bytes", coordinator::MAX_CONSUMER_BYTES, |usage| usage.consumers.bytes),
         ];
         gauges.into_iter().flatten().collect()
     }

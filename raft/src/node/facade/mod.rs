@@ -16,6 +16,7 @@ mod footprint;
 mod inspection;
 mod lifecycle;
 mod peer_service;
+mod topics;
 
 use std::sync::Arc;
 
@@ -23,8 +24,8 @@ use quipu_formats::peer::catalog_reply::Outcome;
 use quipu_formats::peer::peers_server::PeersServer;
 use quipu_protocol::environment::Environment;
 use quipu_protocol::{
-    ClusterId, LogAlteration, LogConfig, LogId, LogName, LogPattern, NodeAddress, NodeId, ProducerId, ReplicaId,
-    Timestamp, UserName, v1,
+    ClusterId, LogAlteration, LogConfig, LogId, LogName, LogPattern, NodeAddress, NodeId, Offset, OffsetRange,
+    ProducerId, ReplicaId, Timestamp, UserName, v1,
 };
 use quipu_storage::{Disk, Kv, KvError};
 use tokio::sync::watch;
@@ -112,6 +113,7 @@ impl Components {
             catalog.clone(),
             table.clone(),
             chunks.clone(),
+            comparisons.clone(),
             replicas.clone(),
             readiness.clone(),
         ));
@@ -264,6 +266,23 @@ impl RaftNode {
         LogHandle::of(&self.parts.replicas, replica)
     }
 
+    /// Range of `log` that includes everything that was acknowledged before the call. Wakes the log only if
+    /// that is in doubt. `None` if another node leads, or no majority answers.
+    pub async fn confirmed_range(&self, log: LogId) -> Option<OffsetRange> {
+        self.parts.replicas.confirmed_range(log).await
+    }
+
+    /// Range of this node's replica of `log`, unless another node is known to lead.
+    pub async fn served_range(&self, log: LogId) -> Option<OffsetRange> {
+        self.parts.replicas.served_range(log).await
+    }
+
+    /// Returns true once the record at `offset` can be read here, and false once this node may no longer
+    /// serve `log`. Does not wake it.
+    pub async fn wait_for_record(&self, log: LogId, offset: Offset) -> bool {
+        self.parts.replicas.wait_for_record(log, offset).await
+    }
+
     /// Id of the log `name`, if this node knows it.
     pub fn log_id(&self, name: &LogName) -> Option<LogId> {
         self.parts.catalog.view(|catalog| catalog.log_named(name).map(|(id, _)| id)).flatten()
@@ -331,8 +350,9 @@ impl RaftNode {
     /// given. Returns its id, and false if it was deleted before. The name is free at once.
     ///
     /// # Errors
-    /// If there never was such a log.
+    /// If there never was such a log, or it is a partition that is not lost. A lost one is replaced by an empty log.
     pub async fn delete_log(&self, name: &LogName, id: Option<LogId>) -> Result<(LogId, bool), ChangeLogError> {
+        let id = Box::pin(self.check_partition_is_lost(name, id)).await?;
         let (id, outcome) = match id {
             Some(id) => (id, self.parts.catalog.change_log_as(name, catalog::delete_log(id, name)).await?),
             None => self.parts.catalog.change_log(name, None, |id| catalog::delete_log(id, name)).await?,

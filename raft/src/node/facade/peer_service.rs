@@ -7,9 +7,9 @@ use futures_util::{Stream, StreamExt as _};
 use quipu_formats::peer::peers_server::Peers as PeersRpc;
 use quipu_formats::peer::{
     self, CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchChunkReply, FetchChunkRequest,
-    FetchReply, FetchRequest, Fetched, Frame, HelloReply, HelloRequest, JoinReply, JoinRequest, ProposeReply,
-    ProposeRequest, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, fetch_reply, join_reply,
-    propose_reply, refusal as refused, status_reply,
+    FetchReply, FetchRequest, Fetched, Frame, HelloReply, HelloRequest, JoinReply, JoinRequest, LocateReply,
+    LocateRequest, ProposeReply, ProposeRequest, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest,
+    fetch_reply, join_reply, propose_reply, refusal as refused, status_reply,
 };
 use quipu_protocol::transport::CertifiedNode;
 use quipu_protocol::{Index, LogId, NodeId, ReplicaId};
@@ -157,6 +157,14 @@ impl PeersRpc for PeersService {
         });
         let refused = |refusal| CompareReply { refusal: Some(refusal), ..CompareReply::default() };
         Ok(Response::new(compared.unwrap_or_else(refused)))
+    }
+
+    async fn locate(&self, request: Request<LocateRequest>) -> Result<Response<LocateReply>, Status> {
+        let request = of_its_sender(request, |it| &it.from)?;
+        Ok(Response::new(match self.admit(request.from.as_ref(), request.to) {
+            Ok(()) => LocateReply { replicas: self.parts.reports.local_leaders(&request).await, refusal: None },
+            Err(refusal) => LocateReply { replicas: Vec::new(), refusal: Some(refusal) },
+        }))
     }
 
     async fn fetch_chunk(&self, request: Request<FetchChunkRequest>) -> Result<Response<FetchChunkReply>, Status> {

@@ -80,6 +80,7 @@ impl Replicas {
         let is_clock_untrusted = self.context.peers().clock().is_untrusted();
         let last = self.context.last_entry(key);
         let is_applied = last.is_none() || view.as_ref().is_some_and(|view| view.applied() == last);
+        let range = view.as_ref().map(|view| self.range_of(view, &log));
         let votes = view.is_some_and(|view| view.membership().is_settled_voter(key.replica));
         // The last leader trims. The others follow one by one if it does not.
         let before = self.catalog.candidates(key).into_iter().take_while(|place| place.replica != key.replica);
@@ -102,6 +103,7 @@ impl Replicas {
         let Some(sleeper) = logs.sleeper(key.group) else { return };
         let rested_at = sleeper.since.map(|since| since + self.context.config().group.election_max).unwrap_or_default();
         (sleeper.record_bytes, sleeper.is_applied) = (record_bytes, is_applied);
+        sleeper.range = range;
         let waits_for_space = is_full && sleeper.since.is_some_and(|since| now < since + MIN_SLEEP_WITHOUT_SPACE);
         let should_lead = match work {
             _ if waits_for_space && (sleeper.is_behind || matches!(work, Work::Replicate)) => {

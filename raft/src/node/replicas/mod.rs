@@ -30,6 +30,7 @@ mod checks;
 mod elections;
 mod idle;
 mod log_handle;
+mod ranges;
 mod restarts;
 mod space_watch;
 mod start;

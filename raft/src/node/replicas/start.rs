@@ -28,6 +28,10 @@ impl Replicas {
         let damage = self.context.journal().damage(key);
         let founder = log.founders.iter().position(|place| place.replica == key.replica);
         let is_new = founder == Some(0) && stored_log.is_none() && self.context.progress().is_ready();
+        // Partitions come in numbers, and many are never used.
+        let is_partition =
+            || self.catalog.view(|it| it.topic_of(key.group)).flatten().is_some_and(|(topic, _)| !topic.is_plain_log);
+        let is_new = is_new && !is_partition();
         let may_have_missed = !self.context.progress().has_caught_up();
         let mut logs = self.table.lock();
         if logs.get(key.group).is_some() {

@@ -5,6 +5,7 @@
 //! votes wake the other replicas.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quipu_formats::peer::{Wake, request};
 use quipu_protocol::{LogId, Term, point};
@@ -65,6 +66,13 @@ impl Replicas {
             _ => Some(()),
         });
         settled.await;
+        // openraft refuses votes at the instant of its start, which lasts on a coarse or simulated clock.
+        // The last leader would lose every election after a wake-up.
+        if let Some(LogState::Running(replica)) = self.table.state(key)
+            && replica.activity().started() == self.context.clock().monotonic()
+        {
+            self.context.clock().sleep(Duration::from_millis(1)).await;
+        }
     }
 
     /// Asks one replica after the other to campaign, until an election begins or a leader appears.

@@ -47,7 +47,7 @@ impl Reports {
     }
 
     /// Size of the records and checkpoints of each log on this node.
-    pub(super) fn sizes(&self) -> Vec<LogSize> {
+    pub fn sizes(&self) -> Vec<LogSize> {
         let (asleep, active): (Vec<_>, _) = {
             let logs = self.table.lock();
             (logs.sleeping_sizes().collect(), logs.active().clone())

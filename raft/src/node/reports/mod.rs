@@ -3,11 +3,13 @@
 
 mod cursor_lags;
 mod disk_usage;
+mod locations;
 mod majorities;
 mod moves;
 mod observed_logs;
 
 pub use cursor_lags::CursorLag;
+pub use locations::{Broker, Location, Locations};
 #[cfg(test)]
 pub(crate) use moves::NodeFacts;
 pub(crate) use moves::{LOST, Survey, lost_logs};
@@ -33,6 +35,7 @@ use crate::group::{self, GroupStatus};
 use crate::log::{HoldUsage, LogView};
 use crate::node::catalog_client::CatalogClient;
 use crate::node::checkpoints::Chunks;
+use crate::node::comparisons::Comparisons;
 use crate::node::context::NodeContext;
 use crate::node::readiness::{Absences, Readiness};
 use crate::node::replicas::Replicas;
@@ -54,6 +57,7 @@ pub struct Reports {
     catalog: Arc<CatalogClient>,
     table: Arc<ReplicaTable>,
     chunks: Arc<Chunks>,
+    comparisons: Arc<Comparisons>,
     replicas: Arc<Replicas>,
     readiness: Arc<Readiness>,
     /// Nodes that answered when all were last asked, and the time of the last answer.
@@ -61,6 +65,8 @@ pub struct Reports {
     reachable: tokio::sync::Mutex<(Vec<NodeId>, Duration)>,
     #[new(default)]
     largest_logs: Mutex<LargestLogs>,
+    #[new(default)]
+    contacts: Arc<locations::Contacts>,
     /// The last measurement of the disk.
     #[new(default)]
     disk_account: Arc<Mutex<Option<DiskAccount>>>,

@@ -1,4 +1,4 @@
-//! Unary calls to a peer: hello, join, propose, status, fetch, confirm down, compare, and those for chunks.
+//! Unary calls to a peer: hello, join, propose, status, fetch, confirm down, compare, locate, and those for chunks.
 //!
 //! Most are rare and small, and work before either side has a cluster. Therefore each call
 //! contains an introduction, and the calls share a connection apart from the streams.
@@ -10,8 +10,9 @@ use quipu_formats::peer::peers_client::PeersClient;
 use quipu_formats::peer::refusal::Reason;
 use quipu_formats::peer::{
     CompareReply, CompareRequest, ConfirmDownRequest, ElectionState, FetchChunkRequest, FetchRequest, FetchedEntry,
-    HelloRequest, Introduction, JoinReply, JoinRequest, LastEntry, NodeReport, ProposeReply, ProposeRequest, Refusal,
-    SecureChunksRequest, StatusRequest, fetch_reply, propose_reply, secure_chunks_request, status_reply,
+    HelloRequest, Introduction, JoinReply, JoinRequest, LastEntry, LocateRequest, LocatedReplica, NodeReport,
+    ProposeReply, ProposeRequest, Refusal, SecureChunksRequest, StatusRequest, fetch_reply, propose_reply,
+    secure_chunks_request, status_reply,
 };
 use quipu_protocol::transport::{self, ChannelOptions};
 use quipu_protocol::{ClusterId, Digest, Index, LogId, NodeId, Term, v1};
@@ -144,6 +145,20 @@ impl Peers {
         let mut reply = self.within(&address, deadline, client.compare(request)).await?;
         self.resume_links(node);
         reply.refusal.take().map_or(Ok(reply), |refusal| Err(self.refused(&address, refusal)))
+    }
+
+    /// Leaders of groups, as the replicas on `node` know them.
+    pub(crate) async fn locate(
+        &self,
+        node: NodeId,
+        request: LocateRequest,
+        deadline: Duration,
+    ) -> Result<Vec<LocatedReplica>, UnaryError> {
+        let (address, client) = self.client_of(node)?;
+        let mut client = client.max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let request = LocateRequest { from: Some(self.me()), to: node.get(), ..request };
+        let reply = self.within(&address, deadline, client.locate(request)).await?;
+        reply.refusal.map_or(Ok(reply.replicas), |refusal| Err(self.refused(&address, refusal)))
     }
 
     /// The chunk `hash` of the log `group`, if `node` has an intact copy.

@@ -123,7 +123,7 @@ async fn run_member(
     environment: &Environment,
     stop: &CancellationToken,
 ) -> Result<(), Failure> {
-    let group = super::group_name(&arguments.group)?;
+    let group = arguments.group.parse()?;
     let pattern: LogPattern = arguments.pattern.parse()?;
     let config = GroupConfig {
         client: arguments.client,

@@ -1,33 +1,52 @@
-//! `quipu group`: readers that share logs.
+//! `quipu group`: reader groups, and the consumer groups of Kafka's clients.
 
+mod consumers;
 mod join;
+mod seek;
 
 use std::io::Write as _;
 
 use clap::{Args, Subcommand};
+use futures_util::{TryStreamExt as _, future};
 use quipu_output as output;
 use quipu_output::{Table, counted};
-use quipu_sdk::{Client, Environment, GroupDescription, GroupSummary, LogAssignment, ReaderGroupName, UserName};
+use quipu_sdk::{
+    Client, ConsumerGroupId, ConsumerGroupSummary, Environment, GroupDescription, GroupError, GroupSummary,
+    LogAssignment, ReaderGroupName, UserName,
+};
 use serde_json::{Value, json};
 
 use super::failure::Failure;
+use crate::escape::escaped;
+use crate::partitions::is_denied;
 
-/// Join, show, list and delete reader groups.
+/// Number of logs that are asked for offsets at a time.
+const CONCURRENT_LOGS: usize = 16;
+
+/// Manage reader groups, and the consumer groups of Kafka's clients.
 ///
-/// The members of a group share the logs whose names match a pattern. Each log is read by one
+/// The members of a reader group share the logs whose names match a pattern. Each log is read by one
 /// member at a time, from the position that the group committed last.
+///
+/// The members of a consumer group share the partitions of topics. A name belongs to one group of
+/// either kind. A group's lag is the number of records after its committed positions.
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {
     Join(join::JoinArguments),
     Describe(DescribeArguments),
     List(ListArguments),
+    Seek(seek::SeekArguments),
     Delete(DeleteArguments),
 }
 
-/// Delete reader groups.
+/// Delete groups.
 ///
-/// Their positions are cursors in the logs, and remain. Members that still run lose their logs, and
-/// join again. A group without members ends by itself after a day, or with the user that owns it.
+/// The positions of a reader group are cursors in the logs, and remain. Members that still run lose
+/// their logs, and join again. A reader group without members ends by itself after a day, or with the
+/// user that owns it.
+///
+/// A consumer group is deleted with its offsets. Stop its consumers first: a group with members is
+/// refused.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -36,25 +55,31 @@ Examples:
 pub(crate) struct DeleteArguments {
     /// Names of the groups.
     #[arg(required_unless_present = "owner", conflicts_with = "owner")]
-    groups: Vec<ReaderGroupName>,
+    groups: Vec<String>,
     /// Delete all groups that count against the quotas of this user.
     #[arg(long, value_name = "USER")]
     owner: Option<UserName>,
 }
 
-/// Show a reader group: its members, and the logs of each member.
+/// Show a group: its members and their logs, and the offsets and lag of a consumer group.
 #[derive(Debug, Args)]
 pub(crate) struct DescribeArguments {
     /// The group's name.
     group: String,
+    /// Also show the lag of reader groups. This wakes their logs, and needs the permission read.
+    #[arg(long)]
+    reader_lag: bool,
     /// Print one line of JSON.
     #[arg(long)]
     json: bool,
 }
 
-/// List the reader groups by name.
+/// List the reader groups, and then the consumer groups with their lag.
 #[derive(Debug, Args)]
 pub(crate) struct ListArguments {
+    /// Also show the lag of reader groups. This wakes their logs, and needs the permission read.
+    #[arg(long)]
+    reader_lag: bool,
     /// Print one line of JSON for each group.
     #[arg(long)]
     json: bool,
@@ -66,21 +91,45 @@ impl GroupCommand {
             Self::Join(arguments) => join::run(arguments, client, environment).await,
             Self::Describe(arguments) => describe(&arguments, client).await,
             Self::List(arguments) => list(&arguments, client).await,
+            Self::Seek(arguments) => seek::run(arguments, client, environment).await,
             Self::Delete(arguments) => delete(arguments, client).await,
         }
     }
 }
 
 async fn describe(arguments: &DescribeArguments, client: &Client) -> Result<(), Failure> {
-    let group = client.describe_reader_group(&group_name(&arguments.group)?).await?;
+    let (name, id) = names(&arguments.group)?;
+    if let Some(name) = name {
+        match client.describe_reader_group(&name).await {
+            Err(GroupError::UnknownGroup { .. }) => {}
+            Err(GroupError::Request(error)) if is_denied(&error) => {
+                // The user may have a permission for consumer groups only.
+                client.describe_consumer_group(&id).await.ok().flatten().ok_or(error)?;
+            }
+            group => return describe_readers(group?, arguments, client).await,
+        }
+    }
+    let group = client.describe_consumer_group(&id).await?.ok_or_else(|| Failure::Refused(unknown(&id)))?;
+    Ok(if arguments.json { output::print_json(&consumers::to_json(&group)) } else { consumers::print(&group) }?)
+}
+
+async fn describe_readers(
+    group: GroupDescription,
+    arguments: &DescribeArguments,
+    client: &Client,
+) -> Result<(), Failure> {
+    let lag = if arguments.reader_lag { Some(reader_lag(&group.name, &group.pattern, client).await?) } else { None };
     if arguments.json {
-        output::print_json(&to_json(&group))?;
+        output::print_json(&to_json(&group, lag))?;
         return Ok(());
     }
     let mut output = output::for_people();
     let members = counted(group.members.len() as u64, "member", "members");
     let logs = counted(group.logs, "log", "logs");
     writeln!(output, "{}: {members}, {logs} matching {}, generation {}", group.name, group.pattern, group.generation)?;
+    if let Some(lag) = lag {
+        writeln!(output, "lag {lag}")?;
+    }
     if group.left_out > 0 {
         writeln!(
             output,
@@ -107,17 +156,33 @@ async fn describe(arguments: &DescribeArguments, client: &Client) -> Result<(), 
 
 async fn delete(DeleteArguments { mut groups, owner }: DeleteArguments, client: &Client) -> Result<(), Failure> {
     if let Some(owner) = &owner {
-        let listed = client.reader_groups().await?.into_iter();
-        groups.extend(listed.filter(|it| it.owner.as_deref() == Some(owner.as_str())).map(|it| it.name));
+        let (readers, consumers) = all(client).await?;
+        let owned = readers.into_iter().filter(|it| it.owner.as_deref() == Some(owner.as_str()));
+        groups.extend(owned.map(|it| it.name.to_string()));
+        groups.extend(consumers.into_iter().filter(|it| it.owner == owner.as_str()).map(|it| it.group));
     }
-    let mut deleted = 0;
+    let (mut readers, mut consumers) = (0, 0);
     for group in groups {
-        match client.delete_reader_group(&group).await? {
-            true => deleted += 1,
-            false => crate::report(&format!("there is no reader group {group}")),
+        let (name, id) = names(&group)?;
+        let as_reader = match name {
+            Some(name) => client.delete_reader_group(&name).await,
+            None => Ok(false),
+        };
+        match as_reader {
+            Ok(true) => readers += 1,
+            Err(error) if !is_forbidden(&error) => return Err(error.into()),
+            _ => match (client.delete_consumer_group(&id).await, as_reader) {
+                (Ok(true), _) => consumers += 1,
+                (Err(error), _) | (_, Err(error)) => return Err(error.into()),
+                (Ok(false), Ok(_)) => crate::report(&unknown(&id)),
+            },
         }
     }
-    Ok(writeln!(std::io::stdout(), "deleted {}", counted(deleted, "reader group", "reader groups"))?)
+    let mut deleted = Vec::new();
+    deleted.extend((readers > 0).then(|| counted(readers, "reader group", "reader groups")));
+    deleted.extend((consumers > 0).then(|| counted(consumers, "consumer group", "consumer groups")));
+    let deleted = if deleted.is_empty() { "0 groups".to_owned() } else { deleted.join(" and ") };
+    Ok(writeln!(std::io::stdout(), "deleted {deleted}")?)
 }
 
 fn described(assignment: &LogAssignment) -> String {
@@ -129,28 +194,62 @@ fn described(assignment: &LogAssignment) -> String {
 }
 
 async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure> {
-    let groups = client.reader_groups().await?;
-    if arguments.json {
-        for group in &groups {
-            output::print_json(&summary_to_json(group))?;
+    let (readers, consumers) = all(client).await?;
+    let mut table = Table::new(["GROUP", "KIND", "PATTERN", " MEMBERS", " LOGS", " LAG", " GENERATION", "OWNER"]);
+    for it in &readers {
+        let lag = if arguments.reader_lag { Some(reader_lag(&it.name, &it.pattern, client).await?) } else { None };
+        if arguments.json {
+            output::print_json(&summary_to_json(it, lag))?;
         }
-        return Ok(());
+        let (lag, owner) = (consumers::number(lag), it.owner.as_deref().unwrap_or("-"));
+        table.row([&it.name, &"reader", &it.pattern, &it.members, &it.logs, &lag, &it.generation, &owner]);
     }
-    let mut table = Table::new(["GROUP", "PATTERN", " MEMBERS", " LOGS", " GENERATION", "OWNER"]);
-    for group in &groups {
-        let owner = group.owner.as_deref().unwrap_or("-");
-        table.row([&group.name, &group.pattern, &group.members, &group.logs, &group.generation, &owner]);
+    for it in &consumers {
+        if arguments.json {
+            output::print_json(&consumers::summary_to_json(it))?;
+        }
+        let (id, owner) = (escaped(&it.group), consumers::text(&it.owner));
+        table.row([&id, &"consumer", &"-", &it.members, &it.partitions, &it.lag, &it.generation, &owner]);
     }
-    let mut output = output::for_people();
-    table.write(&mut output, "")?;
+    if !arguments.json {
+        table.write(&mut output::for_people(), "")?;
+    }
     Ok(())
 }
 
-fn group_name(name: &str) -> Result<ReaderGroupName, Failure> {
-    Ok(name.parse()?)
+/// Lists the groups of both kinds. A permission for one kind is sufficient.
+async fn all(client: &Client) -> Result<(Vec<GroupSummary>, Vec<ConsumerGroupSummary>), Failure> {
+    match future::join(client.reader_groups(), client.consumer_groups()).await {
+        (Ok(readers), Err(error)) if is_denied(&error) => Ok((readers, Vec::new())),
+        (Err(error), Ok(consumers)) if is_forbidden(&error) => Ok((Vec::new(), consumers)),
+        (readers, consumers) => Ok((readers?, consumers?)),
+    }
 }
 
-fn to_json(group: &GroupDescription) -> Value {
+/// Counts the records after the committed positions of a reader group.
+async fn reader_lag(group: &ReaderGroupName, pattern: &str, client: &Client) -> Result<u64, Failure> {
+    let logs = client.logs(Some(pattern.parse()?)).into_stream().map_err(Failure::from);
+    let lags = logs.map_ok(|log| async move {
+        let cursor = client.group_cursor(group, &log.name).get().await?;
+        Ok(cursor.and_then(|it| it.range.end().get().checked_sub(it.position?.max(it.range.start()).get())))
+    });
+    lags.try_buffered(CONCURRENT_LOGS).try_fold(0, |sum, lag| future::ok(sum + lag.unwrap_or(0))).await
+}
+
+/// Parses a name for both kinds. Reader groups allow fewer names.
+fn names(name: &str) -> Result<(Option<ReaderGroupName>, ConsumerGroupId), Failure> {
+    Ok((name.parse().ok(), name.parse()?))
+}
+
+fn unknown(id: &ConsumerGroupId) -> String {
+    format!("there is no group {}", escaped(id.as_str()))
+}
+
+const fn is_forbidden(error: &GroupError) -> bool {
+    matches!(error, GroupError::Request(error) if is_denied(error))
+}
+
+fn to_json(group: &GroupDescription, lag: Option<u64>) -> Value {
     let members = group.members.iter().map(|member| {
         json!({
             "member": member.member.get(),
@@ -163,9 +262,11 @@ fn to_json(group: &GroupDescription) -> Value {
     });
     json!({
         "group": group.name.as_str(),
+        "kind": "reader",
         "pattern": group.pattern,
         "generation": group.generation.get(),
         "logs": group.logs,
+        "lag": lag,
         "left_out": group.left_out,
         "members": Value::from_iter(members),
     })
@@ -175,12 +276,14 @@ fn assignment_to_json(LogAssignment { log, log_id, generation, returning, .. }: 
     json!({ "log": log.as_str(), "log_id": log_id.get(), "generation": generation.get(), "returning": returning })
 }
 
-fn summary_to_json(group: &GroupSummary) -> Value {
+fn summary_to_json(group: &GroupSummary, lag: Option<u64>) -> Value {
     json!({
         "group": group.name.as_str(),
+        "kind": "reader",
         "pattern": group.pattern,
         "members": group.members,
         "logs": group.logs,
+        "lag": lag,
         "generation": group.generation.get(),
         "owner": group.owner,
     })

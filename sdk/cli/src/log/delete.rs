@@ -55,14 +55,20 @@ pub(super) async fn run(arguments: DeleteArguments, client: &Client) -> Result<(
 async fn confirm(name: &LogArgument, client: &Client) -> Result<LogId, Failure> {
     let described = client.describe_log(name).await?;
     let records = counted(described.range.count(), "record", "records");
+    ask(name.name.as_str(), &records)?;
+    Ok(described.log.id)
+}
+
+/// Shows the `contents` that would be lost, and fails unless the user types `name`.
+pub(crate) fn ask(name: &str, contents: &str) -> Result<(), Failure> {
     let mut screen = std::io::stderr().lock();
-    write!(screen, "{name} has {records}. This cannot be undone. Type its name to delete it: ")?;
+    write!(screen, "{name} has {contents}. This cannot be undone. Type its name to delete it: ")?;
     screen.flush()?;
     drop(screen);
     let mut typed = String::new();
     std::io::stdin().lock().read_line(&mut typed).map_err(|error| Failure::system("read the answer", &error))?;
-    if typed.trim() != name.name.as_str() {
+    if typed.trim() != name {
         return Err(Failure::Refused("nothing was deleted".to_owned()));
     }
-    Ok(described.log.id)
+    Ok(())
 }

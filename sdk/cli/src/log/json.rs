@@ -12,7 +12,7 @@ pub(super) fn log(log: &LogSummary, outcome: Option<(&str, bool)>) -> Map<String
 }
 
 /// Returns the settings of a log that differ from their defaults.
-pub(super) fn config(config: LogConfig) -> Map<String, Value> {
+pub(crate) fn config(config: LogConfig) -> Map<String, Value> {
     let entries = config.settings().map(|(setting, value)| {
         let value = match setting.unit {
             LogUnit::Codecs | LogUnit::Writers => setting.text(value).into(),

@@ -1,11 +1,11 @@
 //! `quipu log`: creates, changes, shows, trims and deletes logs.
 
-mod delete;
+pub(crate) mod delete;
 mod describe;
 mod end;
-mod json;
+pub(crate) mod json;
 mod placement;
-mod settings;
+pub(crate) mod settings;
 
 use std::io::{BufWriter, Write as _};
 

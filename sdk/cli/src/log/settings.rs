@@ -51,13 +51,13 @@ pub(crate) struct AlterArguments {
     json: bool,
 }
 
-/// The flags of `quipu log create`.
+/// The flags of `quipu log create` and `quipu topic create`.
 #[derive(Debug)]
-struct ConfigFlags(LogConfig);
+pub(crate) struct ConfigFlags(pub(crate) LogConfig);
 
-/// The flags of `quipu log alter`.
+/// The flags of `quipu log alter` and `quipu topic alter`.
 #[derive(Debug)]
-struct AlterationFlags(LogAlteration);
+pub(crate) struct AlterationFlags(pub(crate) LogAlteration);
 
 impl Args for ConfigFlags {
     fn augment_args(command: Command) -> Command {

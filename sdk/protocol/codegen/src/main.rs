@@ -19,7 +19,7 @@ use anyhow::{Context as _, bail};
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
 
-const API: [&str; 13] = [
+const API: [&str; 15] = [
     "quipu/v1/log_config.proto",
     "quipu/v1/error.proto",
     "quipu/v1/users.proto",
@@ -33,6 +33,8 @@ const API: [&str; 13] = [
     "quipu/v1/operator.proto",
     "quipu/v1/placement.proto",
     "quipu/v1/reader_groups.proto",
+    "quipu/v1/topics.proto",
+    "quipu/v1/consumer_groups.proto",
 ];
 const FORMATS: [&str; 2] = ["quipu/peer/v1/peer.proto", "quipu/stored/v1/stored.proto"];
 

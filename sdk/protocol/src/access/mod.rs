@@ -6,7 +6,7 @@ mod secret;
 
 pub use permission::{Action, Permission};
 pub use quota::{Limit, Quota};
-pub use secret::{Secret, basic_header, parse_basic_header};
+pub use secret::{ScramHash, Secret, basic_header, parse_basic_header};
 
 pub use crate::certificate::{Certificate, KeyId, Subject};
 pub use crate::digest::sha256;

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use super::ParseError;
-use crate::{LogName, LogPattern, v1};
+use crate::{ConsumerGroupId, LogName, LogPattern, v1};
 
 /// Something that a user may do to a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
@@ -21,15 +21,17 @@ pub enum Action {
     Alter,
     /// Delete the log, its checkpoints, or its oldest records.
     Delete,
-    /// See the log's name, configuration and offsets. Every other action includes it.
+    /// See the log's name, configuration and offsets. Every other action on the log includes it.
     Monitor,
+    /// Use the consumer groups of Kafka's clients whose ids match the pattern. Allows nothing on logs.
+    Group,
     /// All other actions, and granting them to others. On `*`, also managing users and nodes.
     Administer,
 }
 
 impl Action {
     /// All actions.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Append,
         Self::Read,
         Self::Checkpoint,
@@ -37,6 +39,7 @@ impl Action {
         Self::Alter,
         Self::Delete,
         Self::Monitor,
+        Self::Group,
         Self::Administer,
     ];
 
@@ -50,13 +53,14 @@ impl Action {
             Self::Alter => "alter",
             Self::Delete => "delete",
             Self::Monitor => "monitor",
+            Self::Group => "group",
             Self::Administer => "administer",
         }
     }
 
     /// Returns true if a permission for this action also allows `other`.
     pub fn includes(self, other: Self) -> bool {
-        self == other || self == Self::Administer || other == Self::Monitor
+        self == other || self == Self::Administer || (other == Self::Monitor && self != Self::Group)
     }
 }
 
@@ -92,7 +96,7 @@ impl Permission {
     /// The other actions on it need [`everything`](Self::everything), or a permission with its name.
     pub fn allows(&self, action: Action, log: &LogName) -> bool {
         if log.is_audit() {
-            if matches!(action, Action::Append | Action::Checkpoint | Action::Create | Action::Delete) {
+            if matches!(action, Action::Append | Action::Checkpoint | Action::Create | Action::Delete | Action::Group) {
                 return false;
             }
             if *self == Self::everything() {
@@ -100,6 +104,11 @@ impl Permission {
             }
         }
         self.action.includes(action) && self.pattern.matches(log)
+    }
+
+    /// Returns true if it allows the use of a consumer group.
+    pub fn allows_group(&self, group: &ConsumerGroupId) -> bool {
+        self.action.includes(Action::Group) && self.pattern.matches_text(group.as_str())
     }
 
     /// Returns true if it allows `action` on all logs of `pattern`.

@@ -76,7 +76,12 @@ impl fmt::Debug for v1::RedeemJoinTokenRequest {
 impl ScramCredentials {
     /// Derives the credentials for `secret`, with a new salt.
     pub fn derive(secret: &Secret, random: &dyn Random) -> Self {
-        let (salt, iterations) = (Bytes::from(random_bytes(random)), *ITERATIONS.start());
+        Self::with_salt(secret, random_bytes(random).into())
+    }
+
+    /// Derives the credentials for `secret`, with the `salt` of the user's former secret.
+    pub fn with_salt(secret: &Secret, salt: Bytes) -> Self {
+        let iterations = *ITERATIONS.start();
         let (sha256_stored_key, sha256_server_key) = SHA_256.keys(secret, &salt, iterations);
         let (sha512_stored_key, sha512_server_key) = SHA_512.keys(secret, &salt, iterations);
         Self { salt, iterations, sha256_stored_key, sha256_server_key, sha512_stored_key, sha512_server_key }
@@ -93,6 +98,19 @@ impl ScramCredentials {
         stored_key[..].ct_eq(&self.sha256_stored_key).into()
     }
 
+    /// Verifies a client's `proof` of the AuthMessage `message`, and returns the ServerSignature: RFC 5802,
+    /// section 3.
+    pub fn verify_proof(&self, hash: ScramHash, message: &[u8], proof: &[u8]) -> Option<Vec<u8>> {
+        let (algorithm, stored_key, server_key) = match hash {
+            ScramHash::Sha256 => (*SHA_256.1, &self.sha256_stored_key, &self.sha256_server_key),
+            ScramHash::Sha512 => (*SHA_512.1, &self.sha512_stored_key, &self.sha512_server_key),
+        };
+        let sign = |key: &[u8]| hmac::sign(&hmac::Key::new(algorithm, key), message).as_ref().to_vec();
+        let client_key: Vec<u8> = sign(stored_key).iter().zip(proof).map(|(signed, sent)| signed ^ sent).collect();
+        let is_equal = digest::digest(algorithm.digest_algorithm(), &client_key).as_ref().ct_eq(stored_key);
+        (bool::from(is_equal) && proof.len() == stored_key.len()).then(|| sign(server_key))
+    }
+
     /// Checks the number of iterations, and the lengths of the salt and the keys.
     pub fn check(&self) -> Result<(), ApiError> {
         let keys = [&self.sha256_stored_key, &self.sha256_server_key, &self.sha512_stored_key, &self.sha512_server_key];
@@ -107,6 +125,15 @@ impl ScramCredentials {
         };
         Err(ApiError::invalid_argument("credentials", reason))
     }
+}
+
+/// Hash function of a SCRAM exchange.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScramHash {
+    /// SCRAM-SHA-256.
+    Sha256,
+    /// SCRAM-SHA-512.
+    Sha512,
 }
 
 /// SCRAM with one hash function.

@@ -150,4 +150,10 @@ pub enum RecordFault {
     /// A header's key is not UTF-8.
     #[error("has a header key that is not UTF-8")]
     HeaderKey,
+    /// The value of a header with a condition is no number.
+    #[error("has a header {0} whose value is not a decimal number, such as 42")]
+    BadCondition(&'static str),
+    /// No log can meet the conditions of all records.
+    #[error("has a header {0} that contradicts the records before it")]
+    Contradiction(&'static str),
 }

@@ -74,6 +74,19 @@ impl PlacedBatch {
         }
     }
 
+    /// Returns the batch with the leader epoch −1, as a new front and the shared rest.
+    ///
+    /// # Panics
+    /// If it is shorter than a header.
+    pub fn without_epoch(&self) -> ([u8; PLACE_BYTES], Bytes) {
+        let mut front = [0xff; PLACE_BYTES];
+        front[..LENGTH_FIELD.end].copy_from_slice(&self.bytes[..LENGTH_FIELD.end]);
+        if let Some(place) = self.place {
+            front[..LENGTH_FIELD.start].copy_from_slice(&place.base.get().to_be_bytes());
+        }
+        (front, self.bytes.slice(PLACE_BYTES..))
+    }
+
     /// Writes the batch with its position.
     pub(crate) fn write(&self, buffer: &mut impl BufMut) {
         let Some(Place { base, leader_epoch }) = self.place else {

@@ -79,18 +79,37 @@ impl Iterator for Records {
 
 /// Compares the decompressed records `body` with `header`. Returns the oldest timestamp.
 pub(super) fn check(header: &BatchHeader, body: &[u8]) -> Result<Timestamp, BatchError> {
-    let mut at = 0;
-    let (mut oldest, mut newest) = (Timestamp::new(i64::MAX), Timestamp::new(i64::MIN));
-    for position in 0..header.count {
-        let raw = RawRecord::read(header, body, &mut at, position)?;
-        let timestamp = raw.timestamp(header);
-        (oldest, newest) = (oldest.min(timestamp), newest.max(timestamp));
-    }
-    nothing_follows(body, at, header.count)?;
+    let (oldest, newest) = scan(header, body, None)?;
     if newest != header.max_timestamp {
         return Err(BatchError::MaxTimestamp { claimed: header.max_timestamp.get(), actual: newest.get() });
     }
     Ok(oldest)
+}
+
+/// Receives the position of a record, and the key and the value of one of its headers.
+pub(super) type HeaderVisitor<'a> = &'a mut dyn FnMut(u32, &str, Option<&[u8]>) -> Result<(), RecordFault>;
+
+/// Checks the decompressed records `body`. Returns their oldest and their newest timestamp.
+pub(super) fn scan(
+    batch: &BatchHeader,
+    body: &[u8],
+    mut visit: Option<HeaderVisitor<'_>>,
+) -> Result<(Timestamp, Timestamp), BatchError> {
+    let mut at = 0;
+    let (mut oldest, mut newest) = (Timestamp::new(i64::MAX), Timestamp::new(i64::MIN));
+    for position in 0..batch.count {
+        let raw = RawRecord::read(batch, body, &mut at, position)?;
+        let timestamp = raw.timestamp(batch);
+        (oldest, newest) = (oldest.min(timestamp), newest.max(timestamp));
+        let Some(visit) = &mut visit else { continue };
+        let mut cursor = Cursor::new(body, raw.headers.start);
+        for _ in 0..raw.header_count {
+            let visited = header(&mut cursor).and_then(|(key, value)| visit(position, key, value));
+            visited.map_err(|fault| BatchError::Record { record: position, fault })?;
+        }
+    }
+    nothing_follows(body, at, batch.count)?;
+    Ok((oldest, newest))
 }
 
 fn nothing_follows(body: &[u8], at: usize, count: u32) -> Result<(), BatchError> {

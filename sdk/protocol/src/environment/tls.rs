@@ -52,7 +52,7 @@ pub trait Tls: Send + Sync + 'static {
 /// The protocol that a port speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HttpVersion {
-    /// HTTP/1.1, which clients use if the handshake selects nothing.
+    /// HTTP/1.1, or a protocol other than HTTP: the handshake selects nothing.
     Http1,
     /// HTTP/2, which the handshake selects (ALPN).
     Http2,

@@ -13,6 +13,7 @@
 //! ```
 
 mod health;
+mod kafka;
 mod process;
 mod security;
 mod temporary;
@@ -62,6 +63,8 @@ pub struct LocalCluster {
     environment: Environment,
     /// `None` without TLS.
     certificates: Option<LocalCertificates>,
+    /// `None` if the nodes do not listen for Kafka's clients.
+    kafka: Option<kafka::KafkaPorts>,
     /// Number of the nodes that have created the cluster. Later ones join it.
     founders: usize,
     /// Processes that were started, and whose end was not reported yet.
@@ -148,8 +151,14 @@ impl LocalCluster {
             .and_then(|()| config.data_directory.canonicalize())
             .map_err(|source| LocalClusterError::System { what: what(), source })?;
         config.data_directory = directory;
-        let mut cluster =
-            Self { founders: nodes.into(), config, environment, certificates: None, running: BTreeMap::new() };
+        let mut cluster = Self {
+            founders: nodes.into(),
+            config,
+            environment,
+            certificates: None,
+            kafka: None,
+            running: BTreeMap::new(),
+        };
         cluster.prepare_transport()?;
         Ok(cluster)
     }
@@ -242,6 +251,7 @@ impl LocalCluster {
             format!("--data-dir={}", text(&self.data_directory(node))),
         ];
         arguments.extend(self.http_address(node).map(|address| format!("--http={address}")));
+        arguments.extend(self.kafka_address(node).map(|address| format!("--kafka={address}")));
         arguments.extend(self.certificates.iter().map(|all| format!("--certs={}", text(&all.node(node)))));
         // The nodes share this machine's cores.
         let cores = std::thread::available_parallelism().map_or(1, usize::from);

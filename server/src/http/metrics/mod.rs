@@ -70,6 +70,9 @@ struct Snapshot {
     shown: usize,
     cursors: Vec<CursorLag>,
     cursors_left_out: usize,
+    /// Group, topic and lag.
+    groups: Vec<(String, String, u64)>,
+    groups_left_out: usize,
     /// Holds of the logs that are shown and led here.
     holds: Vec<(String, Vec<HoldUsage>)>,
     chunks: ChunkCounters,
@@ -87,6 +90,8 @@ impl Snapshot {
         let logs = node.reports().observe_logs(shown).await;
         let most = usize::try_from(shared.settings.metrics_cursors).unwrap_or(usize::MAX);
         let (cursors, cursors_left_out) = node.reports().cursor_lags(most).await;
+        let mut groups = crate::services::group_lags(node).await;
+        let groups_left_out = groups.drain(most.min(groups.len())..).count();
         let holds = node.reports().held_records(&logs[..logs.len().min(shown)]);
         Self {
             ready: state.health.is_ready(),
@@ -97,6 +102,8 @@ impl Snapshot {
                 Skew::Alone | Skew::Unmeasured => None,
             },
             age_retention_held,
+            groups,
+            groups_left_out,
             journal: node.journal().counters(),
             space_low: node.journal().low_space().is_some(),
             bounded: shared.footprint(),
@@ -340,6 +347,20 @@ impl Snapshot {
     }
 
     fn each_cursor(&self, page: &mut Page<'_>) -> fmt::Result {
+        let groups = self
+            .groups
+            .iter()
+            .map(|(group, topic, lag)| ([("group", group.as_str()), ("topic", topic.as_str())], *lag));
+        page.gauges(
+            "quipu_group_lag_records",
+            "Records of a topic after the offsets of a consumer group coordinated here",
+            groups,
+        )?;
+        page.gauge(
+            "quipu_groups_not_shown",
+            "Series of consumer groups beyond server.metrics_cursors",
+            self.groups_left_out as u64,
+        )?;
         let lag = "Readable records from a cursor of a log led here to the end";
         let labelled =
             || self.cursors.iter().map(|it| ([("log", it.log.as_str()), ("cursor", it.cursor.as_str())], it));

@@ -28,7 +28,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 const SETTINGS: [(&str, u64); 3] =
     [("journal.segment_bytes", 4 << 20), ("raft.sleep_after_ms", 0), ("server.shutdown_grace_ms", 0)];
 
-/// Node N listens at `node:N`, `http:N` and `metrics:N`.
+/// Node N listens at `node:N`, `kafka:N`, `http:N` and `metrics:N`.
 pub(super) struct Cluster {
     pub(super) servers: Vec<Server>,
     pub(super) disks: Vec<Arc<MemoryDisk>>,
@@ -95,7 +95,11 @@ impl Cluster {
             std::fs::write(directory.path().join(file), text).expect("is written");
         }
         let peers: Vec<String> = peers.iter().map(|peer| format!("{peer}=node:{peer}")).collect();
-        let draft = Draft::new().node(node).http(format!("http:{node}")).metrics(format!("metrics:{node}"));
+        let draft = Draft::new()
+            .node(node)
+            .http(format!("http:{node}"))
+            .metrics(format!("metrics:{node}"))
+            .kafka(format!("kafka:{node}"));
         let draft = draft.certs_directory(directory.path()).peers_text(&peers.join(",")).expect("valid peers");
         let draft = SETTINGS.iter().chain(settings).try_fold(draft, |draft, (key, value)| draft.set(key, *value));
         let config = draft.and_then(Draft::validate).expect("a valid configuration");

@@ -91,6 +91,15 @@ async fn every_call_without_the_permission_is_denied_and_audited() {
         list_logs ListLogsRequest {}
         describe_log DescribeLogRequest { name: LOG }
         status StatusRequest {}
+        create_topic CreateTopicRequest { name: LOG }
+        alter_topic AlterTopicRequest { name: LOG }
+        delete_topic DeleteTopicRequest { name: LOG }
+        describe_topic DescribeTopicRequest { name: LOG }
+        list_topics ListTopicsRequest {}
+        list_consumer_groups ListConsumerGroupsRequest {}
+        describe_consumer_group DescribeConsumerGroupRequest { group: LOG }
+        seek_consumer_group SeekConsumerGroupRequest { group: LOG }
+        delete_consumer_group DeleteConsumerGroupRequest { group: LOG }
         allocate_producer AllocateProducerRequest {}
         commit_cursor CommitCursorRequest { log: LOG }
         claim_cursor ClaimCursorRequest { log: LOG }

@@ -10,6 +10,7 @@ mod direct;
 mod endpoints;
 mod every_call;
 mod identity;
+mod kafka;
 mod leases;
 mod limits;
 mod peers;

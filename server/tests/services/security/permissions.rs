@@ -23,12 +23,13 @@ use crate::batches::batch;
 use crate::node::{LOG, kind, within};
 
 /// Calls, and the actions that allow them besides `administer`. All other calls need `administer` on `*`.
-const ALLOWED: [(&[Action], &str); 9] = [
+const ALLOWED: [(&[Action], &str); 10] = [
+    (&Action::ALL, "ConsumerGroups/ListConsumerGroups"),
     (
-        &Action::ALL,
+        &[Append, Read, Checkpoint, Create, Alter, Delete, Monitor],
         "Records/Offsets Records/DescribeWriter Cluster/ListLogs Cluster/DescribeLog Cluster/Status \
          Checkpoints/ListCheckpoints Resync/CountBytes Resync/ListSessions ReaderGroups/Describe ReaderGroups/List \
-         WriterSessions/Watch Placement/DescribePlacement Placement/MayStop",
+         WriterSessions/Watch Placement/DescribePlacement Placement/MayStop Topics/ListTopics Topics/DescribeTopic",
     ),
     (
         &[Append],
@@ -50,9 +51,9 @@ const ALLOWED: [(&[Action], &str); 9] = [
         "Cursors/CommitCursor Cursors/ClaimCursor Cursors/GetCursor Cursors/ListCursors Cursors/DeleteCursor \
          Cursors/ReleaseHold",
     ),
-    (&[Create], "Cluster/CreateLog"),
-    (&[Alter], "Cluster/AlterLog Placement/LeadLog"),
-    (&[Delete], "Records/Trim Cluster/DeleteLog Checkpoints/DeleteCheckpoint"),
+    (&[Create], "Cluster/CreateLog Topics/CreateTopic"),
+    (&[Alter], "Cluster/AlterLog Placement/LeadLog Topics/AlterTopic"),
+    (&[Delete], "Records/Trim Cluster/DeleteLog Checkpoints/DeleteCheckpoint Topics/DeleteTopic"),
     (&[], "Access/Grant Access/Revoke"),
 ];
 
@@ -60,7 +61,7 @@ const ALLOWED: [(&[Action], &str); 9] = [
 async fn each_action_allows_its_calls_and_no_others() {
     let cluster = Cluster::start().await;
     let check = async |action: Action| {
-        let (pattern, log) = (format!("{action}/*"), format!("{action}/1"));
+        let (pattern, log) = (format!("{action}-*"), format!("{action}-1"));
         cluster.create_log(&log).await;
         let link = cluster.user(action.name(), &[(action, pattern.as_str())]).await.link();
         let mut admitted = BTreeSet::new();

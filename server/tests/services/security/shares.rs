@@ -43,16 +43,16 @@ const LIMITS: [(&str, Share); 14] = [
     ("disk", Share::Of(Quota::StoredBytes)),
     ("audit-log", Share::Of(Quota::AuditBytes)),
     ("connections requests", Share::Of(Quota::Connections)),
-    ("reader-groups", Share::Of(Quota::ReaderGroups)),
-    ("reader-members", Share::Of(Quota::GroupMembers)),
-    ("reader-logs", Share::Of(Quota::GroupLogs)),
+    ("reader-groups consumer-groups", Share::Of(Quota::ReaderGroups)),
+    ("reader-members consumers", Share::Of(Quota::GroupMembers)),
+    ("reader-logs committed-offsets", Share::Of(Quota::GroupLogs)),
     ("writer-sessions", Share::Of(Quota::WriterSessions)),
-    ("audit-records http-connections listed-resync-sessions permissions-of-a-user", Share::Fixed),
+    ("audit-records http-connections listed-resync-sessions permissions-of-a-user consumer-bytes", Share::Fixed),
     ("cursors holds uploads producers members-of-a-group waiting-commands entries-in-flight", Share::Local),
     ("append-queue-batches append-queue-bytes append-stream-appends append-stream-bytes", Share::Local),
     (
         "staged-bytes tail-cache-bytes waiting-client-reads read-ahead-readers read-buffer-bytes wake-ups-by-request \
-         connections-before-login",
+         connections-before-login read-ahead-partitions",
         Share::Queue,
     ),
     (

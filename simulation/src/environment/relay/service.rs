@@ -9,8 +9,8 @@ use quipu_formats::peer::peers_client::PeersClient;
 use quipu_formats::peer::peers_server::Peers;
 use quipu_formats::peer::{
     CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchChunkReply, FetchChunkRequest, FetchReply,
-    FetchRequest, Frame, HelloReply, HelloRequest, JoinReply, JoinRequest, ProposeReply, ProposeRequest,
-    SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest,
+    FetchRequest, Frame, HelloReply, HelloRequest, JoinReply, JoinRequest, LocateReply, LocateRequest, ProposeReply,
+    ProposeRequest, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -133,6 +133,7 @@ relay! {
     fetch(FetchRequest) -> FetchReply, repeatable: Yes;
     confirm_down(ConfirmDownRequest) -> ConfirmDownReply, repeatable: Yes;
     compare(CompareRequest) -> CompareReply, repeatable: Yes;
+    locate(LocateRequest) -> LocateReply, repeatable: Yes;
     fetch_chunk(FetchChunkRequest) -> FetchChunkReply, repeatable: Yes;
     secure_chunks(SecureChunksRequest) -> SecureChunksReply, repeatable: Yes;
 }

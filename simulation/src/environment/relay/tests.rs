@@ -6,8 +6,8 @@ use futures_util::Stream;
 use quipu_formats::peer::peers_server::Peers;
 use quipu_formats::peer::{
     CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchChunkReply, FetchChunkRequest, FetchReply,
-    FetchRequest, Frame, HelloReply, HelloRequest, Introduction, JoinReply, JoinRequest, Piece, ProposeReply,
-    ProposeRequest, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, frame,
+    FetchRequest, Frame, HelloReply, HelloRequest, Introduction, JoinReply, JoinRequest, LocateReply, LocateRequest,
+    Piece, ProposeReply, ProposeRequest, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, frame,
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
@@ -79,6 +79,10 @@ impl Peers for Echo {
 
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
         Ok(Response::new(StatusReply::default()))
+    }
+
+    async fn locate(&self, _: Request<LocateRequest>) -> Result<Response<LocateReply>, Status> {
+        Err(Status::unimplemented("not asked"))
     }
 
     async fn compare(&self, _: Request<CompareRequest>) -> Result<Response<CompareReply>, Status> {

@@ -41,6 +41,9 @@ pub struct Introduction {
     /// Version of the formats of its build. Nodes with different ones refuse each other.
     #[prost(uint32, tag = "9")]
     pub format_version: u32,
+    /// Address for Kafka's clients; empty for none.
+    #[prost(string, tag = "101")]
+    pub kafka_address: ::prost::alloc::string::String,
 }
 /// One start of a data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -241,7 +244,10 @@ pub struct CatalogReply {
     /// Version of the catalog after the command.
     #[prost(uint64, tag = "1")]
     pub version: u64,
-    #[prost(oneof = "catalog_reply::Outcome", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(
+        oneof = "catalog_reply::Outcome",
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+    )]
     pub outcome: ::core::option::Option<catalog_reply::Outcome>,
 }
 /// Nested message and enum types in `CatalogReply`.
@@ -272,6 +278,8 @@ pub mod catalog_reply {
         /// Answer to the commands for nodes and moves.
         #[prost(message, tag = "11")]
         PlacementChanged(::quipu_protocol::v1::PlacementChanged),
+        #[prost(message, tag = "12")]
+        TopicChanged(::quipu_protocol::v1::TopicChanged),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -485,6 +493,9 @@ pub struct CompareReply {
     pub undecided: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, optional, tag = "3")]
     pub refusal: ::core::option::Option<Refusal>,
+    /// Groups in which this node may not vote, so that its entries prove nothing.
+    #[prost(uint64, repeated, tag = "4")]
+    pub without_vote: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplicaReport {
@@ -931,6 +942,43 @@ pub struct Sleep {
 /// Asks a sleeping replica to start and to campaign.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Wake {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LocateRequest {
+    #[prost(message, optional, tag = "1")]
+    pub from: ::core::option::Option<Introduction>,
+    #[prost(uint64, tag = "2")]
+    pub to: u64,
+    #[prost(uint64, repeated, tag = "3")]
+    pub groups: ::prost::alloc::vec::Vec<u64>,
+    /// True to fill in `start` and `end`.
+    #[prost(bool, tag = "4")]
+    pub with_ranges: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LocateReply {
+    /// The replicas that are intact and vote.
+    #[prost(message, repeated, tag = "1")]
+    pub replicas: ::prost::alloc::vec::Vec<LocatedReplica>,
+    #[prost(message, optional, tag = "2")]
+    pub refusal: ::core::option::Option<Refusal>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LocatedReplica {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+    /// Node that has led in that term; 0 if none is known.
+    #[prost(uint64, tag = "3")]
+    pub leader: u64,
+    /// True if the replica receives heartbeats of that leader.
+    #[prost(bool, tag = "4")]
+    pub is_following: bool,
+    #[prost(uint64, tag = "5")]
+    pub start: u64,
+    #[prost(uint64, tag = "6")]
+    pub end: u64,
+}
 /// Generated client implementations.
 pub mod peers_client {
     #![allow(
@@ -1179,6 +1227,28 @@ pub mod peers_client {
                 .insert(GrpcMethod::new("quipu.peer.v1.Peers", "Compare"));
             self.inner.unary(req, path, codec).await
         }
+        /// Reports the last leaders of groups, as the replicas of this node know them. Wakes no log.
+        pub async fn locate(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LocateRequest>,
+        ) -> std::result::Result<tonic::Response<super::LocateReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.peer.v1.Peers/Locate",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.peer.v1.Peers", "Locate"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns a chunk of a log's checkpoints, if the node has an intact copy.
         pub async fn fetch_chunk(
             &mut self,
@@ -1336,6 +1406,11 @@ pub mod peers_server {
             &self,
             request: tonic::Request<super::CompareRequest>,
         ) -> std::result::Result<tonic::Response<super::CompareReply>, tonic::Status>;
+        /// Reports the last leaders of groups, as the replicas of this node know them. Wakes no log.
+        async fn locate(
+            &self,
+            request: tonic::Request<super::LocateRequest>,
+        ) -> std::result::Result<tonic::Response<super::LocateReply>, tonic::Status>;
         /// Returns a chunk of a log's checkpoints, if the node has an intact copy.
         async fn fetch_chunk(
             &self,
@@ -1736,6 +1811,49 @@ pub mod peers_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CompareSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.peer.v1.Peers/Locate" => {
+                    #[allow(non_camel_case_types)]
+                    struct LocateSvc<T: Peers>(pub Arc<T>);
+                    impl<T: Peers> tonic::server::UnaryService<super::LocateRequest>
+                    for LocateSvc<T> {
+                        type Response = super::LocateReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LocateRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peers>::locate(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LocateSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -319,6 +319,10 @@ pub struct AppendConditions {
     /// Commits of cursors, applied together with the batch: all or nothing.
     #[prost(message, repeated, tag = "40")]
     pub cursors: ::prost::alloc::vec::Vec<CarriedCommit>,
+    /// Set for a batch of Kafka's clients. An unknown producer may then begin at any sequence if its id
+    /// is below this one, or may have been forgotten.
+    #[prost(int64, optional, tag = "4")]
+    pub resumes_below: ::core::option::Option<i64>,
 }
 /// A commit that an append carries.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -376,7 +380,7 @@ pub struct CatalogCommand {
     pub rules: u32,
     #[prost(
         oneof = "catalog_command::Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 100, 101, 102, 103, 20, 70, 80"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 100, 101, 102, 103, 20, 70, 80, 81"
     )]
     pub command: ::core::option::Option<catalog_command::Command>,
 }
@@ -421,6 +425,8 @@ pub mod catalog_command {
         CreateCoordinators(super::CreateCoordinators),
         #[prost(message, tag = "80")]
         ChangeAccess(super::ChangeAccess),
+        #[prost(message, tag = "81")]
+        ChangeTopic(super::ChangeTopic),
     }
 }
 /// First command of the catalog, with the nodes that bootstrapped the cluster. Each
@@ -465,6 +471,9 @@ pub struct Node {
     pub zone: ::prost::alloc::string::String,
     #[prost(bool, tag = "12")]
     pub is_dead: bool,
+    /// Address for Kafka's clients; empty for none.
+    #[prost(string, tag = "13")]
+    pub kafka_address: ::prost::alloc::string::String,
 }
 /// A node that was removed, and the incarnations of its disks, which are never accepted again.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -581,6 +590,8 @@ pub struct RegisterNode {
     /// leader that proposes the command; does not change its effect.
     #[prost(bool, tag = "90")]
     pub replaces_disk: bool,
+    #[prost(string, tag = "7")]
+    pub kafka_address: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateLog {
@@ -670,6 +681,11 @@ pub struct Catalog {
     /// Logs whose nodes or leader an operator has chosen.
     #[prost(uint64, repeated, tag = "13")]
     pub hand_placed: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "14")]
+    pub topics: ::prost::alloc::vec::Vec<Topic>,
+    /// The last deleted topics, oldest first.
+    #[prost(message, repeated, tag = "15")]
+    pub deleted_topics: ::prost::alloc::vec::Vec<DeletedTopic>,
 }
 /// A cluster from which another one was recovered.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1017,7 +1033,10 @@ pub struct CoordinatorCommand {
     /// See LogCommand.
     #[prost(uint64, tag = "100")]
     pub steady_ms: u64,
-    #[prost(oneof = "coordinator_command::Command", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(
+        oneof = "coordinator_command::Command",
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+    )]
     pub command: ::core::option::Option<coordinator_command::Command>,
 }
 /// Nested message and enum types in `CoordinatorCommand`.
@@ -1042,6 +1061,10 @@ pub mod coordinator_command {
         ReportFence(super::ReportFence),
         #[prost(message, tag = "10")]
         DeleteGroups(super::DeleteGroups),
+        #[prost(message, tag = "11")]
+        ConsumerGroup(super::ConsumerGroupCommand),
+        #[prost(message, tag = "12")]
+        SweepConsumerGroups(super::SweepConsumerGroups),
     }
 }
 /// Adds a member to a reader group. Creates the group if it does not exist.
@@ -1218,6 +1241,8 @@ pub struct GroupCoordinator {
     /// See LogState.
     #[prost(int64, tag = "100")]
     pub last_stamp: i64,
+    #[prost(message, repeated, tag = "7")]
+    pub consumer_groups: ::prost::alloc::vec::Vec<ConsumerGroup>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReaderGroup {
@@ -1431,6 +1456,247 @@ pub mod access_rules {
         #[prost(bool, tag = "2")]
         pub changed: bool,
     }
+}
+/// Changes all partitions of a topic. May be repeated.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeTopic {
+    /// Id of the topic to alter or to delete. For a creation, a random number that its repeats share.
+    #[prost(uint64, tag = "4")]
+    pub id: u64,
+    /// Nodes that answer the proposer.
+    #[prost(uint64, repeated, tag = "5")]
+    pub reachable: ::prost::alloc::vec::Vec<u64>,
+    /// User against whose quota new partitions count; empty for none.
+    #[prost(string, tag = "6")]
+    pub owner: ::prost::alloc::string::String,
+    #[prost(oneof = "change_topic::Change", tags = "1, 2, 3")]
+    pub change: ::core::option::Option<change_topic::Change>,
+}
+/// Nested message and enum types in `ChangeTopic`.
+pub mod change_topic {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Change {
+        #[prost(message, tag = "1")]
+        Create(super::CreateTopic),
+        #[prost(message, tag = "2")]
+        Alter(super::AlterTopic),
+        /// Name of the topic.
+        #[prost(string, tag = "3")]
+        Delete(::prost::alloc::string::String),
+    }
+}
+/// See quipu.v1.CreateTopicRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateTopic {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partitions: u32,
+    #[prost(message, optional, tag = "3")]
+    pub config: ::core::option::Option<::quipu_protocol::v1::LogConfig>,
+    #[prost(message, repeated, tag = "4")]
+    pub properties: ::prost::alloc::vec::Vec<::quipu_protocol::v1::TopicProperty>,
+    #[prost(message, repeated, tag = "5")]
+    pub placement: ::prost::alloc::vec::Vec<::quipu_protocol::v1::PartitionNodes>,
+    #[prost(bool, tag = "6")]
+    pub dry_run: bool,
+}
+/// See quipu.v1.AlterTopicRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AlterTopic {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partitions: u32,
+    #[prost(message, optional, tag = "3")]
+    pub change: ::core::option::Option<::quipu_protocol::v1::LogAlteration>,
+    #[prost(message, repeated, tag = "4")]
+    pub properties: ::prost::alloc::vec::Vec<::quipu_protocol::v1::TopicProperty>,
+    #[prost(message, repeated, tag = "5")]
+    pub placement: ::prost::alloc::vec::Vec<::quipu_protocol::v1::PartitionNodes>,
+    #[prost(bool, tag = "6")]
+    pub dry_run: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Topic {
+    #[prost(message, optional, tag = "1")]
+    pub summary: ::core::option::Option<::quipu_protocol::v1::TopicSummary>,
+    /// See ChangeTopic.id.
+    #[prost(uint64, tag = "2")]
+    pub creation: u64,
+    /// See DeletedTopic.next_producer; 0 without a predecessor.
+    #[prost(int64, tag = "3")]
+    pub resumes_below: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeletedTopic {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Producers with lower ids may have written to it.
+    #[prost(int64, tag = "2")]
+    pub next_producer: i64,
+}
+/// One step of Kafka's classic group protocol.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConsumerGroupCommand {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    /// The sender; unset for an operator, or for a consumer that is no member.
+    #[prost(message, optional, tag = "2")]
+    pub sender: ::core::option::Option<ConsumerId>,
+    #[prost(message, optional, tag = "3")]
+    pub owner: ::core::option::Option<Owner>,
+    #[prost(oneof = "consumer_group_command::Action", tags = "4, 5, 6, 7, 8, 9, 10")]
+    pub action: ::core::option::Option<consumer_group_command::Action>,
+}
+/// Nested message and enum types in `ConsumerGroupCommand`.
+pub mod consumer_group_command {
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Join {
+        #[prost(message, optional, tag = "1")]
+        pub member: ::core::option::Option<super::Consumer>,
+        /// True if the coordinator has just issued the member's id.
+        #[prost(bool, tag = "2")]
+        pub is_new: bool,
+        #[prost(string, tag = "3")]
+        pub protocol_type: ::prost::alloc::string::String,
+        /// Time for which an empty group waits for further members.
+        #[prost(uint32, tag = "4")]
+        pub delay_ms: u32,
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Assign {
+        #[prost(message, repeated, tag = "1")]
+        pub assignments: ::prost::alloc::vec::Vec<super::NamedBytes>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Leave {
+        #[prost(string, repeated, tag = "1")]
+        pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Commit {
+        #[prost(message, repeated, tag = "1")]
+        pub offsets: ::prost::alloc::vec::Vec<super::CommittedOffset>,
+        /// Time to keep the offsets of the group once it has neither members nor commits.
+        #[prost(uint64, tag = "2")]
+        pub retention_ms: u64,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct DeleteOffsets {
+        #[prost(uint64, repeated, tag = "1")]
+        pub logs: ::prost::alloc::vec::Vec<u64>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Action {
+        #[prost(message, tag = "4")]
+        Join(Join),
+        #[prost(message, tag = "5")]
+        Assign(Assign),
+        #[prost(message, tag = "6")]
+        Leave(Leave),
+        /// Ends the wait of the rebalance step with this number.
+        #[prost(uint64, tag = "7")]
+        TimeOut(u64),
+        #[prost(message, tag = "8")]
+        Commit(Commit),
+        #[prost(message, tag = "9")]
+        DeleteOffsets(DeleteOffsets),
+        #[prost(message, tag = "10")]
+        Delete(super::Blank),
+    }
+}
+/// Removes expired consumer groups, and the offsets of deleted logs.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SweepConsumerGroups {
+    #[prost(uint64, repeated, tag = "1")]
+    pub deleted_logs: ::prost::alloc::vec::Vec<u64>,
+}
+/// A member of a consumer group, as it names itself.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConsumerId {
+    #[prost(string, tag = "1")]
+    pub member: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "2")]
+    pub instance: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(int32, tag = "3")]
+    pub generation: i32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Consumer {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Set for a static member.
+    #[prost(string, optional, tag = "2")]
+    pub instance: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, tag = "3")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub host: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "5")]
+    pub session_ms: u32,
+    #[prost(uint32, tag = "6")]
+    pub rebalance_ms: u32,
+    /// Its protocols with their metadata, the preferred one first.
+    #[prost(message, repeated, tag = "7")]
+    pub protocols: ::prost::alloc::vec::Vec<NamedBytes>,
+    /// Topics in that metadata, sorted, if it is that of a consumer.
+    #[prost(string, repeated, tag = "8")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bytes = "bytes", tag = "9")]
+    pub assignment: ::prost::bytes::Bytes,
+    /// True if it has joined since the last rebalance began.
+    #[prost(bool, tag = "10")]
+    pub has_joined: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NamedBytes {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub bytes: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommittedOffset {
+    #[prost(uint64, tag = "1")]
+    pub log: u64,
+    #[prost(int64, tag = "2")]
+    pub offset: i64,
+    #[prost(string, tag = "3")]
+    pub metadata: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConsumerGroup {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(enumeration = "::quipu_protocol::v1::ConsumerGroupState", tag = "2")]
+    pub state: i32,
+    /// Number of changes of `state`.
+    #[prost(uint64, tag = "3")]
+    pub step: u64,
+    #[prost(int32, tag = "4")]
+    pub generation: i32,
+    #[prost(string, tag = "5")]
+    pub protocol_type: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub protocol: ::prost::alloc::string::String,
+    /// Member that computes the assignments.
+    #[prost(string, tag = "7")]
+    pub leader: ::prost::alloc::string::String,
+    /// See Join.delay_ms; 0 after the first rebalance.
+    #[prost(uint32, tag = "8")]
+    pub delay_ms: u32,
+    #[prost(message, repeated, tag = "9")]
+    pub members: ::prost::alloc::vec::Vec<Consumer>,
+    #[prost(message, repeated, tag = "10")]
+    pub offsets: ::prost::alloc::vec::Vec<CommittedOffset>,
+    /// Time of its last command.
+    #[prost(int64, tag = "11")]
+    pub used_at: i64,
+    #[prost(uint64, tag = "12")]
+    pub retention_ms: u64,
+    #[prost(message, optional, tag = "13")]
+    pub owner: ::core::option::Option<Owner>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -11,6 +11,8 @@
 //! The producer is gapless: if a line fails, all earlier lines are in the log and no later one. The
 //! input can be continued from that line.
 
+mod topic;
+
 use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -22,22 +24,23 @@ use clap::Args;
 use futures_util::FutureExt;
 use quipu_output::counted;
 use quipu_sdk::{
-    AppendError, Client, Compression, Consistency, Delivery, Offset, Producer, ProducerConfig, Record, TraceContext,
-    WriterEpoch,
+    AppendError, Client, Compression, Consistency, Delivery, Denial, Environment, LogError, Offset, Producer,
+    ProducerConfig, Record, TraceContext, WriterEpoch,
 };
-use tokio::io::{AsyncBufRead, AsyncRead, BufReader};
+use tokio::io::{AsyncBufRead, BufReader};
 
 use super::decode::{KeySeparator, LineDecoder, LineFormat};
 use super::failure::Failure;
 use super::input;
 use super::lines::{LineError, Lines};
 use super::signals::Signals;
-use crate::log_argument::{self, LogArgument};
+use crate::log_argument::LogArgument;
+use crate::partitions;
 
 /// Maximum number of lines that were read and are not acknowledged.
 const MAX_WAITING: usize = 100_000;
 
-/// Append lines to a log.
+/// Append lines to a log or a topic.
 ///
 /// Each line becomes one record. Its value is the line without the line feed: carriage returns are
 /// kept, and an empty line is an empty value. The last line needs no line feed. Lines are appended
@@ -55,6 +58,10 @@ const MAX_WAITING: usize = 100_000;
 ///
 /// If a record is not acknowledged within --timeout, the command ends with exit code 3: the record
 /// is stored once or not at all. The error names the lines with an unknown outcome.
+///
+/// In a topic, a record's key selects its partition, as in Kafka's Java client. Records without a
+/// key change the partition after each 16 KiB. Order is kept within each partition only: after a
+/// failed line, later ones may be stored in other partitions. The error counts them.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -66,7 +73,7 @@ Examples:
   echo 'state 7' | quipu append accounts --epoch 3 --expect-end 6
   quipu append accounts --expect-end 7 -- ./transfers.sh")]
 pub(crate) struct AppendArguments {
-    #[arg(help = log_argument::HELP)]
+    #[arg(help = partitions::HELP)]
     name: String,
     /// File to read; - is standard input.
     #[arg(long, value_name = "FILE", default_value = "-")]
@@ -100,7 +107,12 @@ pub(crate) struct AppendArguments {
 }
 
 /// Appends the input. Fails if a record is not acknowledged within `timeout`.
-pub(crate) async fn run(arguments: AppendArguments, timeout: Option<Duration>, client: &Client) -> Result<(), Failure> {
+pub(crate) async fn run(
+    arguments: AppendArguments,
+    timeout: Option<Duration>,
+    client: &Client,
+    environment: &Environment,
+) -> Result<(), Failure> {
     let log: LogArgument = arguments.name.parse()?;
     let decoder = LineDecoder { format: arguments.format, key_separator: arguments.key_separator };
     if decoder.format == LineFormat::Json && decoder.key_separator.is_some() {
@@ -117,21 +129,32 @@ pub(crate) async fn run(arguments: AppendArguments, timeout: Option<Duration>, c
         trace: trace_of_caller(),
         ..defaults
     };
-    let producer = client.producer(&log, config)?;
+    let producer = client.producer(&log, config.clone())?;
     let batching = Batching { expect_end: arguments.expect_end.map(Offset::new), max_records: arguments.batch_records };
     let input = input::Input::open(Some(&arguments.file), &arguments.command).await?;
-    let progress = append(input, decoder, &producer, batching).await?;
-
-    let (first, end) = match progress.first {
-        Some(first) => (first, progress.end),
-        // The input was empty. This also fails if the log does not exist.
-        None => {
-            let end = client.offsets(&log, Consistency::Linearizable).await?.end();
-            (end, end)
+    let mut input = Input::new(BufReader::with_capacity(1 << 18, input), decoder, &producer);
+    let mut signals = Signals::listen().map_err(|error| Failure::system("listen for Ctrl-C", &error))?;
+    let mut progress = Progress::default();
+    let mut outcome = append(&mut input, batching, &mut signals, &mut progress).await;
+    // The input was empty. This also fails if the log does not exist.
+    if outcome.is_ok() && progress.first.is_none() {
+        let range = client.offsets(&log, Consistency::Linearizable).await;
+        progress.may_be_topic = !matches!(&range, Err(LogError::Request(error)) if !partitions::is_denied(error));
+        outcome = range.map(|range| progress.end = range.end()).map_err(Failure::from);
+    }
+    let (appended, place) = match outcome {
+        Ok(()) => (progress.appended, format!("at {}..{}", progress.first.unwrap_or(progress.end), progress.end)),
+        Err(failure @ Failure::Refused(_)) if progress.may_be_topic => {
+            let topic = partitions::find(&arguments.name, client).await?.ok_or(failure)?;
+            let flags = [("--expect-end", arguments.expect_end.is_some()), ("--epoch", arguments.epoch.is_some())];
+            partitions::refuse_flags(&arguments.name, &flags)?;
+            let appender = topic::TopicAppender::new(client, &topic, config, environment.random.next());
+            (appender.append(&mut input, &mut signals).await?, format!("to topic {}", arguments.name))
         }
+        Err(failure) => return Err(failure),
     };
     let mut output = std::io::stdout().lock();
-    writeln!(output, "appended {} at {first}..{end}", counted(progress.appended, "record", "records"))?;
+    writeln!(output, "appended {} {place}", counted(appended, "record", "records"))?;
     output.flush()?;
     Ok(())
 }
@@ -157,15 +180,37 @@ struct Input<'a, R> {
     producer: &'a Producer,
     /// Number of lines read so far.
     read: u64,
+    /// Records that were sent before the first acknowledgement. If the name is a topic's, they are sent again.
+    unconfirmed: VecDeque<Record>,
+    /// Outcome of the input, once it has ended or failed.
+    end: Option<Result<(), Failure>>,
 }
 
 impl<'a, R: AsyncBufRead + Unpin> Input<'a, R> {
     fn new(input: R, decoder: LineDecoder, producer: &'a Producer) -> Self {
-        Self { lines: Lines::new(input, decoder.max_line_bytes()), decoder, producer, read: 0 }
+        Self {
+            lines: Lines::new(input, decoder.max_line_bytes()),
+            decoder,
+            producer,
+            read: 0,
+            unconfirmed: VecDeque::new(),
+            end: None,
+        }
     }
 
     /// Returns the next record; `None` at the end. Cancel safe.
     async fn next(&mut self) -> Result<Option<Record>, Failure> {
+        if let Some(end) = &self.end {
+            return end.clone().map(|()| None);
+        }
+        let next = self.decode_line().await;
+        if !matches!(next, Ok(Some(_))) {
+            self.end = Some(next.clone().map(drop));
+        }
+        next
+    }
+
+    async fn decode_line(&mut self) -> Result<Option<Record>, Failure> {
         let line = match self.lines.next().await {
             Ok(Some(line)) => line,
             Ok(None) => return Ok(None),
@@ -197,6 +242,8 @@ struct Progress {
     unknown_until: u64,
     /// Error of the first record after `appended`.
     error: Option<AppendError>,
+    /// True if the first request has found the log unknown or denied.
+    may_be_topic: bool,
 }
 
 impl Progress {
@@ -215,6 +262,7 @@ impl Progress {
                 }
             }
             Err(error) => {
+                self.may_be_topic |= self.answered == 1 && may_be_topic(&error);
                 if !error.has_no_side_effects() {
                     self.unknown_until = self.answered;
                 }
@@ -254,30 +302,35 @@ impl Progress {
     }
 }
 
+const fn may_be_topic(error: &AppendError) -> bool {
+    matches!(error, AppendError::UnknownLog { .. } | AppendError::Denied(Denial::PermissionDenied { .. }))
+}
+
 /// Appends the input up to its end, the first failure or a signal. Returns once the outcome of
 /// every sent line is known.
 async fn append(
-    input: impl AsyncRead + Unpin,
-    decoder: LineDecoder,
-    producer: &Producer,
+    input: &mut Input<'_, impl AsyncBufRead + Unpin>,
     batching: Batching,
-) -> Result<Progress, Failure> {
-    let mut input = Input::new(BufReader::with_capacity(1 << 18, input), decoder, producer);
-    let mut signals = Signals::listen().map_err(|error| Failure::system("listen for Ctrl-C", &error))?;
+    signals: &mut Signals,
+    progress: &mut Progress,
+) -> Result<(), Failure> {
     if let Some(expected) = batching.expect_end {
-        return append_at(expected, &mut input, batching.max_records, &mut signals).await;
+        return append_at(expected, input, batching.max_records, signals, progress).await;
     }
-    let (mut waiting, mut progress) = (VecDeque::new(), Progress::default());
+    let mut waiting = VecDeque::new();
     let sent = tokio::select! {
         biased;
-        _ = signals.next() => Ok(()),
-        sent = send_lines(&mut input, &mut waiting, &mut progress) => sent,
+        _ = signals.next() => {
+            input.end = Some(Ok(()));
+            Ok(())
+        }
+        sent = send_lines(input, &mut waiting, progress) => sent,
     };
     // A second signal ends the command at once.
     let is_cut_short = tokio::select! {
         biased;
         _ = signals.next() => true,
-        () = receive_all(&mut waiting, &mut progress) => false,
+        () = receive_all(&mut waiting, progress) => false,
     };
     if is_cut_short {
         progress.unknown_until = progress.answered + waiting.len() as u64;
@@ -287,7 +340,7 @@ async fn append(
     // An append that failed is reported first: its line comes before an unreadable one.
     match (progress.failure(), sent) {
         (Some(failure), _) | (None, Err(failure)) => Err(progress.explain(failure)),
-        (None, Ok(())) => Ok(progress),
+        (None, Ok(())) => Ok(()),
     }
 }
 
@@ -298,7 +351,8 @@ async fn append_at(
     input: &mut Input<'_, impl AsyncBufRead + Unpin>,
     max_records: u32,
     signals: &mut Signals,
-) -> Result<Progress, Failure> {
+    progress: &mut Progress,
+) -> Result<(), Failure> {
     let records = tokio::select! {
         biased;
         signal = signals.next() => {
@@ -314,9 +368,12 @@ async fn append_at(
         _ = signals.next() => {
             return Err(Failure::OutcomeUnknown("ended before the batch was acknowledged".to_owned()));
         }
-        appended = input.producer.append_at(expected, records) => appended?,
+        appended = input.producer.append_at(expected, records) => appended,
     };
-    Ok(Progress { appended: range.count(), first: Some(range.start()), end: range.end(), ..Progress::default() })
+    let range = range.inspect_err(|error| progress.may_be_topic = may_be_topic(error))?;
+    *progress =
+        Progress { appended: range.count(), first: Some(range.start()), end: range.end(), ..Progress::default() };
+    Ok(())
 }
 
 /// Reads all lines as records of one batch. Stops at the first line that exceeds the limits of a
@@ -363,6 +420,10 @@ async fn send_lines(
             None => input.next().await,
         };
         let Some(record) = record? else { break };
+        match progress.appended {
+            0 => input.unconfirmed.push_back(record.clone()),
+            _ => input.unconfirmed.clear(),
+        }
         let sent = input.producer.send(record).await;
         let line = input.read;
         waiting.push_back(sent.map_err(|error| Failure::from(error).context(format_args!("line {line}")))?);

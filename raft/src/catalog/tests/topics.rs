@@ -1,0 +1,82 @@
+//! Topics, and their partitions.
+
+use quipu_formats::stored::{AlterTopic, ChangeTopic, CreateTopic, change_topic::Change};
+
+use super::*;
+
+impl Story {
+    /// Returns true if it has changed something, or the message of the refusal.
+    fn change_topic(&mut self, id: u64, change: Change) -> Result<bool, String> {
+        let version = self.catalog.version();
+        match self.apply(Command::ChangeTopic(ChangeTopic { change: Some(change), id, ..ChangeTopic::default() })) {
+            Outcome::TopicChanged(it) => Ok(it.changed),
+            Outcome::Error(error) if version == self.catalog.version() => Err(error.message),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn alter_topic(&mut self, partitions: u32, policy: &str) -> Result<bool, String> {
+        let properties = vec![v1::TopicProperty { name: "cleanup.policy".into(), value: Some(policy.into()) }];
+        let request = AlterTopic { name: "t".into(), partitions, properties, ..Default::default() };
+        self.change_topic(self.id("t/0").get(), Change::Alter(request))
+    }
+}
+
+fn topic(name: &str, partitions: u32) -> Change {
+    let config = v1::LogConfig {
+        replicas: Some(1),
+        max_batch_bytes: Some(1 << 20),
+        retention_ms: Some(5),
+        ..Default::default()
+    };
+    Change::Create(CreateTopic { name: name.into(), partitions, config: Some(config), ..Default::default() })
+}
+
+#[test]
+fn only_a_repeat_of_its_creation_has_created_a_topic() {
+    let mut story = Story::founded(3);
+    assert_eq!([1, 1, 2].map(|id| story.change_topic(id, topic("t", 2))), [Ok(true), Ok(true), Ok(false)]);
+    assert!(story.change_topic(3, topic("t", 3)).unwrap_err().contains("exists with other settings"));
+    assert_eq!(story.catalog.count(), 2);
+}
+
+#[test]
+fn topic_is_spread_although_one_node_is_empty() {
+    let mut story = Story::founded(2);
+    story.change_topic(1, topic("old", 20)).unwrap();
+    story.register(3, 30, 1, 1, "n3:1");
+    story.change_topic(2, topic("t", 3)).unwrap();
+    assert_eq!(["t/0", "t/1", "t/2"].map(|log| nodes_of(&story.log(log).wanted)), [[3], [1], [2]]);
+}
+
+#[test]
+fn topics_and_logs_never_share_a_name() {
+    let mut story = Story::founded(1);
+    story.created("a", 1);
+    story.created("b/7", 1);
+    story.change_topic(1, topic("t", 1)).unwrap();
+    for name in ["a", "b", "_audit", ".."] {
+        assert!(story.change_topic(2, topic(name, 2)).is_err(), "{name}");
+    }
+    for name in ["t", "t/1"] {
+        assert!(matches!(story.create(name, 1, &[]), Outcome::Error(_)), "{name}");
+    }
+    let id = story.id("t/0");
+    assert!(
+        matches!(story.apply(alter_log(id, Default::default())), Outcome::Error(it) if it.message.contains("quipu topic"))
+    );
+    story.apply(delete_log(id, &"t/0".parse().unwrap()));
+    assert!(story.catalog.topic("t").unwrap().id() > id, "a deleted partition is replaced");
+    assert_eq!(story.catalog.topics().iter().map(|it| it.name.as_str()).collect::<Vec<_>>(), ["a", "t"]);
+}
+
+#[test]
+fn compacted_topic_has_no_retention_in_old_or_new_partitions() {
+    let mut story = Story::founded(1);
+    story.change_topic(1, topic("t", 1)).unwrap();
+    for (policy, retention) in [("compact", None), ("compact,delete", Some(5))] {
+        story.alter_topic(2, policy).unwrap();
+        assert_eq!(["t/0", "t/1"].map(|log| story.log(log).config.retention_ms), [retention; 2]);
+    }
+    assert!(story.alter_topic(1, "delete").unwrap_err().contains("can only be added"));
+}

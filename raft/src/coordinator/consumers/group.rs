@@ -1,0 +1,328 @@
+//! One consumer group, and its transitions. Each checks everything before it changes anything.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quipu_formats::stored::consumer_group_command::{Commit, Join};
+use quipu_formats::stored::{self, CommittedOffset, Consumer, ConsumerId, NamedBytes};
+use quipu_protocol::v1::ConsumerGroupState::{self as State, CompletingRebalance, Empty, PreparingRebalance, Stable};
+use quipu_protocol::{LogId, Timestamp, point};
+
+use super::usage::Usage;
+use crate::coordinator::{ConsumerRefusal, Owner, Refused};
+
+/// Time to keep a group that has neither members nor offsets, in ms.
+const UNUSED_MS: u64 = 10 * 60 * 1_000;
+
+/// Size that each name of a member counts with, in addition to its length.
+const NAME_BYTES: usize = 32;
+
+/// Checks the size that the group would have.
+type Fits<'a> = &'a dyn Fn(Usage) -> Result<(), Refused>;
+
+/// A consumer group. Its members have at least one protocol in common.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ConsumerGroup {
+    /// Its step of the protocol.
+    pub state: State,
+    /// Raised whenever all members have joined.
+    pub generation: i32,
+    /// Such as `consumer` or `connect`.
+    pub protocol_type: String,
+    /// Protocol of this generation.
+    pub protocol: String,
+    /// Member that computes the assignments of this generation.
+    pub leader: String,
+    /// Its members, by id.
+    pub members: BTreeMap<String, Consumer>,
+    /// Its committed offsets.
+    pub offsets: BTreeMap<LogId, CommittedOffset>,
+    /// The user that has created it.
+    pub owner: Owner,
+    /// Number of changes of `state`.
+    pub(in crate::coordinator) step: u64,
+    /// Time for which the first rebalance waits for further members, in ms; 0 afterwards.
+    pub(in crate::coordinator) delay_ms: u32,
+    pub(super) used_at: Timestamp,
+    retention_ms: u64,
+    /// See [`Usage::bytes`]. Derived from the other fields, and from the id.
+    bytes: usize,
+}
+
+/// No field is a floating-point number.
+impl Eq for ConsumerGroup {}
+
+impl ConsumerGroup {
+    pub(super) fn new(id: &str, owner: Owner) -> Self {
+        Self { owner, bytes: id.len(), ..Self::default() }
+    }
+
+    /// The metadata of `member` for the protocol of this generation.
+    pub fn metadata_of(&self, member: &Consumer) -> Bytes {
+        member.protocols.iter().find(|it| it.name == self.protocol).map(|it| it.bytes.clone()).unwrap_or_default()
+    }
+
+    /// The static member with this instance id.
+    pub fn static_member(&self, instance: &str) -> Option<&Consumer> {
+        self.members.values().find(|member| member.instance.as_deref() == Some(instance))
+    }
+
+    /// The member that names itself so.
+    ///
+    /// # Errors
+    /// If it was removed, or another one has taken its instance id.
+    pub fn member(&self, id: &str, instance: Option<&str>) -> Result<&Consumer, Refused> {
+        match (self.members.get(id), instance) {
+            (Some(member), _) if instance.is_none() || member.instance.as_deref() == instance => Ok(member),
+            (_, Some(instance)) if self.static_member(instance).is_some() => {
+                Err(ConsumerRefusal::FencedInstance.into())
+            }
+            _ => Err(Refused::UnknownMember),
+        }
+    }
+
+    /// Like [`member`](Self::member), if it also has the present generation.
+    pub(in crate::coordinator) fn current(&self, sender: &ConsumerId) -> Result<&Consumer, Refused> {
+        let member = self.member(&sender.member, sender.instance.as_deref())?;
+        if sender.generation == self.generation { Ok(member) } else { Err(ConsumerRefusal::IllegalGeneration.into()) }
+    }
+
+    pub(in crate::coordinator) fn has_expired(&self, now: Timestamp) -> bool {
+        let keep_ms = if self.offsets.is_empty() { UNUSED_MS } else { self.retention_ms };
+        self.members.is_empty() && now.get() > self.used_at.get().saturating_add_unsigned(keep_ms)
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        Usage { groups: 1, members: self.members.len(), offsets: self.offsets.len(), bytes: self.bytes }
+    }
+
+    /// Adds a member, or lets it join again. Returns the first generation that answers it.
+    pub(super) fn join(&mut self, join: Join, fits: Fits<'_>) -> Result<i32, Refused> {
+        let mut member = join.member.unwrap_or_default();
+        let before = match join.is_new && !self.members.contains_key(&member.id) {
+            true => member.instance.as_deref().and_then(|instance| self.static_member(instance)).cloned(),
+            false => Some(self.member(&member.id, member.instance.as_deref())?.clone()),
+        };
+        let others = || self.members.values().filter(|other| before.as_ref().is_none_or(|it| it.id != other.id));
+        let is_common = |protocol: &NamedBytes| others().all(|other| supports(other, &protocol.name));
+        let has_other_type = !self.members.is_empty() && join.protocol_type != self.protocol_type;
+        if join.protocol_type.is_empty() || has_other_type || !member.protocols.iter().any(is_common) {
+            return Err(ConsumerRefusal::InconsistentProtocol.into());
+        }
+        member.protocols.iter_mut().for_each(|protocol| protocol.bytes = owned(&protocol.bytes));
+        member.assignment = before.as_ref().map(|it| it.assignment.clone()).unwrap_or_default();
+        let bytes = self.bytes + bytes_of(&member) - before.as_ref().map_or(0, bytes_of);
+        fits(Usage { members: others().count() + 1, bytes, ..self.usage() })?;
+
+        let continues = before.as_ref().is_some_and(|before| self.continues_with(before, &member));
+        if self.members.is_empty() {
+            (self.protocol_type, self.delay_ms) = (join.protocol_type, join.delay_ms);
+        }
+        if before.and_then(|before| self.members.remove(&before.id)).is_some_and(|before| before.id == self.leader) {
+            self.leader.clone_from(&member.id);
+        }
+        if !continues {
+            self.prepare_rebalance();
+        }
+        self.bytes = bytes;
+        self.members.insert(member.id.clone(), Consumer { has_joined: true, ..member });
+        let generation = self.generation.saturating_add((!continues).into());
+        self.complete_if_all_joined();
+        Ok(generation)
+    }
+
+    /// Returns true if this generation stays valid although a member joins again.
+    fn continues_with(&self, before: &Consumer, now: &Consumer) -> bool {
+        let is_unchanged = before.id == now.id && before.protocols == now.protocols;
+        let has_same_protocols = before.protocols.iter().map(|it| &it.name).eq(now.protocols.iter().map(|it| &it.name));
+        match self.state {
+            Empty | PreparingRebalance => false,
+            CompletingRebalance => is_unchanged,
+            // A static member has restarted.
+            Stable if before.id != now.id => has_same_protocols && before.topics == now.topics,
+            // The leading member joins again to request a rebalance.
+            Stable => is_unchanged && now.id != self.leader,
+        }
+    }
+
+    /// Stores the assignments of the leading member. A member without one gets nothing.
+    pub(super) fn assign(
+        &mut self,
+        sender: &ConsumerId,
+        assignments: Vec<NamedBytes>,
+        fits: Fits<'_>,
+    ) -> Result<usize, Refused> {
+        if self.current(sender)?.id != self.leader || self.state != CompletingRebalance {
+            return Ok(0);
+        }
+        let assignments: BTreeMap<String, Bytes> = assignments.into_iter().map(|it| (it.name, it.bytes)).collect();
+        let of = |member: &Consumer| assignments.get(&member.id).map_or(&[][..], |bytes| bytes);
+        let bytes = self.members.values().fold(self.bytes, |sum, it| sum + of(it).len() - it.assignment.len());
+        fits(Usage { bytes, ..self.usage() })?;
+        self.members.values_mut().for_each(|member| member.assignment = owned(of(member)));
+        self.bytes = bytes;
+        self.enter(Stable);
+        Ok(self.members.len())
+    }
+
+    /// Stores offsets of a member, or of anybody while the group has none.
+    pub(super) fn commit(
+        &mut self,
+        sender: Option<&ConsumerId>,
+        commit: Commit,
+        fits: Fits<'_>,
+    ) -> Result<usize, Refused> {
+        match sender.map(|sender| self.current(sender)).transpose().inspect_err(|_| point!("consumer-commit-fenced"))? {
+            None if !self.members.is_empty() => return Err(ConsumerRefusal::NotEmpty.into()),
+            Some(_) if self.state == CompletingRebalance => return Err(ConsumerRefusal::Rebalancing.into()),
+            _ => {}
+        }
+        let offsets: BTreeMap<_, _> = commit.offsets.into_iter().map(|it| (LogId::new(it.log), it)).collect();
+        let mut usage = self.usage();
+        for (log, offset) in &offsets {
+            let before = self.offsets.get(log);
+            usage.offsets += usize::from(before.is_none());
+            usage.bytes = usage.bytes + offset.metadata.len() - before.map_or(0, |it| it.metadata.len());
+        }
+        fits(usage)?;
+        (self.bytes, self.retention_ms) = (usage.bytes, commit.retention_ms);
+        let count = offsets.len();
+        self.offsets.extend(offsets);
+        Ok(count)
+    }
+
+    pub(super) fn delete_offsets(&mut self, logs: &BTreeSet<u64>) -> usize {
+        let before = self.offsets.len();
+        self.bytes -=
+            self.offsets.values().filter(|it| logs.contains(&it.log)).map(|it| it.metadata.len()).sum::<usize>();
+        self.offsets.retain(|_, offset| !logs.contains(&offset.log));
+        before - self.offsets.len()
+    }
+
+    /// Removes members, and returns the number of those that it had.
+    pub(super) fn remove(&mut self, members: &[String]) -> usize {
+        let removed: Vec<Consumer> = members.iter().filter_map(|id| self.members.remove(id)).collect();
+        self.bytes -= removed.iter().map(bytes_of).sum::<usize>();
+        if !removed.is_empty() {
+            self.prepare_rebalance();
+            self.complete_if_all_joined();
+        }
+        removed.len()
+    }
+
+    /// Continues without the members that `step` waits for. Static members stay until their sessions end.
+    pub(super) fn time_out(&mut self, step: u64) -> usize {
+        match self.state {
+            CompletingRebalance if step == self.step => {
+                let leader = std::mem::take(&mut self.leader);
+                self.remove(&[leader])
+            }
+            PreparingRebalance if step == self.step => {
+                let late = self.members.values().filter(|it| !it.has_joined && it.instance.is_none());
+                let removed = self.remove(&late.map(|it| it.id.clone()).collect::<Vec<_>>());
+                if self.state == PreparingRebalance {
+                    self.complete_joins();
+                }
+                removed
+            }
+            _ => 0,
+        }
+    }
+
+    fn prepare_rebalance(&mut self) {
+        if self.state != PreparingRebalance {
+            self.members.values_mut().for_each(|member| member.has_joined = false);
+            self.enter(PreparingRebalance);
+        }
+    }
+
+    fn complete_if_all_joined(&mut self) {
+        let waits = self.delay_ms > 0 && !self.members.is_empty();
+        if self.state == PreparingRebalance && !waits && self.members.values().all(|member| member.has_joined) {
+            self.complete_joins();
+        }
+    }
+
+    fn complete_joins(&mut self) {
+        let leader = self.members.get(&self.leader).into_iter().chain(self.members.values()).find(|it| it.has_joined);
+        self.delay_ms = 0;
+        if leader.is_none() && !self.members.is_empty() {
+            return self.enter(PreparingRebalance);
+        }
+        (self.leader, self.protocol) = leader.map(|it| (it.id.clone(), self.elect_protocol(it))).unwrap_or_default();
+        self.generation = self.generation.saturating_add(1);
+        self.enter(if self.members.is_empty() { Empty } else { CompletingRebalance });
+    }
+
+    /// Each member votes for the first of its protocols that all support. The `leader` breaks ties.
+    fn elect_protocol(&self, leader: &Consumer) -> String {
+        let names = leader.protocols.iter().map(|protocol| &protocol.name);
+        let common: Vec<&String> = names.filter(|name| self.members.values().all(|it| supports(it, name))).collect();
+        let votes: Vec<_> =
+            self.members.values().filter_map(|it| it.protocols.iter().find(|it| common.contains(&&it.name))).collect();
+        let count = |name: &&String| votes.iter().filter(|vote| vote.name == **name).count();
+        common.into_iter().rev().max_by_key(count).cloned().unwrap_or_default()
+    }
+
+    fn enter(&mut self, state: State) {
+        (self.state, self.step) = (state, self.step.wrapping_add(1));
+    }
+
+    pub(super) fn to_stored(&self, id: &str) -> stored::ConsumerGroup {
+        stored::ConsumerGroup {
+            id: id.to_owned(),
+            state: self.state.into(),
+            step: self.step,
+            generation: self.generation,
+            protocol_type: self.protocol_type.clone(),
+            protocol: self.protocol.clone(),
+            leader: self.leader.clone(),
+            delay_ms: self.delay_ms,
+            members: self.members.values().cloned().collect(),
+            offsets: self.offsets.values().cloned().collect(),
+            used_at: self.used_at.get(),
+            retention_ms: self.retention_ms,
+            owner: self.owner.to_stored(),
+        }
+    }
+
+    pub(super) fn from_stored(stored: stored::ConsumerGroup) -> Self {
+        let mut group = Self {
+            state: stored.state(),
+            generation: stored.generation,
+            protocol_type: stored.protocol_type,
+            protocol: stored.protocol,
+            leader: stored.leader,
+            members: stored.members.into_iter().map(|it| (it.id.clone(), it)).collect(),
+            offsets: stored.offsets.into_iter().map(|it| (LogId::new(it.log), it)).collect(),
+            owner: Owner::from_stored(stored.owner),
+            step: stored.step,
+            delay_ms: stored.delay_ms,
+            used_at: Timestamp::new(stored.used_at),
+            retention_ms: stored.retention_ms,
+            bytes: stored.id.len(),
+        };
+        group.bytes += group
+            .members
+            .values()
+            .map(bytes_of)
+            .chain(group.offsets.values().map(|it| it.metadata.len()))
+            .sum::<usize>();
+        group
+    }
+}
+
+fn supports(member: &Consumer, protocol: &str) -> bool {
+    member.protocols.iter().any(|it| it.name == protocol)
+}
+
+fn bytes_of(member: &Consumer) -> usize {
+    let names = [&member.id, &member.client, &member.host].into_iter().chain(&member.instance).chain(&member.topics);
+    let protocols = member.protocols.iter().map(|it| it.name.len() + it.bytes.len());
+    names.map(String::len).chain(protocols).map(|bytes| bytes + NAME_BYTES).sum::<usize>() + member.assignment.len()
+}
+
+/// Copies a slice of a command, which would keep the whole buffer of its entry in memory.
+fn owned(bytes: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(bytes)
+}

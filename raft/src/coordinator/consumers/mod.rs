@@ -1,0 +1,136 @@
+//! Consumer groups of Kafka's clients, with their committed offsets: the classic protocol.
+//!
+//! ```text
+//!            a join               all have joined,             the leading member
+//!   empty ──────────▶ preparing ── or time is up ─▶ completing ── has assigned ──▶ stable
+//!     ▲                 │  ▲       (new generation)     │                            │
+//!     └── nobody left ──┘  └────── a member comes, changes, leaves or expires ───────┘
+//! ```
+//!
+//! Every step is an entry, so that a rebalance continues under the coordinator's next leader. Only the
+//! heartbeats and the timers are in the leader's memory. Subscriptions and assignments are opaque.
+//!
+//! # Invariants
+//! - The member and the generation of a commit are checked when it is applied.
+//! - A generation has one set of assignments, which members get only after its entry is committed.
+
+mod group;
+#[cfg(test)]
+mod tests;
+mod usage;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quipu_formats::stored::{self, consumer_group_command::Action};
+use quipu_protocol::{LogId, Offset, Timestamp};
+
+use super::{ConsumerRefusal, CoordinatorAnswer, Owner, Refused};
+use usage::Accounts;
+
+pub use group::ConsumerGroup;
+pub(crate) use usage::Usage;
+
+/// The consumer groups of one coordinator.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct ConsumerGroups {
+    groups: BTreeMap<String, ConsumerGroup>,
+    /// Derived from `groups`.
+    accounts: Accounts,
+}
+
+impl ConsumerGroups {
+    pub(super) fn all(&self) -> &BTreeMap<String, ConsumerGroup> {
+        &self.groups
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        self.accounts.total()
+    }
+
+    /// Applies a command at the coordinator's time `now`. A refused one changes nothing.
+    pub(super) fn apply(
+        &mut self,
+        command: stored::ConsumerGroupCommand,
+        now: Timestamp,
+    ) -> Result<CoordinatorAnswer, Refused> {
+        let stored::ConsumerGroupCommand { group: id, sender, owner, action } = command;
+        let (action, owner) = (action.ok_or(Refused::UnknownGroup)?, Owner::from_stored(owner));
+        let (exists, deletes) = (self.groups.contains_key(&id), matches!(action, Action::Delete(_)));
+        if !exists && !matches!(action, Action::Join(_) | Action::Commit(_)) {
+            return Err(Refused::UnknownGroup);
+        }
+        let mut group = self.take(&id).unwrap_or_else(|| ConsumerGroup::new(&id, owner.clone()));
+        // A command of the group's owner has its present quotas.
+        let owner = if owner.user() == group.owner.user() { owner } else { group.owner.clone() };
+        let before = if exists { group.usage() } else { Usage::default() };
+        let fits = |after: Usage| self.accounts.check(&owner, before, after);
+        let answer = match action {
+            Action::Join(join) => group.join(join, &fits).map(CoordinatorAnswer::Admitted),
+            Action::Assign(it) => {
+                group.assign(&sender.unwrap_or_default(), it.assignments, &fits).map(CoordinatorAnswer::Done)
+            }
+            Action::Commit(commit) => group.commit(sender.as_ref(), commit, &fits).map(CoordinatorAnswer::Done),
+            Action::Leave(leave) => Ok(CoordinatorAnswer::Done(group.remove(&leave.members))),
+            Action::TimeOut(step) => Ok(CoordinatorAnswer::Done(group.time_out(step))),
+            Action::DeleteOffsets(it) => {
+                Ok(CoordinatorAnswer::Done(group.delete_offsets(&it.logs.into_iter().collect())))
+            }
+            Action::Delete(_) if group.members.is_empty() => Ok(CoordinatorAnswer::Done(1)),
+            Action::Delete(_) => Err(ConsumerRefusal::NotEmpty.into()),
+        };
+        if answer.is_ok() {
+            (group.used_at, group.owner) = (now, owner);
+        }
+        if if answer.is_ok() { !deletes } else { exists } {
+            self.put(id, group);
+        }
+        answer
+    }
+
+    /// Removes the groups that have expired by `now`, and the offsets of deleted logs.
+    pub(super) fn sweep(&mut self, deleted_logs: &[u64], now: Timestamp) -> CoordinatorAnswer {
+        let (deleted, before): (BTreeSet<u64>, _) = (deleted_logs.iter().copied().collect(), self.groups.len());
+        for (id, mut group) in std::mem::take(self).groups {
+            group.delete_offsets(&deleted);
+            if !group.has_expired(now) {
+                self.put(id, group);
+            }
+        }
+        CoordinatorAnswer::Done(before - self.groups.len())
+    }
+
+    /// The groups without their members, and with no offset above the `end` of its log.
+    pub(super) fn recovered(self, now: Timestamp, end: impl Fn(LogId) -> Offset) -> Self {
+        let mut groups = self.to_stored();
+        for group in &mut groups {
+            (group.members, group.state, group.used_at) = (Vec::new(), 0, now.get());
+            group
+                .offsets
+                .iter_mut()
+                .for_each(|it| it.offset = it.offset.min(end(LogId::new(it.log)).get().cast_signed()));
+        }
+        Self::from_stored(groups)
+    }
+
+    fn take(&mut self, id: &str) -> Option<ConsumerGroup> {
+        self.groups.remove(id).inspect(|group| self.accounts.subtract(&group.owner, group.usage()))
+    }
+
+    fn put(&mut self, id: String, group: ConsumerGroup) {
+        self.accounts.add(&group.owner, group.usage());
+        self.groups.insert(id, group);
+    }
+
+    pub(super) fn to_stored(&self) -> Vec<stored::ConsumerGroup> {
+        self.groups.iter().map(|(id, group)| group.to_stored(id)).collect()
+    }
+
+    pub(super) fn from_stored(stored: Vec<stored::ConsumerGroup>) -> Self {
+        let mut groups = Self::default();
+        for group in stored {
+            groups.take(&group.id);
+            groups.put(group.id.clone(), ConsumerGroup::from_stored(group));
+        }
+        groups
+    }
+}

@@ -1,0 +1,99 @@
+//! Output of the consumer groups of Kafka's clients.
+
+use std::io::{self, Write as _};
+
+use quipu_output::{self as output, Table, counted};
+use quipu_sdk::{ConsumerGroupDescription, ConsumerGroupState, ConsumerGroupSummary};
+use serde_json::{Value, json};
+
+use crate::escape::escaped;
+
+pub(super) fn print(described: &ConsumerGroupDescription) -> io::Result<()> {
+    let ConsumerGroupDescription { group, protocol, members, partitions } = described;
+    let mut output = output::for_people();
+    let (id, count) = (escaped(&group.group), counted(group.members, "member", "members"));
+    writeln!(
+        output,
+        "{id}: consumer group, {}, {count}, generation {}, lag {}",
+        state(group),
+        group.generation,
+        group.lag
+    )?;
+    if !members.is_empty() {
+        writeln!(output, "protocol {}, assignor {}\n", text(&group.protocol_type), text(protocol))?;
+        let mut table = Table::new(["MEMBER", "INSTANCE", "CLIENT", "HOST"]);
+        for it in members {
+            table.row([&text(&it.member), &text(it.instance()), &text(&it.client), &text(&it.host)]);
+        }
+        table.write(&mut output, "")?;
+    }
+    if !partitions.is_empty() {
+        writeln!(output)?;
+        let mut table = Table::new(["TOPIC", " PARTITION", " OFFSET", " END", " LAG", "MEMBER"]);
+        for it in partitions {
+            let [offset, end, lag] = [it.offset, it.end, it.lag].map(number);
+            table.row([&text(&it.topic), &it.partition, &offset, &end, &lag, &text(&it.member)]);
+        }
+        table.write(&mut output, "")?;
+    }
+    Ok(())
+}
+
+pub(super) fn to_json(described: &ConsumerGroupDescription) -> Value {
+    let members = described
+        .members
+        .iter()
+        .map(|it| json!({ "member": it.member, "instance": it.instance, "client": it.client, "host": it.host }));
+    let partitions = described.partitions.iter().map(|it| {
+        json!({
+            "topic": it.topic,
+            "partition": it.partition,
+            "offset": it.offset,
+            "end": it.end,
+            "lag": it.lag,
+            "member": non_empty(&it.member),
+        })
+    });
+    let mut json = summary_to_json(&described.group);
+    json["protocol"] = non_empty(&described.protocol).into();
+    json["members"] = members.collect();
+    json["partitions"] = partitions.collect();
+    json
+}
+
+pub(super) fn summary_to_json(group: &ConsumerGroupSummary) -> Value {
+    json!({
+        "group": group.group,
+        "kind": "consumer",
+        "state": state(group),
+        "protocol_type": non_empty(&group.protocol_type),
+        "members": group.members,
+        "partitions": group.partitions,
+        "generation": group.generation,
+        "lag": group.lag,
+        "owner": non_empty(&group.owner),
+    })
+}
+
+fn state(group: &ConsumerGroupSummary) -> &'static str {
+    match group.state() {
+        ConsumerGroupState::Empty => "empty",
+        ConsumerGroupState::PreparingRebalance => "preparing-rebalance",
+        ConsumerGroupState::CompletingRebalance => "completing-rebalance",
+        ConsumerGroupState::Stable => "stable",
+    }
+}
+
+/// Formats a number for a table.
+pub(super) fn number(number: Option<u64>) -> String {
+    number.map_or("-".to_owned(), |number| number.to_string())
+}
+
+/// Formats a client's text for a table.
+pub(super) fn text(text: &str) -> String {
+    escaped(non_empty(text).unwrap_or("-"))
+}
+
+fn non_empty(text: &str) -> Option<&str> {
+    Some(text).filter(|text| !text.is_empty())
+}

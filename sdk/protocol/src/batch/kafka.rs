@@ -1,0 +1,65 @@
+//! A batch of one of Kafka's clients. Their protocol has no fields for the conditions of an append, so
+//! that headers of records carry them.
+
+use bytes::Bytes;
+
+use super::{BatchError, BatchLimits, HEADER_BYTES, Inspected, RecordFault, compression, inspect, records};
+use crate::{Offset, WriterEpoch};
+
+/// Header with the offset at which its record has to be stored, in decimal digits.
+pub const EXPECTED_OFFSET_HEADER: &str = "quipu.expected-offset";
+/// Header with the writer epoch under which its batch is appended, in decimal digits.
+pub const WRITER_EPOCH_HEADER: &str = "quipu.writer-epoch";
+
+/// A valid batch, and the conditions in its records.
+#[derive(Clone, Debug)]
+pub struct KafkaBatch {
+    /// The bytes to store.
+    pub bytes: Bytes,
+    /// Their header and their oldest timestamp.
+    pub inspected: Inspected,
+    /// End that the log must have before the append.
+    pub expected_end: Option<Offset>,
+    /// Writer epoch that the log must have.
+    pub writer_epoch: Option<WriterEpoch>,
+}
+
+impl KafkaBatch {
+    /// Like [`inspect`], but always checks the records. Corrects a wrong newest timestamp, as Kafka does:
+    /// Sarama left it unset until 2025.
+    pub fn inspect(mut bytes: Bytes, limits: &BatchLimits) -> Result<Self, BatchError> {
+        let mut inspected = inspect(&bytes, &BatchLimits { check_records: false, ..*limits })?;
+        let header = inspected.header;
+        let (mut expected_end, mut writer_epoch) = (None, None);
+        let mut visit = |position: u32, key: &str, value: Option<&[u8]>| match key {
+            EXPECTED_OFFSET_HEADER => require(&mut expected_end, EXPECTED_OFFSET_HEADER, value, position),
+            WRITER_EPOCH_HEADER => require(&mut writer_epoch, WRITER_EPOCH_HEADER, value, 0),
+            _ => Ok(()),
+        };
+        compression::with_plain(header.compression, &bytes[HEADER_BYTES..], limits.max_decompressed_bytes, |plain| {
+            (inspected.oldest, inspected.header.max_timestamp) = records::scan(&header, plain, Some(&mut visit))?;
+            Ok(())
+        })?;
+        if inspected.header != header {
+            let mut corrected = bytes.to_vec();
+            inspected.header.write(&mut corrected);
+            inspected.header.crc = super::header::checksum(&corrected);
+            bytes = corrected.into();
+        }
+        Ok(Self {
+            bytes,
+            inspected,
+            expected_end: expected_end.map(Offset::new),
+            writer_epoch: writer_epoch.map(WriterEpoch::new),
+        })
+    }
+}
+
+/// Sets `condition` to `value - less`, unless an earlier record has set it to another number.
+fn require(condition: &mut Option<u64>, key: &'static str, value: Option<&[u8]>, less: u32) -> Result<(), RecordFault> {
+    let number = value.and_then(|value| str::from_utf8(value).ok()?.parse::<u64>().ok());
+    match number.ok_or(RecordFault::BadCondition(key))?.checked_sub(less.into()) {
+        Some(number) if *condition.get_or_insert(number) == number => Ok(()),
+        _ => Err(RecordFault::Contradiction(key)),
+    }
+}

@@ -1,0 +1,222 @@
+//! Topics: numbered logs with one configuration. Producers and readers use the log of a partition.
+
+use std::collections::BTreeMap;
+
+use quipu_protocol::v1::topics_client::TopicsClient;
+use quipu_protocol::{LogAlteration, LogConfig, LogId, LogName, NodeId, Offset, OffsetRange, TopicName, v1};
+
+use crate::cluster::{CallError, Channel, MAX_MESSAGE_BYTES, NodeResponse, Target};
+use crate::requests::decode;
+use crate::wire::{self, MalformedResponse, TryFromMessage};
+use crate::{Client, LogRef, RequestError, TopicError};
+
+/// Configuration of a new topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicConfig {
+    /// Number of partitions, from 1 to 10,000.
+    pub partitions: u32,
+    /// Configuration of each partition.
+    pub config: LogConfig,
+    /// Settings of Kafka's topics that [`LogConfig`] does not have, such as `cleanup.policy`.
+    pub properties: BTreeMap<String, String>,
+}
+
+/// Change of a topic. The default changes nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TopicAlteration {
+    /// New number of partitions, at least the present one.
+    pub partitions: Option<u32>,
+    /// Change of each partition.
+    pub change: LogAlteration,
+    /// Properties to set. `None` removes one.
+    pub properties: BTreeMap<String, Option<String>>,
+}
+
+/// A topic's name, id and configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicSummary {
+    /// Its name.
+    pub name: TopicName,
+    /// Id of the log of partition 0, never reused.
+    pub id: LogId,
+    /// Number of partitions, at least 1.
+    pub partitions: u32,
+    /// Configuration of each partition.
+    pub config: LogConfig,
+    /// Settings of Kafka's topics that [`LogConfig`] does not have, such as `cleanup.policy`.
+    pub properties: BTreeMap<String, String>,
+    /// True if the only partition is the log `name`. It cannot grow, and has no properties.
+    pub is_plain_log: bool,
+}
+
+/// Result of creating or changing a topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChangedTopic {
+    /// The topic after the call.
+    pub topic: TopicSummary,
+    /// False if it was as requested already.
+    pub changed: bool,
+}
+
+/// Description of a topic and its partitions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicDescription {
+    /// The topic.
+    pub topic: TopicSummary,
+    /// Its partitions, in the order of their numbers.
+    pub partitions: Vec<PartitionDescription>,
+}
+
+/// Description of a partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartitionDescription {
+    /// Name of its log.
+    pub log: LogName,
+    /// Id of its log.
+    pub log_id: LogId,
+    /// Node that leads, or is to lead after a wake-up; `None` if no replica is available.
+    pub leader: Option<NodeId>,
+    /// Nodes with a replica.
+    pub replicas: Vec<NodeId>,
+    /// Nodes with an available replica.
+    pub available: Vec<NodeId>,
+    /// Offsets that can be read; `None` if no replica is available.
+    pub range: Option<OffsetRange>,
+}
+
+impl TopicConfig {
+    /// Creates a configuration with the default settings.
+    pub fn new(partitions: u32) -> Self {
+        Self { partitions, config: LogConfig::default(), properties: BTreeMap::new() }
+    }
+}
+
+impl PartitionDescription {
+    /// Its log, and no later one of the same name.
+    pub fn log_ref(&self) -> LogRef<'_> {
+        LogRef::new(&self.log, self.log_id)
+    }
+}
+
+impl Client {
+    /// Creates a topic with all its partitions. Succeeds if an equal topic exists.
+    pub async fn create_topic(&self, topic: &TopicName, config: TopicConfig) -> Result<ChangedTopic, TopicError> {
+        let property = |(name, value)| v1::TopicProperty { name, value: Some(value) };
+        let request = v1::CreateTopicRequest {
+            name: topic.to_string(),
+            partitions: config.partitions,
+            config: Some(config.config),
+            properties: config.properties.into_iter().map(property).collect(),
+            ..Default::default()
+        };
+        let call = |channel| async { service(channel).create_topic(request.clone()).await };
+        outcome(topic, self.cluster().call(Target::Any, call).await)
+    }
+
+    /// Changes all partitions of a topic, or adds partitions. May be repeated.
+    pub async fn alter_topic(&self, topic: &TopicName, change: TopicAlteration) -> Result<ChangedTopic, TopicError> {
+        let request = v1::AlterTopicRequest {
+            name: topic.to_string(),
+            partitions: change.partitions.unwrap_or_default(),
+            change: Some(change.change),
+            properties: change.properties.into_iter().map(|(name, value)| v1::TopicProperty { name, value }).collect(),
+            ..Default::default()
+        };
+        let call = |channel| async { service(channel).alter_topic(request.clone()).await };
+        outcome(topic, self.cluster().call(Target::Any, call).await)
+    }
+
+    /// Deletes a topic and all its records. Succeeds if it was deleted already. The [id](TopicSummary::id)
+    /// keeps a retry from deleting a later topic of the same name.
+    pub async fn delete_topic(&self, topic: &TopicName, id: LogId) -> Result<(), TopicError> {
+        let request = || v1::DeleteTopicRequest { name: topic.to_string(), id: id.get() };
+        let call = |channel| async { service(channel).delete_topic(request()).await };
+        match self.cluster().call(Target::Any, call).await {
+            Err(CallError::Refused { refusal, .. })
+                if matches!(refusal.error.kind, Some(v1::error::Kind::UnknownLog(_))) =>
+            {
+                Ok(())
+            }
+            answer => answer.map(drop).map_err(|error| TopicError::of(&topic.as_log(), error)),
+        }
+    }
+
+    /// Describes a topic and its partitions. Wakes no log.
+    pub async fn describe_topic(&self, topic: &TopicName) -> Result<TopicDescription, TopicError> {
+        let request = || v1::DescribeTopicRequest { name: topic.to_string() };
+        let call = |channel| async { service(channel).describe_topic(request()).await };
+        outcome(topic, self.cluster().call(Target::Any, call).await.map_err(|error| error.with_maybe_done(false)))
+    }
+
+    /// Lists all topics, sorted by name. Includes the plain logs whose names a topic could have.
+    pub async fn list_topics(&self) -> Result<Vec<TopicSummary>, RequestError> {
+        let (mut topics, mut after) = (Vec::<TopicSummary>::new(), String::new());
+        loop {
+            let request = || v1::ListTopicsRequest { after: after.clone(), limit: 0 };
+            let call = |channel| async { service(channel).list_topics(request()).await };
+            let NodeResponse { address, value: page } =
+                self.cluster().call(Target::Any, call).await.map_err(CallError::into_request_error)?;
+            for topic in page.topics {
+                topics.push(decode(NodeResponse { address: address.clone(), value: Some(topic) })?);
+            }
+            // A page without new names would be requested forever.
+            match topics.last().filter(|last| page.more && last.name.as_str() > after.as_str()) {
+                Some(last) => after = last.name.to_string(),
+                None => return Ok(topics),
+            }
+        }
+    }
+}
+
+fn service(channel: Channel) -> TopicsClient<Channel> {
+    TopicsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
+}
+
+fn outcome<M, T: TryFromMessage<M>>(
+    topic: &TopicName,
+    answer: Result<NodeResponse<M>, CallError>,
+) -> Result<T, TopicError> {
+    Ok(decode(answer.map_err(|error| TopicError::of(&topic.as_log(), error))?)?)
+}
+
+impl TryFromMessage<Option<v1::TopicSummary>> for TopicSummary {
+    fn of(topic: Option<v1::TopicSummary>) -> Result<Self, MalformedResponse> {
+        let topic = topic.filter(|topic| (1..=TopicName::MAX_PARTITIONS).contains(&topic.partitions));
+        let topic = topic.ok_or(MalformedResponse::NoTopic)?;
+        Ok(Self {
+            name: topic.name.parse()?,
+            id: LogId::new(topic.id),
+            partitions: topic.partitions,
+            config: topic.config.unwrap_or_default(),
+            properties: topic.properties.into_iter().filter_map(|it| Some((it.name, it.value?))).collect(),
+            is_plain_log: topic.is_plain_log,
+        })
+    }
+}
+
+impl TryFromMessage<v1::TopicChanged> for ChangedTopic {
+    fn of(answer: v1::TopicChanged) -> Result<Self, MalformedResponse> {
+        Ok(Self { topic: TopicSummary::of(answer.topic)?, changed: answer.changed })
+    }
+}
+
+impl TryFromMessage<v1::DescribeTopicResponse> for TopicDescription {
+    fn of(answer: v1::DescribeTopicResponse) -> Result<Self, MalformedResponse> {
+        let topic = TopicSummary::of(answer.topic.filter(|it| it.partitions as usize == answer.partitions.len()))?;
+        let partitions = (0..).zip(answer.partitions).map(|(number, partition)| {
+            let range = match partition.start.zip(partition.end) {
+                Some((start, end)) if start > end => return Err(MalformedResponse::Range { start, end }),
+                range => range.map(|(start, end)| OffsetRange::new(Offset::new(start), Offset::new(end))),
+            };
+            Ok(PartitionDescription {
+                log: if topic.is_plain_log { topic.name.as_log() } else { topic.name.partition(number) },
+                log_id: LogId::new(partition.log_id),
+                leader: wire::node(partition.leader),
+                replicas: partition.replicas.into_iter().map(NodeId::new).collect(),
+                available: partition.available.into_iter().map(NodeId::new).collect(),
+                range,
+            })
+        });
+        Ok(Self { partitions: partitions.collect::<Result<_, _>>()?, topic })
+    }
+}

@@ -1,0 +1,174 @@
+//! Committed offsets of consumer groups. They belong to the id of a log, so that a topic that is created again
+//! begins without any.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::FutureExt as _;
+use futures_util::future::ready;
+use quipu_formats::stored::consumer_group_command::{Action as GroupAction, DeleteOffsets};
+use quipu_formats::stored::{CommittedOffset, ConsumerId};
+use quipu_kafka::{ErrorCode, offset_commit as commit, offset_delete as delete, offset_fetch as fetch};
+use quipu_protocol::LogId;
+use quipu_protocol::access::Action;
+use quipu_raft::ConsumerGroup;
+
+use super::call::{ByPartition, Call, TopicKey, check_count, int, respond};
+use super::failure::{Close, Failure};
+
+/// Maximum size of the metadata of an offset, in bytes: that of Kafka.
+const MAX_METADATA_BYTES: usize = 4_096;
+
+pub(super) async fn offset_commit(call: &Call, request: commit::Request) -> Result<commit::Response, Close> {
+    let asked = request
+        .topics
+        .into_iter()
+        .map(|it| (it.name.into(), it.partitions.into_iter().map(|it| (it.partition_index, it)).collect()));
+    let outcomes = call.for_partitions(&[Action::Read], asked.collect(), |partition, it: commit::RequestPartition| {
+        Box::pin(ready(match it.committed_metadata.unwrap_or_default() {
+            metadata if metadata.len() > MAX_METADATA_BYTES => {
+                Err(Failure::new(ErrorCode::OFFSET_METADATA_TOO_LARGE, ""))
+            }
+            metadata => Ok(CommittedOffset { log: partition.id().get(), offset: it.committed_offset, metadata }),
+        }))
+    });
+    let outcomes = outcomes.await;
+    let sender = ConsumerId {
+        member: request.member_id,
+        instance: request.group_instance_id,
+        generation: request.generation_id_or_member_epoch,
+    };
+    let sender = Some(sender).filter(|it| it.generation >= 0);
+    let offsets = successes(&outcomes);
+    let committed = match offsets.is_empty() {
+        true => Ok(0),
+        false => async { Ok(call.group(&request.group_id).await?.commit(sender, offsets).await?) }.await,
+    };
+    let partition = |partition_index, outcome: Result<_, Failure>| {
+        let error_code = match code_of(&outcome.and(committed.clone())) {
+            ErrorCode::GROUP_MAX_SIZE_REACHED => ErrorCode::INVALID_COMMIT_OFFSET_SIZE,
+            code => code,
+        };
+        commit::ResponsePartition { partition_index, error_code }
+    };
+    let topics = respond(outcomes, partition, |key, partitions| commit::ResponseTopic { name: key.name, partitions });
+    Ok(commit::Response { topics, throttle_time_ms: 0 })
+}
+
+pub(super) async fn offset_fetch(call: &Call, request: fetch::Request) -> Result<fetch::Response, Close> {
+    if call.header.version < 8 {
+        let fetch::ResponseGroup { topics, error_code, .. } = offsets_of(call, request.group_id, request.topics).await;
+        return Ok(fetch::Response { topics, error_code, ..Default::default() });
+    }
+    check_count(request.groups.len())?;
+    let (mut groups, mut seen) = (Vec::new(), BTreeSet::new());
+    for group in request.groups {
+        if seen.insert(group.group_id.clone()) {
+            groups.push(offsets_of(call, group.group_id, group.topics).await);
+        }
+    }
+    Ok(fetch::Response { groups, ..Default::default() })
+}
+
+async fn offsets_of(call: &Call, group_id: String, asked: Option<Vec<fetch::RequestTopic>>) -> fetch::ResponseGroup {
+    let offsets = async {
+        // With an older catalog, a name could stand for a deleted log, and its offset for that of the successor.
+        call.directory.refresh().await?;
+        Ok(call.group(&group_id).await?.look(|group| group.map(|it| it.offsets.clone()).unwrap_or_default()).await?)
+    };
+    let offsets = offsets.await;
+    let (error_code, offsets) = (code_of(&offsets), offsets.unwrap_or_default());
+    let logs = match asked {
+        Some(asked) => {
+            let mut distinct = BTreeMap::<_, BTreeSet<i32>>::new();
+            asked.into_iter().for_each(|it| distinct.entry(it.name).or_default().extend(it.partition_indexes));
+            logs_of(
+                call,
+                &[Action::Monitor],
+                distinct.into_iter().map(|(name, it)| (name, it.into_iter().collect())).collect(),
+            )
+            .await
+        }
+        None => {
+            let mut topics = BTreeMap::<TopicKey, Vec<_>>::new();
+            for (log, (topic, number)) in offsets.keys().filter_map(|log| Some((*log, call.directory.name_of(*log)?))) {
+                topics.entry(topic.to_string().into()).or_default().push((int(number), Ok(log)));
+            }
+            topics.into_iter().collect()
+        }
+    };
+    let partition = |partition_index, log: Result<LogId, Failure>| {
+        let committed = log.as_ref().ok().and_then(|log| offsets.get(log));
+        fetch::ResponsePartition {
+            partition_index,
+            committed_offset: committed.map_or(-1, |it| it.offset),
+            metadata: Some(committed.map(|it| it.metadata.clone()).unwrap_or_default()),
+            error_code: match code_of(&log) {
+                ErrorCode::NONE | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => error_code,
+                code => code,
+            },
+            ..Default::default()
+        }
+    };
+    let topics = respond(logs, partition, |key, partitions| fetch::ResponseTopic { name: key.name, partitions });
+    fetch::ResponseGroup { group_id, topics, error_code }
+}
+
+pub(super) async fn offset_delete(call: &Call, request: delete::Request) -> Result<delete::Response, Close> {
+    let asked = request
+        .topics
+        .into_iter()
+        .map(|it| (it.name, it.partitions.iter().map(|it| it.partition_index).collect()))
+        .collect();
+    let deleted = async {
+        let group = call.group(&request.group_id).await?;
+        let subscribed = group.look(subscriptions).await??;
+        let mut logs = logs_of(call, &[Action::Read], asked).await;
+        for (_, log) in logs.iter_mut().filter(|(key, _)| subscribed.contains(&key.name)).flat_map(|(_, logs)| logs) {
+            *log = Err(Failure::new(ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC, "a member reads the topic"));
+        }
+        let deletion = DeleteOffsets { logs: successes(&logs).into_iter().map(LogId::get).collect() };
+        group.change(None, GroupAction::DeleteOffsets(deletion)).await?;
+        Ok(logs)
+    };
+    let deleted = deleted.await;
+    let partition = |partition_index, log| delete::ResponsePartition { partition_index, error_code: code_of(&log) };
+    Ok(delete::Response {
+        error_code: code_of(&deleted),
+        topics: respond(deleted.unwrap_or_default(), partition, |key, partitions| delete::ResponseTopic {
+            name: key.name,
+            partitions,
+        }),
+        throttle_time_ms: 0,
+    })
+}
+
+/// The topics that the members of a group read.
+fn subscriptions(group: Option<&ConsumerGroup>) -> Result<BTreeSet<String>, Failure> {
+    match group {
+        None => Err(Failure::new(ErrorCode::GROUP_ID_NOT_FOUND, "there is no such group")),
+        Some(group) if !group.members.is_empty() && group.protocol_type != "consumer" => {
+            Err(Failure::new(ErrorCode::NON_EMPTY_GROUP, "the group has members"))
+        }
+        Some(group) => Ok(group.members.values().flat_map(|member| &member.topics).cloned().collect()),
+    }
+}
+
+async fn logs_of(
+    call: &Call,
+    actions: &'static [Action],
+    asked: Vec<(String, Vec<i32>)>,
+) -> ByPartition<Result<LogId, Failure>> {
+    let asked = asked
+        .into_iter()
+        .map(|(name, numbers)| (name.into(), numbers.into_iter().map(|it| (it, ())).collect()))
+        .collect();
+    call.for_partitions(actions, asked, |partition, ()| ready(Ok(partition.id())).boxed()).await
+}
+
+fn successes<T: Clone>(outcomes: &ByPartition<Result<T, Failure>>) -> Vec<T> {
+    outcomes.iter().flat_map(|(_, partitions)| partitions).flat_map(|(_, outcome)| outcome).cloned().collect()
+}
+
+fn code_of<T>(outcome: &Result<T, Failure>) -> ErrorCode {
+    Failure::of(outcome).or_retry_with(ErrorCode::COORDINATOR_NOT_AVAILABLE).code
+}

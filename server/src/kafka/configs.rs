@@ -1,0 +1,299 @@
+//! Kafka's settings of topics and brokers, and their counterparts in Quipu.
+
+use std::collections::BTreeMap;
+
+use quipu_kafka::{ErrorCode, alter_configs, describe_configs, incremental_alter_configs as incremental};
+use quipu_protocol::{LOG_SETTINGS, LogAlteration, LogConfig, LogSetting, v1};
+
+use super::call::{Call, check_count};
+use super::failure::{Close, Failure};
+use crate::config::Settings;
+use crate::services::topic_properties::{PROPERTIES, Values};
+
+pub(super) use describe_configs::ResponseConfig as Described;
+
+/// Settings of a topic that its logs have: Kafka's name, ours, and Kafka's number for "unlimited".
+const MAPPED: [(&str, &str, i64); 5] = [
+    ("max.message.bytes", "max_batch_bytes", i64::MAX),
+    ("message.timestamp.after.max.ms", "max_timestamp_after_ms", i64::MAX),
+    ("message.timestamp.before.max.ms", "max_timestamp_before_ms", i64::MAX),
+    ("retention.bytes", "retention_bytes", -1),
+    ("retention.ms", "retention_ms", -1),
+];
+
+/// Kafka's default limit of a batch is 1 MiB after its offset and its length.
+const BATCH_OVERHEAD_BYTES: u64 = 12;
+
+/// Kinds of resources.
+const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+
+/// Sources of a value.
+const SET_ON_TOPIC: i8 = 1;
+const SET_AT_START: i8 = 4;
+const DEFAULT: i8 = 5;
+
+/// Types of a value.
+const STRING: i8 = 2;
+const LONG: i8 = 5;
+const DOUBLE: i8 = 6;
+
+/// Operations of IncrementalAlterConfigs.
+const SET: i8 = 0;
+const DELETE: i8 = 1;
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
+
+/// Values by Kafka's names. `None` is the default.
+type Changes = BTreeMap<String, Option<String>>;
+
+/// Configuration of a topic that one of Kafka's clients creates.
+pub(super) fn defaults(settings: &Settings) -> LogConfig {
+    LogConfig {
+        max_batch_bytes: (settings.max_batch_bytes + BATCH_OVERHEAD_BYTES)
+            .min(settings.largest_max_batch_bytes)
+            .try_into()
+            .ok(),
+        retention_ms: Some(settings.kafka_retention_ms).filter(|ms| *ms > 0),
+        ..LogConfig::default()
+    }
+}
+
+/// A reset of its settings must not begin to trim a plain log.
+fn defaults_of(settings: &Settings, topic: &v1::TopicSummary) -> LogConfig {
+    let defaults = defaults(settings);
+    LogConfig { retention_ms: defaults.retention_ms.filter(|_| !topic.is_plain_log), ..defaults }
+}
+
+fn mapped() -> impl Iterator<Item = (&'static str, &'static LogSetting, i64)> {
+    let setting = |ours| LOG_SETTINGS.iter().find(|it| it.name == ours).expect("a log has the setting");
+    MAPPED.into_iter().map(move |(name, ours, unlimited)| (name, setting(ours), unlimited))
+}
+
+/// Splits `changes` into those of the logs and the properties, which the services check.
+pub(super) fn parse(
+    defaults: &LogConfig,
+    mut changes: Changes,
+) -> Result<(LogAlteration, Vec<v1::TopicProperty>), Failure> {
+    let mut change = LogAlteration::default();
+    for (name, setting, unlimited) in mapped() {
+        let Some(value) = changes.remove(name) else { continue };
+        let number = match value.as_deref().map(|text| (text, text.trim().parse::<i64>())) {
+            None => setting.get(defaults).unwrap_or(0),
+            Some((_, Ok(number))) if setting.is_limit() && (number == unlimited || number == i64::MAX) => 0,
+            // Our 0 would remove the limit.
+            Some((_, Ok(number @ 0..))) => number.unsigned_abs().max(1),
+            Some((text, _)) => {
+                return Err(Failure::new(
+                    ErrorCode::INVALID_CONFIG,
+                    format!("{name}={text:.100}: expected a number from 0, or {unlimited} for unlimited"),
+                ));
+            }
+        };
+        setting.alter(&mut change, number);
+    }
+    let property =
+        |(name, value): (_, Option<String>)| v1::TopicProperty { name, value: value.map(|it| it.replace(' ', "")) };
+    Ok((change, changes.into_iter().map(property).collect()))
+}
+
+/// All settings of a topic.
+pub(super) fn of_topic(settings: &Settings, topic: &v1::TopicSummary) -> Vec<Described> {
+    let (config, defaults) = (topic.config.unwrap_or_default(), defaults_of(settings, topic));
+    let of_logs = mapped().map(|(name, setting, unlimited)| {
+        let value = setting.get(&config).map_or(unlimited, |it| it.try_into().unwrap_or(i64::MAX));
+        described(
+            name,
+            value,
+            LONG,
+            if setting.get(&config) == setting.get(&defaults) { DEFAULT } else { SET_ON_TOPIC },
+        )
+    });
+    let properties = PROPERTIES.iter().map(|(name, default, values)| {
+        let kind = match values {
+            Values::From(_) => LONG,
+            Values::Ratio => DOUBLE,
+            Values::OneOf(_) => STRING,
+        };
+        match topic.properties.iter().find(|it| it.name == *name) {
+            Some(property) => described(name, property.value(), kind, SET_ON_TOPIC),
+            None if *name == "min.insync.replicas" => {
+                described(name, config.replicas.unwrap_or(1) / 2 + 1, kind, DEFAULT)
+            }
+            None => described(name, default, kind, DEFAULT),
+        }
+    });
+    of_logs.chain(properties).collect()
+}
+
+async fn of_broker(call: &Call) -> Vec<Described> {
+    let address =
+        call.directory.locate(&Default::default()).await.brokers.remove(&call.services.0.node_id).map(|it| it.address);
+    let scheme = if call.services.0.security.is_some() { "SASL_SSL" } else { "PLAINTEXT" };
+    let (settings, node) = (call.settings(), &call.services.0.node);
+    let (topic, replicas) = (defaults(settings), node.addresses().len().min(3));
+    let values: [(&str, &dyn ToString); 17] = [
+        ("advertised.listeners", &format!("{scheme}://{}", address.unwrap_or_default())),
+        ("auto.create.topics.enable", &(settings.kafka_auto_create_topics == 1)),
+        ("broker.id", &node.id()),
+        ("connections.max.idle.ms", &settings.kafka_idle_timeout_ms),
+        ("default.replication.factor", &replicas),
+        ("delete.topic.enable", &true),
+        ("group.initial.rebalance.delay.ms", &settings.kafka_initial_rebalance_delay_ms),
+        ("group.min.session.timeout.ms", &settings.kafka_min_session_timeout_ms),
+        ("log.cleanup.policy", &"delete"),
+        ("log.message.timestamp.type", &"CreateTime"),
+        ("log.retention.bytes", &-1),
+        ("log.retention.ms", &topic.retention_ms.map_or(-1, u64::cast_signed)),
+        ("message.max.bytes", &topic.max_batch_bytes.unwrap_or_default()),
+        ("min.insync.replicas", &(replicas / 2 + 1)),
+        ("node.id", &node.id()),
+        ("num.partitions", &settings.kafka_default_partitions),
+        ("offsets.retention.minutes", &(settings.kafka_offsets_retention_ms / 60_000)),
+    ];
+    values
+        .map(|(name, value)| Described { read_only: true, ..described(name, value.to_string(), STRING, SET_AT_START) })
+        .into()
+}
+
+fn described(name: &str, value: impl ToString, config_type: i8, config_source: i8) -> Described {
+    Described {
+        name: name.to_owned(),
+        value: Some(value.to_string()),
+        config_type,
+        config_source,
+        ..Default::default()
+    }
+}
+
+/// Finds the topic that a request names.
+async fn topic(call: &Call, kind: i8, name: &str) -> Result<v1::TopicSummary, Failure> {
+    let invalid = |message: &str| Err(Failure::new(ErrorCode::INVALID_REQUEST, message));
+    let found = match kind {
+        TOPIC => {
+            async {
+                call.directory.refresh().await?;
+                call.topic(&name.to_owned().into()).await
+            }
+            .await
+        }
+        BROKER => {
+            invalid("the settings of a node are fixed at its start: change its file or its flags, and restart it")
+        }
+        _ => invalid("only topics and brokers have settings"),
+    };
+    found.map(|topic| topic.summary()).map_err(|failure| failure.or_retry_with(ErrorCode::REQUEST_TIMED_OUT))
+}
+
+pub(super) async fn describe_configs(
+    call: &Call,
+    request: describe_configs::Request,
+) -> Result<describe_configs::Response, Close> {
+    check_count(request.resources.len())?;
+    let mut results = Vec::new();
+    for describe_configs::RequestResource { resource_type, resource_name, configuration_keys } in request.resources {
+        let configs = match resource_type {
+            // Defaults for all brokers.
+            BROKER if resource_name.is_empty() => Ok(Vec::new()),
+            BROKER => Ok(of_broker(call).await),
+            kind => topic(call, kind, &resource_name).await.map(|topic| of_topic(call.settings(), &topic)),
+        };
+        let Failure { code: error_code, message: error_message } = Failure::of(&configs);
+        let (mut configs, keys) = (configs.unwrap_or_default(), configuration_keys.unwrap_or_default());
+        configs.retain(|config| keys.is_empty() || keys.contains(&config.name));
+        for config in configs.iter_mut().filter(|_| request.include_synonyms) {
+            config.synonyms = vec![describe_configs::Synonym {
+                name: config.name.clone(),
+                value: config.value.clone(),
+                source: config.config_source,
+            }];
+        }
+        results.push(describe_configs::ResponseResource {
+            error_code,
+            error_message,
+            resource_type,
+            resource_name,
+            configs,
+        });
+    }
+    Ok(describe_configs::Response { results, throttle_time_ms: 0 })
+}
+
+/// Replaces all settings: those that the request lacks get their defaults. But no omission begins to delete the
+/// records of a topic that keeps all of them.
+pub(super) async fn alter_configs(
+    call: &Call,
+    request: alter_configs::Request,
+) -> Result<alter_configs::Response, Close> {
+    check_count(request.resources.len())?;
+    let mut responses = Vec::new();
+    for alter_configs::RequestResource { resource_type, resource_name, configs } in request.resources {
+        let altered = async {
+            let topic = topic(call, resource_type, &resource_name).await?;
+            let resets = of_topic(call.settings(), &topic)
+                .into_iter()
+                .filter(|it| {
+                    it.config_source == SET_ON_TOPIC && it.name != "cleanup.policy" && it.value.as_deref() != Some("-1")
+                })
+                .map(|it| (it.name, None));
+            let changes = resets.chain(configs.into_iter().map(|it| (it.name, it.value))).collect();
+            alter(call, topic, changes, request.validate_only).await
+        };
+        let Failure { code: error_code, message: error_message } = Failure::of(&altered.await);
+        responses.push(alter_configs::ResponseResource { error_code, error_message, resource_type, resource_name });
+    }
+    Ok(alter_configs::Response { responses, throttle_time_ms: 0 })
+}
+
+pub(super) async fn incremental_alter_configs(
+    call: &Call,
+    request: incremental::Request,
+) -> Result<incremental::Response, Close> {
+    check_count(request.resources.len())?;
+    let mut responses = Vec::new();
+    for incremental::RequestResource { resource_type, resource_name, configs } in request.resources {
+        let altered = async {
+            let topic = topic(call, resource_type, &resource_name).await?;
+            let changes = configs.into_iter().map(|config| new_value(&topic, config)).collect::<Result<_, _>>()?;
+            alter(call, topic, changes, request.validate_only).await
+        };
+        let Failure { code: error_code, message: error_message } = Failure::of(&altered.await);
+        responses.push(incremental::ResponseResource { error_code, error_message, resource_type, resource_name });
+    }
+    Ok(incremental::Response { responses, throttle_time_ms: 0 })
+}
+
+fn new_value(
+    topic: &v1::TopicSummary,
+    config: incremental::RequestConfig,
+) -> Result<(String, Option<String>), Failure> {
+    let value = match (config.config_operation, config.value) {
+        (SET, Some(value)) => Some(value),
+        (DELETE, _) => None,
+        // The only list.
+        (operation @ (APPEND | SUBTRACT), Some(named)) if config.name == "cleanup.policy" => {
+            let present = topic.properties.iter().find(|it| it.name == config.name).map_or("delete", |it| it.value());
+            let others = present.split(',').filter(|policy| !named.split(',').any(|it| it == *policy));
+            Some(others.chain(named.split(',').filter(|_| operation == APPEND)).collect::<Vec<_>>().join(","))
+        }
+        _ => {
+            return Err(Failure::new(
+                ErrorCode::INVALID_CONFIG,
+                format!("{:.100} can be set to a value, or deleted", config.name),
+            ));
+        }
+    };
+    Ok((config.name, value))
+}
+
+async fn alter(
+    call: &Call,
+    topic: v1::TopicSummary,
+    changes: Changes,
+    dry_run: bool,
+) -> Result<v1::TopicChanged, Failure> {
+    let (change, properties) = parse(&defaults_of(call.settings(), &topic), changes)?;
+    let request =
+        v1::AlterTopicRequest { name: topic.name, change: Some(change), properties, dry_run, ..Default::default() };
+    Box::pin(call.services.alter_topic(call.sender.clone(), request)).await.map_err(Failure::of_change)
+}

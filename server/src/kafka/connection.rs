@@ -1,0 +1,294 @@
+//! One connection: the order of its requests, its limits, and the handler of each request.
+//!
+//! ```text
+//!   read ─▶ Produce: propose ────────────────▶ ┐
+//!    ▲  └─▶ other: after all earlier ones ───▶ ┴ responses, in order ─▶ write
+//!    └── while the window has room, and the quota allows
+//! ```
+//!
+//! A full window stops the reading, because a refused batch would let the next one overtake it. Proposed
+//! batches outlive the connection: with `acks=0`, a client may close it after its last write.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::{join, ready};
+use quipu_kafka::{ApiKey, Request, RequestHeader, decode_request, encode_response};
+use quipu_protocol::environment::BoxFuture;
+use quipu_protocol::transport::Incoming;
+use tokio::io::WriteHalf;
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::call::Call;
+use super::failure::Close;
+use super::frames::{self, FrameReader};
+use super::sasl::Login;
+use super::{committed, configs, fetch, groups, metadata, offsets, produce, topics};
+use crate::security::{Accepted, Traffic};
+use crate::services::read_buffers::{SendQueue, Unsent};
+use crate::services::windows::Window;
+use crate::services::{MAX_BATCH_BYTES, Services, Shared};
+
+/// Size limits of a request, in bytes: before the login, and of all requests but Produce.
+const ANONYMOUS_BYTES: usize = 16 << 10;
+const MAX_REQUEST_BYTES: usize = 8 << 20;
+
+/// Number of array elements in one request. One byte on the wire can become a hundred in memory.
+const MAX_ELEMENTS: usize = 100_000;
+
+/// Memory for the outcome of one topic or partition of a Produce request, in bytes.
+const OUTCOME_BYTES: usize = 1 << 10;
+
+/// Longest pause after which a quota is read again.
+const QUOTA_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// An encoded response, and the memory of its records.
+#[derive(Default)]
+struct Response {
+    pieces: Vec<Bytes>,
+    _memory: Option<Unsent>,
+}
+
+type PendingResponse = BoxFuture<'static, Result<Response, Close>>;
+
+/// State that the reading and the writing side share.
+struct Link {
+    services: Services,
+    /// The requests without a written response.
+    window: watch::Sender<Window>,
+    send_queue: Arc<SendQueue>,
+    /// Cancelled when no further request is to be read.
+    ended: CancellationToken,
+}
+
+/// The reading side.
+struct Requests<'a> {
+    link: &'a Link,
+    from: SocketAddr,
+    frames: FrameReader,
+    login: Login,
+    fetches: fetch::Session,
+}
+
+/// Serves a connection until it ends, and its batches are committed.
+pub(super) async fn serve(services: Services, incoming: Incoming) -> Result<(), Close> {
+    let (shared, from) = (Arc::clone(&services.0), incoming.peer_address());
+    let accepted = Accepted::of_kafka(shared.security.as_ref(), incoming);
+    let login = Login::new(shared.security.clone().zip(accepted.client()));
+    let link = Link {
+        services,
+        window: watch::Sender::new(Window::open(&shared.windows)),
+        send_queue: shared.read_buffers.send_queue(accepted.close_handle()),
+        ended: shared.shutdown.child_token(),
+    };
+    let (reading, writing) = tokio::io::split(accepted);
+    let requests =
+        Requests { link: &link, from, frames: FrameReader::new(reading), login, fetches: fetch::Session::default() };
+    // The window bounds it.
+    let (responses, pending) = mpsc::unbounded_channel();
+    let (read, written) = join(requests.read(responses), link.write(writing, pending)).await;
+    read.and(written)
+}
+
+impl Link {
+    fn shared(&self) -> &Shared {
+        &self.services.0
+    }
+
+    /// Runs `step`, unless the client lets it wait for too long.
+    async fn unless_idle<T>(&self, step: impl Future<Output = T>) -> Option<T> {
+        self.shared()
+            .environment
+            .clock
+            .timeout(Duration::from_millis(self.shared().settings.kafka_idle_timeout_ms), step)
+            .await
+            .ok()
+    }
+
+    async fn wait_for_window(&self, is_ready: impl FnMut(&Window) -> bool) {
+        // The sender is in `self`.
+        let _ = self.window.subscribe().wait_for(is_ready).await;
+    }
+
+    async fn write(
+        &self,
+        connection: WriteHalf<Accepted>,
+        mut pending: mpsc::UnboundedReceiver<(usize, PendingResponse)>,
+    ) -> Result<(), Close> {
+        let (mut connection, mut outcome) = (Some(connection), Ok(()));
+        while let Some((bytes, response)) = pending.recv().await {
+            let is_written = match (response.await, &mut connection) {
+                (Ok(response), Some(connection)) => {
+                    let written = frames::write(connection, &response.pieces, || self.send_queue.on_progress());
+                    response.pieces.is_empty() || matches!(self.unless_idle(written).await, Some(Ok(())))
+                }
+                (response, _) => {
+                    outcome = outcome.and(response.map(drop));
+                    false
+                }
+            };
+            if !is_written {
+                connection = None;
+                self.ended.cancel();
+            }
+            self.window.send_modify(|window| window.remove(bytes));
+        }
+        outcome
+    }
+}
+
+impl Requests<'_> {
+    async fn read(mut self, responses: mpsc::UnboundedSender<(usize, PendingResponse)>) -> Result<(), Close> {
+        let (link, settings) = (self.link, &self.link.shared().settings);
+        loop {
+            self.login.check_not_failed()?;
+            link.wait_for_window(|it| {
+                (it.appends as u64) < settings.append_stream_appends && (it.bytes as u64) < settings.append_stream_bytes
+            })
+            .await;
+            let next = self.frames.next(|key| match self.login.is_complete() {
+                true if key == ApiKey::Produce.code() => MAX_BATCH_BYTES,
+                true => MAX_REQUEST_BYTES,
+                false => ANONYMOUS_BYTES,
+            });
+            let Some(Some(frame)) = link.ended.run_until_cancelled(link.unless_idle(next)).await else { return Ok(()) };
+            let Some(frame) = frame? else { return Ok(()) };
+            let mut bytes = frame.len();
+            let Some(response) = self.handle(frame, &mut bytes).await? else { return Ok(()) };
+            link.window.send_modify(|window| window.add(bytes));
+            // The writing side ends after this one.
+            let _ = responses.send((bytes, response));
+        }
+    }
+
+    /// `None` if the connection has ended meanwhile. Adds the memory of a pending response to the request's `bytes`.
+    async fn handle(&mut self, mut body: Bytes, bytes: &mut usize) -> Result<Option<PendingResponse>, Close> {
+        let done = |pieces| Ok(Some(ready(Ok(Response { pieces, _memory: None })).boxed()));
+        if self.login.expects_raw_token() {
+            return done(Box::pin(self.login.answer_raw_token(self.link.shared(), &body)).await?);
+        }
+        let header = RequestHeader::decode(&mut body)?;
+        let unknown =
+            || Close(format!("client {:.100} has sent the unsupported request {}", header.client_id, header.key));
+        let key = ApiKey::from_code(header.key).ok_or_else(unknown)?;
+        tracing::trace!(from = %self.from, ?key, header.version, header.client_id, "Kafka request");
+        if key != ApiKey::Produce {
+            self.link.wait_for_window(|window| window.appends == 0).await;
+        }
+        match key {
+            ApiKey::ApiVersions => return done(metadata::api_versions(&header)),
+            ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
+                return done(Box::pin(self.login.answer(self.link.shared(), &header, body)).await?);
+            }
+            _ => {}
+        }
+        let call = Call::new(self.link.services.clone(), self.login.sender(key).await?, header, self.from).await?;
+        if !self.pay(&call, key, body.len()).await {
+            return Ok(None);
+        }
+        if key == ApiKey::Produce {
+            let request: quipu_kafka::produce::Request = decode_request(&call.header, body, MAX_ELEMENTS)?;
+            *bytes = request
+                .topic_data
+                .iter()
+                .fold(*bytes, |sum, it| sum + OUTCOME_BYTES * (1 + it.partition_data.len()))
+                .min(MAX_BATCH_BYTES);
+            let pieces = produce::produce(call, request).await;
+            return Ok(Some(pieces.map(|pieces| Ok(Response { pieces: pieces?, _memory: None })).boxed()));
+        }
+        let may_wait = matches!(key, ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup);
+        let response = tokio::select! {
+            biased;
+            response = dispatch(key, &call, body, &mut self.fetches, &self.link.send_queue) => response?,
+            _ = self.link.ended.run_until_cancelled(self.frames.closed()), if may_wait => return Ok(None),
+        };
+        call.directory.charge(Traffic::Read, response.pieces.iter().map(|piece| piece.len() as u64).sum());
+        Ok(Some(ready(Ok(response)).boxed()))
+    }
+
+    /// Delays a request until the user's earlier ones are paid for. Returns false if the connection ends first.
+    async fn pay(&mut self, call: &Call, key: ApiKey, bytes: usize) -> bool {
+        let (traffic, bytes) = match key {
+            ApiKey::Produce | ApiKey::OffsetCommit => (Traffic::Append, bytes as u64),
+            ApiKey::Fetch | ApiKey::DescribeGroups | ApiKey::DescribeLogDirs | ApiKey::ListGroups => (Traffic::Read, 0),
+            _ => return true,
+        };
+        loop {
+            let pause = call.directory.charge(traffic, 0);
+            if pause <= QUOTA_CHECK_INTERVAL {
+                call.directory.charge(traffic, bytes);
+            }
+            if pause.is_zero() {
+                return true;
+            }
+            tokio::select! {
+                biased;
+                () = call.clock().sleep(pause.min(QUOTA_CHECK_INTERVAL)) => if pause <= QUOTA_CHECK_INTERVAL { return true },
+                _ = self.link.ended.run_until_cancelled(self.frames.closed()), if pause > QUOTA_CHECK_INTERVAL => return false,
+            }
+        }
+    }
+}
+
+/// Selects the handler of a request that needs a login, and is answered before the next one is read.
+fn dispatch<'a>(
+    key: ApiKey,
+    call: &'a Call,
+    body: Bytes,
+    fetches: &'a mut fetch::Session,
+    send_queue: &'a Arc<SendQueue>,
+) -> BoxFuture<'a, Result<Response, Close>> {
+    match key {
+        ApiKey::Fetch => Box::pin(async move {
+            let (response, memory) =
+                fetch::fetch(call, fetches, decode_request(&call.header, body, MAX_ELEMENTS)?).await;
+            let pieces = encode_response::<quipu_kafka::fetch::Request>(&call.header, &response);
+            Ok(Response { pieces, _memory: memory.map(|(bytes, buffer)| send_queue.track(bytes, buffer)) })
+        }),
+        ApiKey::InitProducerId => run(call, body, produce::init_producer_id),
+        ApiKey::ListOffsets => run(call, body, offsets::list_offsets),
+        ApiKey::OffsetForLeaderEpoch => run(call, body, offsets::offset_for_leader_epoch),
+        ApiKey::DeleteRecords => run(call, body, offsets::delete_records),
+        ApiKey::Metadata => run(call, body, metadata::metadata),
+        ApiKey::DescribeCluster => run(call, body, metadata::describe_cluster),
+        ApiKey::DescribeLogDirs => run(call, body, metadata::describe_log_dirs),
+        ApiKey::FindCoordinator => run(call, body, metadata::find_coordinator),
+        ApiKey::JoinGroup => run(call, body, groups::join_group),
+        ApiKey::SyncGroup => run(call, body, groups::sync_group),
+        ApiKey::Heartbeat => run(call, body, groups::heartbeat),
+        ApiKey::LeaveGroup => run(call, body, groups::leave_group),
+        ApiKey::DescribeGroups => run(call, body, groups::describe_groups),
+        ApiKey::ListGroups => run(call, body, groups::list_groups),
+        ApiKey::DeleteGroups => run(call, body, groups::delete_groups),
+        ApiKey::OffsetCommit => run(call, body, committed::offset_commit),
+        ApiKey::OffsetFetch => run(call, body, committed::offset_fetch),
+        ApiKey::OffsetDelete => run(call, body, committed::offset_delete),
+        ApiKey::CreateTopics => run(call, body, topics::create_topics),
+        ApiKey::DeleteTopics => run(call, body, topics::delete_topics),
+        ApiKey::CreatePartitions => run(call, body, topics::create_partitions),
+        ApiKey::DescribeConfigs => run(call, body, configs::describe_configs),
+        ApiKey::AlterConfigs => run(call, body, configs::alter_configs),
+        ApiKey::IncrementalAlterConfigs => run(call, body, configs::incremental_alter_configs),
+        ApiKey::Produce | ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
+            unreachable!("{key:?} is handled before")
+        }
+    }
+}
+
+fn run<'a, R: Request, F>(
+    call: &'a Call,
+    body: Bytes,
+    handler: fn(&'a Call, R) -> F,
+) -> BoxFuture<'a, Result<Response, Close>>
+where
+    F: Future<Output = Result<R::Response, Close>> + Send + 'a,
+{
+    Box::pin(async move {
+        let response = handler(call, decode_request(&call.header, body, MAX_ELEMENTS)?).await?;
+        Ok(Response { pieces: encode_response::<R>(&call.header, &response), _memory: None })
+    })
+}

@@ -1,0 +1,139 @@
+//! Kafka's error code for each refusal. The code decides if a client retries, and where.
+
+use quipu_kafka::{DecodeError, ErrorCode};
+use quipu_protocol::v1::bad_batch::Reason;
+use quipu_protocol::v1::{self, error::Kind};
+use quipu_raft::{ConsumerRefusal, CoordinatorError, Refused};
+
+use crate::services::GroupError;
+
+/// Reason to close a connection, where the protocol has no error. It goes into the node's log.
+pub(super) struct Close(pub(super) String);
+
+/// An error in a response.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Failure {
+    pub(super) code: ErrorCode,
+    pub(super) message: Option<String>,
+}
+
+impl Failure {
+    pub(super) fn new(code: ErrorCode, message: impl ToString) -> Self {
+        Self { code, message: Some(message.to_string()) }
+    }
+
+    /// The error of an outcome; [`ErrorCode::NONE`] after a success.
+    pub(super) fn of<T>(outcome: &Result<T, Self>) -> Self {
+        outcome.as_ref().err().cloned().unwrap_or_default()
+    }
+
+    /// Uses `code` if the node is unavailable, for a request that is not about a partition's leader.
+    pub(super) fn or_retry_with(self, code: ErrorCode) -> Self {
+        match self.code {
+            ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::NOT_ENOUGH_REPLICAS => Self { code, ..self },
+            _ => self,
+        }
+    }
+
+    /// Converts the error of a change of a topic.
+    pub(super) fn of_change(error: v1::Error) -> Self {
+        match error.kind {
+            Some(Kind::TooLarge(_)) => Self::new(ErrorCode::POLICY_VIOLATION, error.message),
+            _ => Self::from(error).or_retry_with(ErrorCode::REQUEST_TIMED_OUT),
+        }
+    }
+
+    /// Converts the error of a request that has not reached a group.
+    pub(super) fn of_group(error: v1::Error) -> Self {
+        let code = match error.kind {
+            Some(Kind::PermissionDenied(_)) => ErrorCode::GROUP_AUTHORIZATION_FAILED,
+            Some(Kind::InvalidArgument(_)) => ErrorCode::INVALID_GROUP_ID,
+            Some(Kind::NotLeader(_) | Kind::UnknownReaderGroup(_)) => ErrorCode::NOT_COORDINATOR,
+            _ => ErrorCode::COORDINATOR_NOT_AVAILABLE,
+        };
+        Self::new(code, error.message)
+    }
+}
+
+/// For requests to topics and partitions.
+impl From<v1::Error> for Failure {
+    fn from(error: v1::Error) -> Self {
+        let code = error.kind.as_ref().map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |kind| match kind {
+            // librdkafka takes NOT_LEADER_OR_FOLLOWER for "not stored".
+            Kind::OutcomeUnknown(_) => ErrorCode::REQUEST_TIMED_OUT,
+            Kind::NotLeader(_) | Kind::Unavailable(_) | Kind::NoSuchReplica(_) => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+            // Only a confirmed range may make a client reset its position.
+            Kind::OutOfRange(_) => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+            Kind::Overloaded(_) | Kind::Throttled(_) => ErrorCode::NOT_ENOUGH_REPLICAS,
+            Kind::NoSpace(_) | Kind::Damaged(_) => ErrorCode::KAFKA_STORAGE_ERROR,
+            Kind::UnknownLog(_) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+            Kind::LogExists(_) => ErrorCode::TOPIC_ALREADY_EXISTS,
+            Kind::PermissionDenied(_) | Kind::Unauthenticated(_) => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+            Kind::QuotaExceeded(_) | Kind::RecordsHeld(_) => ErrorCode::POLICY_VIOLATION,
+            Kind::TooFewNodes(_) => ErrorCode::INVALID_REPLICATION_FACTOR,
+            Kind::TooLarge(_) => ErrorCode::MESSAGE_TOO_LARGE,
+            Kind::UnknownProducer(_) => ErrorCode::UNKNOWN_PRODUCER_ID,
+            Kind::ProducerFenced(_) => ErrorCode::INVALID_PRODUCER_EPOCH,
+            Kind::OutOfSequence(_) => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
+            Kind::BadBatch(bad) if bad.reason() == Reason::Crc => ErrorCode::CORRUPT_MESSAGE,
+            Kind::BadBatch(_) | Kind::OffsetMismatch(_) => ErrorCode::INVALID_RECORD,
+            Kind::Fenced(_) | Kind::EpochAhead(_) | Kind::WriterRequired(_) => ErrorCode::INVALID_RECORD,
+            Kind::NotAccepted(refused) if refused.setting == "codecs" => ErrorCode::UNSUPPORTED_COMPRESSION_TYPE,
+            Kind::NotAccepted(_) => ErrorCode::INVALID_TIMESTAMP,
+            Kind::InvalidArgument(invalid) => match invalid.field.as_str() {
+                "name" => ErrorCode::INVALID_TOPIC_EXCEPTION,
+                "batch" => ErrorCode::INVALID_RECORD,
+                "partitions" => ErrorCode::INVALID_PARTITIONS,
+                "replicas" => ErrorCode::INVALID_REPLICATION_FACTOR,
+                "placement" => ErrorCode::INVALID_REPLICA_ASSIGNMENT,
+                _ => ErrorCode::INVALID_CONFIG,
+            },
+            _ => ErrorCode::UNKNOWN_SERVER_ERROR,
+        });
+        Self::new(code, error.message)
+    }
+}
+
+impl From<GroupError> for Failure {
+    fn from(error: GroupError) -> Self {
+        match error {
+            GroupError::Request(error) => Self::of_group(error),
+            GroupError::Coordinator(CoordinatorError::Refused(refused)) => refused.into(),
+            GroupError::Coordinator(CoordinatorError::OutcomeUnknown) => {
+                Self::new(ErrorCode::COORDINATOR_NOT_AVAILABLE, error)
+            }
+            GroupError::Coordinator(error) => Self::new(ErrorCode::NOT_COORDINATOR, error),
+        }
+    }
+}
+
+impl From<Refused> for Failure {
+    fn from(refused: Refused) -> Self {
+        let code = match refused {
+            Refused::UnknownGroup | Refused::UnknownMember | Refused::Consumer(ConsumerRefusal::NotEmpty) => {
+                ErrorCode::UNKNOWN_MEMBER_ID
+            }
+            Refused::Consumer(ConsumerRefusal::IllegalGeneration) => ErrorCode::ILLEGAL_GENERATION,
+            Refused::Consumer(ConsumerRefusal::Rebalancing) => ErrorCode::REBALANCE_IN_PROGRESS,
+            Refused::Consumer(ConsumerRefusal::FencedInstance) => ErrorCode::FENCED_INSTANCE_ID,
+            Refused::Consumer(ConsumerRefusal::InconsistentProtocol) | Refused::OtherKind => {
+                ErrorCode::INCONSISTENT_GROUP_PROTOCOL
+            }
+            Refused::TooMany { .. } | Refused::QuotaExceeded { .. } => ErrorCode::GROUP_MAX_SIZE_REACHED,
+            Refused::OtherPattern { .. } | Refused::NoLogs | Refused::WrongFenceKey => ErrorCode::UNKNOWN_SERVER_ERROR,
+        };
+        Self::new(code, refused)
+    }
+}
+
+impl From<DecodeError> for Close {
+    fn from(error: DecodeError) -> Self {
+        Self(format!("invalid request: {error}"))
+    }
+}
+
+impl From<v1::Error> for Close {
+    fn from(error: v1::Error) -> Self {
+        Self(error.message)
+    }
+}

@@ -1,0 +1,93 @@
+//! Frames of a connection: a length of four bytes, and so many bytes.
+
+use std::io::{self, IoSlice};
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
+
+use super::failure::Close;
+use crate::security::Accepted;
+
+const LENGTH_BYTES: usize = 4;
+/// Least size of a read.
+const READ_BYTES: usize = 8 << 10;
+/// Memory that a frame may get before its bytes have arrived. Beyond that, it gets as much as it has.
+const TRUSTED_BYTES: usize = 1 << 20;
+
+/// Reads frames.
+pub(super) struct FrameReader {
+    connection: ReadHalf<Accepted>,
+    buffer: BytesMut,
+}
+
+impl FrameReader {
+    pub(super) fn new(connection: ReadHalf<Accepted>) -> Self {
+        Self { connection, buffer: BytesMut::new() }
+    }
+
+    /// Returns the next frame; `None` at the end of the connection. `limit` gets its first two bytes: the API key.
+    pub(super) async fn next(&mut self, limit: impl FnOnce(i16) -> usize) -> Result<Option<Bytes>, Close> {
+        if !self.fill(LENGTH_BYTES + 2).await {
+            return Ok(None);
+        }
+        let mut front = &self.buffer[..];
+        let (length, limit) = (front.get_u32() as usize, limit(front.get_i16()));
+        if length > limit {
+            return Err(Close(match self.buffer[..LENGTH_BYTES] {
+                [0x16, 0x03, ..] => "the client uses TLS, and this node has no certificates".to_owned(),
+                [b'P', b'R', b'I', b' '] | [b'G', b'E', b'T', b' '] => {
+                    "the client speaks gRPC or HTTP: use another port".to_owned()
+                }
+                _ => format!("a request has {length} bytes: the limit is {limit}"),
+            }));
+        }
+        let is_complete = self.fill(LENGTH_BYTES + length).await;
+        let frame = is_complete.then(|| self.buffer.split_to(LENGTH_BYTES + length).freeze().slice(LENGTH_BYTES..));
+        if length > TRUSTED_BYTES {
+            // An idle connection would keep the frame's memory.
+            self.buffer = BytesMut::from(&self.buffer[..]);
+        }
+        Ok(frame)
+    }
+
+    /// Completes if the client closes the connection without a further request.
+    pub(super) async fn closed(&mut self) {
+        if self.fill(1).await {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Reads until the buffer has so many `bytes`. Returns false if the connection ends before.
+    async fn fill(&mut self, bytes: usize) -> bool {
+        while let Some(missing @ 1..) = bytes.checked_sub(self.buffer.len()) {
+            let (free, wanted) =
+                (self.buffer.capacity() - self.buffer.len(), missing.min(self.buffer.len().max(TRUSTED_BYTES)));
+            if free < wanted.min(TRUSTED_BYTES) {
+                self.buffer.reserve(wanted + READ_BYTES);
+            }
+            if !matches!(self.connection.read_buf(&mut self.buffer).await, Ok(1..)) {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+/// Writes `pieces` without copying them. Calls `on_progress` whenever the connection has accepted bytes.
+pub(super) async fn write(
+    connection: &mut WriteHalf<Accepted>,
+    pieces: &[Bytes],
+    on_progress: impl Fn(),
+) -> io::Result<()> {
+    let mut slices: Vec<IoSlice<'_>> =
+        pieces.iter().filter(|piece| !piece.is_empty()).map(|piece| IoSlice::new(piece)).collect();
+    let mut left = &mut slices[..];
+    while !left.is_empty() {
+        match connection.write_vectored(left).await? {
+            0 => return Err(io::ErrorKind::WriteZero.into()),
+            written => IoSlice::advance_slices(&mut left, written),
+        }
+        on_progress();
+    }
+    connection.flush().await
+}

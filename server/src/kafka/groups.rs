@@ -1,0 +1,272 @@
+//! Members of consumer groups, and the administration of groups.
+
+use std::collections::BTreeSet;
+
+use quipu_formats::stored::consumer_group_command::{Action, Join, Leave};
+use quipu_formats::stored::{Consumer, ConsumerId, NamedBytes};
+use quipu_kafka::{
+    ErrorCode, consumer, delete_groups, describe_groups, heartbeat, join_group, leave_group, list_groups, sync_group,
+};
+use quipu_protocol::ConsumerGroupId;
+use quipu_protocol::v1::{self, ConsumerGroupState as State};
+use quipu_raft::{ConsumerGroup, Refused};
+
+use super::call::{Call, check_count};
+use super::failure::{Close, Failure};
+use crate::services::GroupHandle;
+
+/// Longest session, in ms: that of Kafka.
+const MAX_SESSION_MS: u64 = 1_800_000;
+/// Limits of a member's protocols: their number, the length of a name, and the size of all metadata.
+const MAX_PROTOCOLS: usize = 16;
+const MAX_NAME_BYTES: usize = 255;
+const MAX_METADATA_BYTES: usize = 1 << 20;
+
+pub(super) async fn join_group(call: &Call, request: join_group::Request) -> Result<join_group::Response, Close> {
+    let mut member_id = request.member_id.clone();
+    let joined = join(call, request, &mut member_id).await;
+    let error_code = Failure::of(&joined).code;
+    Ok(join_group::Response { error_code, member_id, ..joined.unwrap_or_default() })
+}
+
+async fn join(
+    call: &Call,
+    request: join_group::Request,
+    member_id: &mut String,
+) -> Result<join_group::Response, Failure> {
+    let group = call.group(&request.group_id).await?;
+    let member = consumer_of(call, &request)?;
+    let is_new = member_id.is_empty();
+    if is_new {
+        *member_id = group.issue_member_id(member.instance.as_ref().unwrap_or(&member.client)).await?;
+        if call.header.version >= 4 && member.instance.is_none() {
+            return Err(Failure::new(ErrorCode::MEMBER_ID_REQUIRED, "join again with this id"));
+        }
+    }
+    let join = Join {
+        member: Some(Consumer { id: member_id.clone(), ..member }),
+        is_new,
+        protocol_type: request.protocol_type.clone(),
+        delay_ms: call.settings().kafka_initial_rebalance_delay_ms.try_into().unwrap_or(u32::MAX),
+    };
+    let mut joined = group.join(join).await?;
+    // A restarted static member must not assign again. Older clients do that unless another member leads.
+    let skip_assignment = joined.is_assigned && joined.leader == *member_id;
+    if skip_assignment && call.header.version < 9 {
+        (joined.leader, joined.members) = (format!("former-{member_id}"), Vec::new());
+    }
+    let member = |(member_id, group_instance_id, metadata)| join_group::ResponseMember {
+        member_id,
+        group_instance_id,
+        metadata,
+    };
+    Ok(join_group::Response {
+        generation_id: joined.generation,
+        protocol_type: Some(request.protocol_type),
+        protocol_name: Some(joined.protocol),
+        leader: joined.leader,
+        skip_assignment,
+        members: joined.members.into_iter().map(member).collect(),
+        ..Default::default()
+    })
+}
+
+/// Checks a request, and returns its member without an id.
+fn consumer_of(call: &Call, request: &join_group::Request) -> Result<Consumer, Failure> {
+    let session_ms = request.session_timeout_ms.try_into().unwrap_or(0_u32);
+    if !(call.settings().kafka_min_session_timeout_ms..=MAX_SESSION_MS).contains(&session_ms.into()) {
+        return Err(Failure::new(ErrorCode::INVALID_SESSION_TIMEOUT, "see kafka.min_session_timeout_ms"));
+    }
+    let protocols = &request.protocols;
+    let mut names =
+        protocols.iter().map(|it| &it.name).chain([&request.protocol_type]).chain(&request.group_instance_id);
+    let bytes: usize = protocols.iter().map(|it| it.metadata.len()).sum();
+    if protocols.len() > MAX_PROTOCOLS || bytes > MAX_METADATA_BYTES || names.any(|name| name.len() > MAX_NAME_BYTES) {
+        return Err(Failure::new(ErrorCode::INVALID_REQUEST, "the member's protocols are too large"));
+    }
+    let subscription = protocols.first().filter(|_| request.protocol_type == "consumer");
+    let mut topics = subscription.and_then(|it| consumer::subscribed_topics(&it.metadata)).unwrap_or_default();
+    topics.sort_unstable();
+    Ok(Consumer {
+        instance: request.group_instance_id.clone(),
+        client: format!("{:.MAX_NAME_BYTES$}", call.header.client_id),
+        host: call.from.ip().to_string(),
+        session_ms,
+        rebalance_ms: request.rebalance_timeout_ms.try_into().unwrap_or(session_ms),
+        protocols: protocols
+            .iter()
+            .map(|it| NamedBytes { name: it.name.clone(), bytes: it.metadata.clone() })
+            .collect(),
+        topics,
+        ..Consumer::default()
+    })
+}
+
+pub(super) async fn sync_group(call: &Call, request: sync_group::Request) -> Result<sync_group::Response, Close> {
+    let sender = ConsumerId {
+        member: request.member_id,
+        instance: request.group_instance_id,
+        generation: request.generation_id,
+    };
+    let assignments =
+        request.assignments.into_iter().map(|it| NamedBytes { name: it.member_id, bytes: it.assignment }).collect();
+    let synced = async { Ok::<_, Failure>(call.group(&request.group_id).await?.sync(&sender, assignments).await?) };
+    Ok(match synced.await {
+        Ok((assignment, kind, name)) => sync_group::Response {
+            assignment,
+            protocol_type: Some(kind),
+            protocol_name: Some(name),
+            ..Default::default()
+        },
+        Err(failure) => sync_group::Response { error_code: failure.code, ..Default::default() },
+    })
+}
+
+pub(super) async fn heartbeat(call: &Call, request: heartbeat::Request) -> Result<heartbeat::Response, Close> {
+    let sender = ConsumerId {
+        member: request.member_id,
+        instance: request.group_instance_id,
+        generation: request.generation_id,
+    };
+    let renewed = async { Ok(call.group(&request.group_id).await?.heartbeat(&sender).await?) }.await;
+    Ok(heartbeat::Response { error_code: Failure::of(&renewed).code, throttle_time_ms: 0 })
+}
+
+pub(super) async fn leave_group(call: &Call, request: leave_group::Request) -> Result<leave_group::Response, Close> {
+    let is_single = call.header.version < 3;
+    let leaving = if is_single {
+        vec![leave_group::RequestMember { member_id: request.member_id, ..Default::default() }]
+    } else {
+        request.members
+    };
+    check_count(leaving.len())?;
+    let left = async {
+        let group = call.group(&request.group_id).await?;
+        let ids: Vec<_> = group.look(|group| leaving.iter().map(|member| id_of(group, member)).collect()).await?;
+        let members: Vec<String> = ids.iter().flatten().cloned().collect();
+        if !members.is_empty() {
+            group.change(None, Action::Leave(Leave { members })).await?;
+        }
+        Ok(ids)
+    };
+    let left = left.await;
+    let member = |(asked, id): (leave_group::RequestMember, _)| leave_group::ResponseMember {
+        member_id: asked.member_id,
+        group_instance_id: asked.group_instance_id,
+        error_code: Failure::of(id).code,
+    };
+    let members: Vec<_> = leaving.into_iter().zip(left.iter().flatten()).map(member).collect();
+    let error_code = members.first().filter(|_| is_single).map_or(Failure::of(&left).code, |it| it.error_code);
+    Ok(leave_group::Response { error_code, members, throttle_time_ms: 0 })
+}
+
+/// An operator names a static member by its instance id alone.
+fn id_of(group: Option<&ConsumerGroup>, leaving: &leave_group::RequestMember) -> Result<String, Failure> {
+    let group = group.ok_or(Refused::UnknownMember)?;
+    let member = match leaving.group_instance_id.as_deref() {
+        Some(instance) if leaving.member_id.is_empty() => group.static_member(instance).ok_or(Refused::UnknownMember),
+        instance => group.member(&leaving.member_id, instance),
+    };
+    Ok(member?.id.clone())
+}
+
+pub(super) async fn describe_groups(
+    call: &Call,
+    request: describe_groups::Request,
+) -> Result<describe_groups::Response, Close> {
+    check_count(request.groups.len())?;
+    let (mut groups, mut seen) = (Vec::new(), BTreeSet::new());
+    for group_id in request.groups {
+        if !seen.insert(group_id.clone()) {
+            continue;
+        }
+        let described = match async { Ok(call.group(&group_id).await?.look(|group| group.map(describe)).await?) }.await
+        {
+            Ok(None) if call.header.version >= 6 => {
+                Err(Failure::new(ErrorCode::GROUP_ID_NOT_FOUND, format!("there is no group {group_id}")))
+            }
+            described => described,
+        };
+        let Failure { code: error_code, message: error_message } = Failure::of(&described);
+        let dead = || describe_groups::ResponseGroup { group_state: "Dead".to_owned(), ..Default::default() };
+        groups.push(describe_groups::ResponseGroup {
+            group_id,
+            error_code,
+            error_message,
+            ..described.ok().flatten().unwrap_or_else(dead)
+        });
+    }
+    Ok(describe_groups::Response { groups, throttle_time_ms: 0 })
+}
+
+/// Only a stable group has a protocol and assignments.
+fn describe(group: &ConsumerGroup) -> describe_groups::ResponseGroup {
+    let stable = Some(group).filter(|group| group.state == State::Stable);
+    let member = |member: &Consumer| describe_groups::ResponseMember {
+        member_id: member.id.clone(),
+        group_instance_id: member.instance.clone(),
+        client_id: member.client.clone(),
+        client_host: format!("/{}", member.host),
+        member_metadata: stable.map(|group| group.metadata_of(member)).unwrap_or_default(),
+        member_assignment: stable.map(|_| member.assignment.clone()).unwrap_or_default(),
+    };
+    describe_groups::ResponseGroup {
+        group_state: name_of(group.state).to_owned(),
+        protocol_type: group.protocol_type.clone(),
+        protocol_data: stable.map(|group| group.protocol.clone()).unwrap_or_default(),
+        members: group.members.values().map(member).collect(),
+        ..Default::default()
+    }
+}
+
+const fn name_of(state: State) -> &'static str {
+    match state {
+        State::Empty => "Empty",
+        State::PreparingRebalance => "PreparingRebalance",
+        State::CompletingRebalance => "CompletingRebalance",
+        State::Stable => "Stable",
+    }
+}
+
+/// Clients ask every node, and each lists the groups that it coordinates.
+pub(super) async fn list_groups(call: &Call, request: list_groups::Request) -> Result<list_groups::Response, Close> {
+    let Ok(groups) = GroupHandle::list_local(&call.directory).await else {
+        return Ok(list_groups::Response { error_code: ErrorCode::COORDINATOR_LOAD_IN_PROGRESS, ..Default::default() });
+    };
+    let [states, types] =
+        [request.states_filter, request.types_filter].map(|it| it.iter().map(|it| it.to_lowercase()).collect());
+    let passes = |filter: &BTreeSet<String>, value: &str| filter.is_empty() || filter.contains(&value.to_lowercase());
+    let group = |it: v1::ConsumerGroupSummary| list_groups::ResponseGroup {
+        group_state: name_of(it.state()).to_owned(),
+        group_type: "classic".to_owned(),
+        group_id: it.group,
+        protocol_type: it.protocol_type,
+    };
+    let groups =
+        groups.into_iter().map(group).filter(|it| passes(&states, &it.group_state) && passes(&types, &it.group_type));
+    Ok(list_groups::Response { groups: groups.collect(), ..Default::default() })
+}
+
+pub(super) async fn delete_groups(
+    call: &Call,
+    request: delete_groups::Request,
+) -> Result<delete_groups::Response, Close> {
+    check_count(request.groups_names.len())?;
+    let mut results = Vec::new();
+    for group_id in request.groups_names {
+        let request = v1::DeleteConsumerGroupRequest { group: group_id.clone() };
+        let error_code =
+            match call.services.delete_consumer_group(call.sender.clone(), request).await.map_err(Failure::of_group) {
+                Ok(deleted) if deleted.changed => ErrorCode::NONE,
+                Ok(_) => ErrorCode::GROUP_ID_NOT_FOUND,
+                Err(Failure { code: ErrorCode::INVALID_GROUP_ID, .. })
+                    if group_id.parse::<ConsumerGroupId>().is_ok() =>
+                {
+                    ErrorCode::NON_EMPTY_GROUP
+                }
+                Err(failure) => failure.code,
+            };
+        results.push(delete_groups::ResponseGroup { group_id, error_code });
+    }
+    Ok(delete_groups::Response { results, throttle_time_ms: 0 })
+}

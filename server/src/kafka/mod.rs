@@ -1,0 +1,59 @@
+//! Kafka's protocol, as a second protocol over the [services](crate::services). docs/kafka.md describes it.
+//!
+//! ```text
+//!   frames ─▶ connection ─▶ sasl ─▶ call ─┬─ produce, fetch, offsets       partitions
+//!             (order, limits)             ├─ groups, committed             consumer groups
+//!                                         └─ metadata, topics, configs     the catalog
+//! ```
+//!
+//! # Invariants
+//! - Responses have the order of their requests. No batch is proposed before one of an earlier request.
+//! - Every `acks` means `all`. An unknown outcome is never reported as a refusal.
+//! - The leader epoch is −1 everywhere: each wake-up raises the term, and clients read only committed records.
+//! - Only Produce and DeleteRecords wake a log whose replicas agree.
+
+mod call;
+mod committed;
+mod configs;
+mod connection;
+mod failure;
+mod fetch;
+mod frames;
+mod groups;
+mod metadata;
+mod offsets;
+mod produce;
+mod sasl;
+mod topics;
+
+use std::sync::Arc;
+
+use futures_util::{FutureExt as _, StreamExt as _};
+use parking_lot::Mutex;
+use quipu_protocol::environment::Listener;
+use tokio_util::sync::CancellationToken;
+
+use crate::listener::{self, Warnings};
+use crate::services::Services;
+
+/// Accepts connections until a shutdown begins. They end once `severed` is cancelled, at the latest.
+pub(crate) async fn serve(listener: Box<dyn Listener>, services: Services, severed: CancellationToken) {
+    let shared = Arc::clone(&services.0);
+    let arriving = listener::connections(listener, &shared.environment, shared.connections.clone(), severed.clone());
+    let mut arriving = std::pin::pin!(arriving);
+    let warnings = Arc::new(Mutex::new(Warnings::new(Arc::clone(&shared.environment.clock))));
+    while let Some(Some(Ok(incoming))) = shared.shutdown.run_until_cancelled(arriving.next()).await {
+        // The client tries another node.
+        if !matches!(tokio::task::unconstrained(shared.node.ready()).now_or_never(), Some(Ok(()))) {
+            continue;
+        }
+        let (from, warnings) = (incoming.peer_address(), Arc::clone(&warnings));
+        let served = severed.clone().run_until_cancelled_owned(connection::serve(services.clone(), incoming));
+        let served = served.map(move |ended| {
+            if let Some(Err(failure::Close(reason))) = ended {
+                warnings.lock().warn(|| tracing::warn!(%from, reason, "closing the connection of a Kafka client"));
+            }
+        });
+        shared.environment.tasks.spawn("kafka-connection", Box::pin(served)).detach();
+    }
+}

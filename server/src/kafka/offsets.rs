@@ -1,0 +1,118 @@
+//! Requests about the start and the end of partitions. All use confirmed ranges: Connect and Streams read up
+//! to an end, and then trust their state.
+
+use futures_util::FutureExt as _;
+use quipu_kafka::{ErrorCode, delete_records, list_offsets, offset_for_leader_epoch as epoch};
+use quipu_protocol::access::Action;
+use quipu_protocol::{Offset, Timestamp, v1};
+
+use super::call::{Call, respond};
+use super::failure::{Close, Failure};
+use crate::services::Partition;
+
+/// Timestamps with a special meaning.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const NEWEST_RECORD: i64 = -3;
+const EARLIEST_LOCAL: i64 = -4;
+
+pub(super) async fn list_offsets(call: &Call, request: list_offsets::Request) -> Result<list_offsets::Response, Close> {
+    let asked = request
+        .topics
+        .into_iter()
+        .map(|it| (it.name.into(), it.partitions.iter().map(|it| (it.partition_index, it.timestamp)).collect()));
+    let outcomes = call
+        .for_partitions(&[Action::Monitor], asked.collect(), |partition, at| offset_at(partition, at).boxed())
+        .await;
+    let partition = |partition_index, outcome: Result<Option<(Offset, Timestamp)>, _>| {
+        let error_code = Failure::of(&outcome).or_retry_with(ErrorCode::NOT_LEADER_OR_FOLLOWER).code;
+        let (offset, timestamp) =
+            outcome.ok().flatten().map_or((-1, -1), |(offset, at)| (offset.get().cast_signed(), at.get()));
+        list_offsets::ResponsePartition { partition_index, error_code, offset, timestamp, ..Default::default() }
+    };
+    let topics =
+        respond(outcomes, partition, |key, partitions| list_offsets::ResponseTopic { name: key.name, partitions });
+    Ok(list_offsets::Response { topics, ..Default::default() })
+}
+
+async fn offset_at(partition: Partition, at: i64) -> Result<Option<(Offset, Timestamp)>, Failure> {
+    let range = partition.confirmed_range().await?;
+    Ok(match at {
+        LATEST => Some((range.end(), Timestamp::new(-1))),
+        EARLIEST | EARLIEST_LOCAL => Some((range.start(), Timestamp::new(-1))),
+        _ if range.count() == 0 => None,
+        NEWEST_RECORD => newest_record(&partition).await?,
+        0.. => partition.seek(Timestamp::new(at)).await?,
+        // Offsets in tiered storage.
+        _ => None,
+    })
+}
+
+/// Bisects the times. A search above the newest one reads nothing.
+async fn newest_record(partition: &Partition) -> Result<Option<(Offset, Timestamp)>, v1::Error> {
+    let (mut newest, mut low, mut high) = (None, -1, i64::MAX);
+    while low < high {
+        let middle = i64::midpoint(low + 1, high);
+        match partition.seek(Timestamp::new(middle)).await? {
+            Some(record) => (newest, low) = (Some(record), record.1.get()),
+            None => high = middle - 1,
+        }
+    }
+    Ok(newest)
+}
+
+/// No epoch has ended before the log's end, since clients read only committed records.
+pub(super) async fn offset_for_leader_epoch(call: &Call, request: epoch::Request) -> Result<epoch::Response, Close> {
+    let asked = request
+        .topics
+        .into_iter()
+        .map(|it| (it.topic.into(), it.partitions.iter().map(|it| (it.partition, it.leader_epoch)).collect()));
+    let end = |partition: Partition, epoch| {
+        partition.confirmed_range().map(move |range| Ok((epoch, range?.end().get().cast_signed()))).boxed()
+    };
+    let outcomes = call.for_partitions(&[Action::Monitor], asked.collect(), end).await;
+    let partition = |partition, outcome: Result<(i32, i64), _>| {
+        let (error_code, (leader_epoch, end_offset)) = (Failure::of(&outcome).code, outcome.unwrap_or((-1, -1)));
+        epoch::ResponsePartition { error_code, partition, leader_epoch, end_offset }
+    };
+    let topics = respond(outcomes, partition, |key, partitions| epoch::ResponseTopic { topic: key.name, partitions });
+    Ok(epoch::Response { topics, ..Default::default() })
+}
+
+pub(super) async fn delete_records(
+    call: &Call,
+    request: delete_records::Request,
+) -> Result<delete_records::Response, Close> {
+    let asked = request
+        .topics
+        .into_iter()
+        .map(|it| (it.name.into(), it.partitions.iter().map(|it| (it.partition_index, it.offset)).collect()));
+    let outcomes = call
+        .for_partitions(&[Action::Delete], asked.collect(), |partition, to| trim(call, partition, to).boxed())
+        .await;
+    let partition = |partition_index, outcome: Result<u64, _>| delete_records::ResponsePartition {
+        partition_index,
+        error_code: Failure::of(&outcome).code,
+        low_watermark: outcome.map_or(-1, u64::cast_signed),
+    };
+    let topics =
+        respond(outcomes, partition, |key, partitions| delete_records::ResponseTopic { name: key.name, partitions });
+    Ok(delete_records::Response { topics, ..Default::default() })
+}
+
+/// Returns the new start.
+async fn trim(call: &Call, partition: Partition, to: i64) -> Result<u64, Failure> {
+    let range = partition.confirmed_range().await?;
+    match if to == LATEST { range.end().get() } else { to.cast_unsigned() } {
+        to if to > range.end().get() => {
+            Err(Failure::new(ErrorCode::OFFSET_OUT_OF_RANGE, "the offset is above the end"))
+        }
+        // Kafka Streams repeats its last request, which must not keep the log awake.
+        to if to <= range.start().get() => Ok(range.start().get()),
+        to => {
+            let request =
+                v1::TrimRequest { log: partition.name().to_string(), log_id: partition.id().get(), to, force: false };
+            Ok(Box::pin(call.services.trim(call.sender.clone(), request)).await?.start)
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Produce, and the ids of idempotent producers.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+use quipu_kafka::{ErrorCode, Records, Uuid, encode_response, init_producer_id, produce};
+use quipu_protocol::access::Action;
+use quipu_protocol::environment::BoxFuture;
+use quipu_protocol::{Offset, v1};
+
+use super::call::{Call, TopicKey};
+use super::failure::{Close, Failure};
+use crate::services::PendingAppend;
+
+/// The answer to every request of a transactional producer.
+pub(super) const NO_TRANSACTIONS: &str =
+    "Quipu does not support transactions yet: remove transactional.id, and use enable.idempotence=true";
+
+/// Bounds of a request's timeout, in ms.
+const TIMEOUT_MS: (i32, i32) = (1_000, 300_000);
+
+/// Proposes the batches of a request. Returns the future of its response, which is empty with `acks=0`.
+pub(super) async fn produce(call: Call, request: produce::Request) -> BoxFuture<'static, Result<Vec<Bytes>, Close>> {
+    let refusal = match (request.acks, &request.transactional_id) {
+        (_, Some(id)) if !id.is_empty() => Some(Failure::new(ErrorCode::UNSUPPORTED_VERSION, NO_TRANSACTIONS)),
+        (-1..=1, _) => None,
+        (acks, _) => Some(Failure::new(ErrorCode::INVALID_REQUIRED_ACKS, format!("acks={acks}: expected 0, 1 or all"))),
+    };
+    let timeout = Duration::from_millis(request.timeout_ms.clamp(TIMEOUT_MS.0, TIMEOUT_MS.1).unsigned_abs().into());
+    let (refusal, deadline) = (&refusal, call.clock().monotonic() + timeout);
+    let batches = request.topic_data.into_iter().map(|topic| {
+        (
+            TopicKey { name: topic.name, id: topic.topic_id.0 },
+            topic.partition_data.into_iter().map(|it| (it.index, it.records)).collect(),
+        )
+    });
+    let proposed = call.for_partitions(&[Action::Append], batches.collect(), |partition, Records(mut batch)| {
+        Box::pin(async move {
+            refusal.clone().map_or(Ok(()), Err)?;
+            Ok(partition.append(batch.pop().unwrap_or_default(), deadline).await?)
+        })
+    });
+    let topics = join_all(proposed.await.into_iter().map(|(topic, partitions)| {
+        let responses = join_all(partitions.into_iter().map(|(index, proposed)| outcome_of(index, proposed)));
+        responses.map(move |partition_responses| produce::ResponseTopic {
+            name: topic.name,
+            topic_id: Uuid(topic.id),
+            partition_responses,
+        })
+    }));
+    let (header, acks) = (call.header, request.acks);
+    Box::pin(topics.map(move |responses| {
+        if acks != 0 {
+            return Ok(encode_response::<produce::Request>(
+                &header,
+                &produce::Response { responses, throttle_time_ms: 0 },
+            ));
+        }
+        // Nothing else makes the client look for the leader again.
+        match responses.into_iter().flat_map(|topic| topic.partition_responses).find_map(|it| it.error_message) {
+            Some(message) => Err(Close(format!("a batch with acks=0 has failed: {message}"))),
+            None => Ok(Vec::new()),
+        }
+    }))
+}
+
+async fn outcome_of(index: i32, proposed: Result<(Offset, PendingAppend), Failure>) -> produce::ResponsePartition {
+    let log_start_offset = proposed.as_ref().map_or(-1, |(start, _)| start.get().cast_signed());
+    let outcome = async { Ok(proposed?.1.await?) }.await;
+    let Failure { code: error_code, message: error_message } = Failure::of(&outcome);
+    let base_offset = outcome.map_or(-1, |appended| appended.range.start().get().cast_signed());
+    produce::ResponsePartition { index, error_code, error_message, base_offset, log_start_offset, ..Default::default() }
+}
+
+/// Each request gets a new id, as in Kafka.
+pub(super) async fn init_producer_id(
+    call: &Call,
+    request: init_producer_id::Request,
+) -> Result<init_producer_id::Response, Close> {
+    let refused = |error_code| init_producer_id::Response { error_code, producer_epoch: -1, ..Default::default() };
+    if request.transactional_id.is_some_and(|id| !id.is_empty()) {
+        return Ok(refused(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED));
+    }
+    Ok(match call.services.allocate_producer(call.sender.clone(), v1::AllocateProducerRequest::default()).await {
+        Ok(allocated) => init_producer_id::Response { producer_id: allocated.producer_id, ..Default::default() },
+        Err(v1::Error { kind: Some(v1::error::Kind::PermissionDenied(_)), .. }) => {
+            refused(ErrorCode::CLUSTER_AUTHORIZATION_FAILED)
+        }
+        Err(_) => refused(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS),
+    })
+}

@@ -1,0 +1,164 @@
+//! The login of a connection: by its certificate, or by SASL inside TLS.
+//!
+//! ```text
+//!   SaslHandshake ─▶ PLAIN: one token │ SCRAM: two tokens ─▶ logged in, or closed
+//! ```
+//!
+//! After version 0 of the handshake, tokens are frames of their own. Otherwise SaslAuthenticate carries them.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use quipu_kafka::{
+    ApiKey, ErrorCode, RequestHeader, decode_request, encode_response, sasl_authenticate, sasl_handshake,
+};
+use quipu_protocol::access::ScramHash;
+use quipu_protocol::v1::{self, error::Kind};
+use quipu_raft::WakeLane;
+
+use super::failure::{Close, Failure};
+use crate::security::{Caller, Connection, ScramExchange, Security};
+use crate::services::{Sender, Shared};
+
+/// The mechanisms, each with the hash of its SCRAM exchange.
+const MECHANISMS: [(&str, Option<ScramHash>); 3] =
+    [("PLAIN", None), ("SCRAM-SHA-256", Some(ScramHash::Sha256)), ("SCRAM-SHA-512", Some(ScramHash::Sha512))];
+
+/// Name of a login in the audit log.
+const CALL: &str = "kafka/SaslAuthenticate";
+
+/// See the module.
+pub(super) struct Login {
+    /// `None` on a node without TLS.
+    secured: Option<(Arc<Security>, Arc<Connection>)>,
+    lane: WakeLane,
+    step: Step,
+    has_raw_tokens: bool,
+}
+
+#[derive(Default)]
+enum Step {
+    #[default]
+    Idle,
+    First(Option<ScramHash>),
+    Proof(ScramExchange),
+    Failed(String),
+}
+
+impl Login {
+    pub(super) fn new(secured: Option<(Arc<Security>, Arc<Connection>)>) -> Self {
+        Self { secured, lane: WakeLane::default(), step: Step::Idle, has_raw_tokens: false }
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.secured.as_ref().is_none_or(|(_, client)| client.has_identity())
+    }
+
+    pub(super) fn expects_raw_token(&self) -> bool {
+        self.has_raw_tokens && !matches!(self.step, Step::Idle)
+    }
+
+    /// A connection gets one attempt.
+    pub(super) fn check_not_failed(&self) -> Result<(), Close> {
+        if let Step::Failed(reason) = &self.step { Err(Close(reason.clone())) } else { Ok(()) }
+    }
+
+    /// Identifies the sender of a request.
+    pub(super) async fn sender(&self, key: ApiKey) -> Result<Sender, v1::Error> {
+        let caller = match self.secured.clone() {
+            Some((security, client)) => {
+                Box::pin(Caller::log_in(security, client, None, &format!("kafka/{}", key.name()))).await?
+            }
+            None => Caller::UNCHECKED,
+        };
+        Ok(Sender { caller, lane: Some(self.lane.clone()), span: None })
+    }
+
+    /// Answers SaslHandshake or SaslAuthenticate.
+    pub(super) async fn answer(
+        &mut self,
+        shared: &Shared,
+        header: &RequestHeader,
+        body: Bytes,
+    ) -> Result<Vec<Bytes>, Close> {
+        if header.key == ApiKey::SaslHandshake.code() {
+            self.has_raw_tokens = header.version == 0;
+            return Ok(encode_response::<sasl_handshake::Request>(
+                header,
+                &self.handshake(&decode_request(header, body, 0)?),
+            ));
+        }
+        let request: sasl_authenticate::Request = decode_request(header, body, 0)?;
+        let outcome = match self.advance(shared, &request.auth_bytes).await {
+            Err(v1::Error { kind: Some(Kind::Unauthenticated(_)), message }) => {
+                self.step = Step::Failed(message.clone());
+                Err(Failure::new(ErrorCode::SASL_AUTHENTICATION_FAILED, message))
+            }
+            // Clients give up after an error code, but reconnect after a closed connection.
+            outcome => Ok(outcome?),
+        };
+        let Failure { code: error_code, message: error_message } = Failure::of(&outcome);
+        let response = sasl_authenticate::Response {
+            error_code,
+            error_message,
+            auth_bytes: outcome.unwrap_or_default().into(),
+            session_lifetime_ms: 0,
+        };
+        Ok(encode_response::<sasl_authenticate::Request>(header, &response))
+    }
+
+    pub(super) async fn answer_raw_token(&mut self, shared: &Shared, token: &[u8]) -> Result<Vec<Bytes>, Close> {
+        let answer = self.advance(shared, token).await?;
+        Ok(vec![u32::try_from(answer.len()).unwrap_or(u32::MAX).to_be_bytes().to_vec().into(), answer.into()])
+    }
+
+    fn handshake(&mut self, request: &sasl_handshake::Request) -> sasl_handshake::Response {
+        let uses_tls = self.secured.as_ref().is_some_and(|(_, client)| client.uses_tls());
+        let offered = if uses_tls { &MECHANISMS[..] } else { &[] };
+        let chosen = offered.iter().find(|(name, _)| *name == request.mechanism);
+        self.step = match chosen {
+            Some((_, hash)) => Step::First(*hash),
+            None if uses_tls => Step::Failed(format!("the SASL mechanism {:.40} is not supported", request.mechanism)),
+            None => {
+                Step::Failed("SASL needs TLS: use security.protocol=SASL_SSL, and a node with certificates".to_owned())
+            }
+        };
+        sasl_handshake::Response {
+            error_code: chosen.map_or(ErrorCode::UNSUPPORTED_SASL_MECHANISM, |_| ErrorCode::NONE),
+            mechanisms: offered.iter().map(|(name, _)| (*name).to_owned()).collect(),
+        }
+    }
+
+    /// Processes a token, and returns that of the node.
+    async fn advance(&mut self, shared: &Shared, token: &[u8]) -> Result<String, v1::Error> {
+        match (std::mem::take(&mut self.step), self.secured.clone()) {
+            (Step::First(None), Some((security, client))) => {
+                Caller::log_in(security, client, Some(basic_header(token).as_bytes()), CALL)
+                    .await
+                    .map(|_| String::new())
+            }
+            (Step::First(Some(hash)), Some((security, client))) => {
+                let (exchange, answer) =
+                    security.begin_scram(&client, hash, token, &*shared.environment.random, CALL).await?;
+                self.step = Step::Proof(exchange);
+                Ok(answer)
+            }
+            (Step::Proof(exchange), Some((security, client))) => {
+                security.finish_scram(&client, exchange, token, CALL).await
+            }
+            _ => Err(v1::Error::unauthenticated("SaslAuthenticate has to follow SaslHandshake")),
+        }
+    }
+}
+
+/// Converts a token of PLAIN (RFC 4616) to the header of a login. An invalid one fails like a wrong secret.
+fn basic_header(token: &[u8]) -> String {
+    match token.splitn(3, |byte| *byte == 0).collect::<Vec<_>>()[..] {
+        [identity, user, secret] if (identity.is_empty() || identity == user) && !user.contains(&b':') => {
+            format!("Basic {}", STANDARD.encode([user, b":", secret].concat()))
+        }
+        _ => String::new(),
+    }
+}

@@ -1,0 +1,131 @@
+//! Logins by SCRAM (RFC 5802), without channel binding.
+//!
+//! ```text
+//!   client   n,,n=user,r=nonce                      c=biws,r=nonce+more,p=proof
+//!   node                  r=nonce+more,s=salt,i=4096                       v=signature
+//! ```
+//!
+//! An unknown user gets a salt too, and fails like one with a wrong secret.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use quipu_protocol::access::{ScramCredentials, ScramHash, sha256};
+use quipu_protocol::environment::{PeerIdentity, Random};
+use quipu_protocol::{UserName, v1};
+
+use super::connections::{Connection, Login, Rejection, VerifiedSecret};
+use super::login::{TWO_CREDENTIALS, WRONG_SECRET};
+use super::{Principal, Security};
+
+const MALFORMED: &str =
+    "invalid SCRAM message: expected RFC 5802, without channel binding and without another identity";
+
+/// An exchange after the node's first message.
+pub(crate) struct ScramExchange {
+    hash: ScramHash,
+    user: Option<UserName>,
+    /// The GS2 header, as the client has to repeat it.
+    binding: String,
+    client_nonce: String,
+    nonce: String,
+    /// Both first messages, which the proof covers.
+    transcript: String,
+}
+
+impl Security {
+    /// Answers a client's first message.
+    pub(crate) async fn begin_scram(
+        &self,
+        client: &Connection,
+        hash: ScramHash,
+        message: &[u8],
+        random: &dyn Random,
+        call: &str,
+    ) -> Result<(ScramExchange, String), v1::Error> {
+        let invalid = |reason| self.reject(client, None, call, &Rejection::Invalid(reason));
+        if client.peer.get() != Some(&PeerIdentity::Anonymous) {
+            return Err(invalid(TWO_CREDENTIALS));
+        }
+        let FirstMessage { header, bare, name, nonce: client_nonce } =
+            FirstMessage::parse(message).ok_or_else(|| invalid(MALFORMED))?;
+        // The user or its salt may be newer than this node's rules.
+        self.catch_up().await.or_else(|error| if self.has_fresh_rules() { Ok(()) } else { Err(error) })?;
+        let (rules, user) = (self.rules(), name.parse().ok());
+        let (salt, iterations) = match user.as_ref().and_then(|user| rules.user(user)?.secret.as_ref()) {
+            Some((credentials, _)) => (STANDARD.encode(&credentials.salt), credentials.iterations),
+            None => (
+                STANDARD.encode(sha256(format!("{:?} {name}", self.node.cluster()).as_bytes())),
+                ScramCredentials::of_nobody().iterations,
+            ),
+        };
+        let nonce = format!("{client_nonce}{:016x}{:016x}", random.next(), random.next());
+        let answer = format!("r={nonce},s={salt},i={iterations}");
+        let (binding, transcript) = (STANDARD.encode(header), format!("{bare},{answer}"));
+        Ok((ScramExchange { hash, user, binding, client_nonce: client_nonce.to_owned(), nonce, transcript }, answer))
+    }
+
+    /// Verifies a client's last message, and logs it in.
+    pub(crate) async fn finish_scram(
+        &self,
+        client: &Connection,
+        exchange: ScramExchange,
+        message: &[u8],
+        call: &str,
+    ) -> Result<String, v1::Error> {
+        let verified = exchange
+            .proof_in(message)
+            .ok_or(MALFORMED)
+            .and_then(|(signed, proof)| self.verify_scram(&exchange, &signed, &proof).ok_or(WRONG_SECRET));
+        let accepted = verified
+            .map_err(Rejection::Invalid)
+            .and_then(|(login, signature)| self.accept_login(client, login, call).map(|_| signature));
+        match accepted {
+            Ok(signature) => Ok(format!("v={}", STANDARD.encode(signature))),
+            Err(rejection) => {
+                let refusal = self.reject(client, exchange.user, call, &rejection);
+                // Clients give up after a wrong secret, so that a node without the newest rules must not claim one.
+                Err(self.catch_up().await.err().unwrap_or(refusal))
+            }
+        }
+    }
+
+    fn verify_scram(&self, exchange: &ScramExchange, signed: &str, proof: &[u8]) -> Option<(Login, Vec<u8>)> {
+        let (rules, name) = (self.rules(), exchange.user.as_ref()?);
+        rules.user(name)?.secrets(self.clock.wall()).find_map(|(credentials, _)| {
+            let signature = credentials.verify_proof(exchange.hash, signed.as_bytes(), proof)?;
+            let secret = VerifiedSecret { stored_key: credentials.sha256_stored_key.clone(), header: sha256(proof) };
+            Some((Login { principal: Principal::User(name.clone()), secret: Some(secret) }, signature))
+        })
+    }
+}
+
+impl ScramExchange {
+    /// Returns the AuthMessage and the proof, if `message` belongs to this exchange.
+    fn proof_in(&self, message: &[u8]) -> Option<(String, Vec<u8>)> {
+        let (front, proof) = str::from_utf8(message).ok()?.rsplit_once(",p=")?;
+        let mut fields = front.split(',');
+        let (binding, nonce) = (fields.next()?.strip_prefix("c=")?, fields.next()?.strip_prefix("r=")?);
+        // librdkafka before 2.6.1 sends its own nonce twice.
+        let is_this = nonce.strip_suffix(&self.nonce).is_some_and(|rest| rest.is_empty() || rest == self.client_nonce);
+        (is_this && binding == self.binding)
+            .then_some((format!("{},{front}", self.transcript), STANDARD.decode(proof).ok()?))
+    }
+}
+
+struct FirstMessage<'a> {
+    header: &'a str,
+    bare: &'a str,
+    name: &'a str,
+    nonce: &'a str,
+}
+
+impl<'a> FirstMessage<'a> {
+    fn parse(message: &'a [u8]) -> Option<Self> {
+        let message = str::from_utf8(message).ok()?;
+        let (identity, bare) = message.strip_prefix(['n', 'y'])?.strip_prefix(',')?.split_once(',')?;
+        let mut fields = bare.split(',');
+        let (name, nonce) = (fields.next()?.strip_prefix("n=")?, fields.next()?.strip_prefix("r=")?);
+        let is_oneself = identity.is_empty() || identity.strip_prefix("a=") == Some(name);
+        is_oneself.then_some(Self { header: message.strip_suffix(bare)?, bare, name, nonce })
+    }
+}

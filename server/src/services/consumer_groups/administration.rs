@@ -1,0 +1,184 @@
+//! Consumer groups for operators: the calls of `quipu.v1`, and lags for metrics.
+
+use std::collections::BTreeMap;
+
+use quipu_formats::stored::consumer_group_command::Action;
+use quipu_formats::stored::{Blank, CommittedOffset};
+use quipu_protocol::access::Action::Read;
+use quipu_protocol::v1::error::Kind;
+use quipu_protocol::{LogId, v1};
+use quipu_raft::{ConsumerGroup, CoordinatorError, Locations, RaftNode, Refused, Role};
+
+use super::{GroupError, GroupHandle, sees, summary, unknown};
+use crate::services::directory::Directory;
+use crate::services::page_size;
+use crate::services::permit::Permit;
+use crate::services::reader_groups::{of_coordinator, of_lookup};
+
+/// The committed offsets of a group.
+type Offsets = Vec<(LogId, u64)>;
+
+pub(in crate::services) async fn list_consumer_groups(
+    permit: &Permit,
+    request: v1::ListConsumerGroupsRequest,
+) -> Result<v1::ListConsumerGroupsResponse, v1::Error> {
+    let (limit, directory) = (page_size(request.limit)?, Directory::of(permit).await?);
+    let (replica, coordinators) = match permit.node().coordinator_numbered(request.coordinator as usize).await {
+        Ok(numbered) => numbered,
+        Err(error) => return of_lookup(error).map_or_else(|| Ok(v1::ListConsumerGroupsResponse::default()), Err),
+    };
+    let listed = replica.consumer_groups(|groups| {
+        let mut later = groups.iter().filter(|(id, _)| **id > request.after && sees(permit, id));
+        let page: Vec<_> =
+            later.by_ref().take(limit).map(|(id, group)| (summary(id, group), offsets_of(group))).collect();
+        (page, later.next().is_some())
+    });
+    let (mut page, more) = listed.await.map_err(|error| of_coordinator(permit.node(), &replica, error))?;
+    page.iter_mut().for_each(|(_, offsets)| offsets.retain(|(log, _)| directory.name_of(*log).is_some()));
+    let ranges = ranges_of(permit.node(), &page).await;
+    let with_lag = |(summary, offsets): (_, Offsets)| v1::ConsumerGroupSummary {
+        partitions: offsets.len() as u64,
+        lag: offsets.into_iter().filter_map(|(log, offset)| lag(&ranges, log, offset)).sum(),
+        ..summary
+    };
+    let coordinators = coordinators.try_into().unwrap_or(u32::MAX);
+    Ok(v1::ListConsumerGroupsResponse { groups: page.into_iter().map(with_lag).collect(), more, coordinators })
+}
+
+pub(in crate::services) async fn describe_consumer_group(
+    permit: &Permit,
+    request: v1::DescribeConsumerGroupRequest,
+) -> Result<v1::DescribeConsumerGroupResponse, v1::Error> {
+    let directory = Directory::of(permit).await?;
+    let handle = GroupHandle::open(&directory, &request.group).await?;
+    let group = handle
+        .look(|group| group.cloned().ok_or_else(|| unknown(&handle.id)))
+        .await
+        .map_err(|error| refusal(&handle, error))??;
+    let (offsets, holders): (BTreeMap<_, _>, _) =
+        (offsets_of(&group).into_iter().collect(), holders(permit.node(), &group));
+    let logs = offsets.keys().chain(holders.keys()).copied().collect();
+    let ranges = permit.node().reports().locate_with_ranges(&logs).await;
+    let describe = |log: LogId| {
+        let ((topic, partition), offset) = (directory.name_of(log)?, offsets.get(&log).copied());
+        Some(v1::ConsumedPartition {
+            topic: topic.to_string(),
+            partition,
+            offset,
+            end: ranges.logs.get(&log)?.range.map(|range| range.end().get()),
+            lag: offset.and_then(|offset| lag(&ranges, log, offset)),
+            member: holders.get(&log).cloned().unwrap_or_default(),
+        })
+    };
+    let mut partitions: Vec<_> = logs.into_iter().filter_map(describe).collect();
+    partitions.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
+    Ok(v1::DescribeConsumerGroupResponse {
+        group: Some(v1::ConsumerGroupSummary {
+            lag: partitions.iter().filter_map(|it| it.lag).sum(),
+            ..summary(&request.group, &group)
+        }),
+        protocol: group.protocol,
+        members: group
+            .members
+            .into_values()
+            .map(|it| v1::ConsumerDescription {
+                member: it.id,
+                instance: it.instance,
+                client: it.client,
+                host: it.host,
+            })
+            .collect(),
+        partitions,
+    })
+}
+
+pub(in crate::services) async fn seek_consumer_group(
+    permit: &Permit,
+    request: v1::SeekConsumerGroupRequest,
+) -> Result<v1::ConsumerGroupChanged, v1::Error> {
+    let directory = Directory::of(permit).await?;
+    let mut offsets = Vec::new();
+    for v1::PartitionOffset { topic, partition, offset } in request.offsets {
+        let offset = offset
+            .try_into()
+            .map_err(|_| v1::Error::too_large("the largest offset", i64::MAX.cast_unsigned(), offset))?;
+        let log = directory.partition(&[Read], &*directory.topic(Read, &topic).await?, partition).await?.id().get();
+        offsets.push(CommittedOffset { log, offset, metadata: String::new() });
+    }
+    GroupHandle::coordinator(&directory, &request.group).await?;
+    let handle = GroupHandle::open(&directory, &request.group).await?;
+    handle.commit(None, offsets).await.map_err(|error| refusal(&handle, error))?;
+    Ok(v1::ConsumerGroupChanged { changed: true })
+}
+
+pub(in crate::services) async fn delete_consumer_group(
+    permit: &Permit,
+    request: v1::DeleteConsumerGroupRequest,
+) -> Result<v1::ConsumerGroupChanged, v1::Error> {
+    let handle = match GroupHandle::open(&Directory::of(permit).await?, &request.group).await {
+        Err(v1::Error { kind: Some(Kind::UnknownReaderGroup(_)), .. }) => {
+            return Ok(v1::ConsumerGroupChanged::default());
+        }
+        opened => opened?,
+    };
+    let changed = match handle.change(None, Action::Delete(Blank {})).await {
+        Err(GroupError::Coordinator(CoordinatorError::Refused(Refused::UnknownGroup | Refused::OtherKind))) => false,
+        deleted => deleted.map_err(|error| refusal(&handle, error))? > 0,
+    };
+    Ok(v1::ConsumerGroupChanged { changed })
+}
+
+/// Group, topic and lag, for the groups that this node coordinates.
+pub(crate) async fn group_lags(node: &RaftNode) -> Vec<(String, String, u64)> {
+    let mut groups = Vec::new();
+    for replica in node.local_coordinators() {
+        if replica.has_consumer_groups() && replica.group().status().role == Role::Leader {
+            // After an error, another node reports them.
+            let _ = replica
+                .consumer_groups(|all| groups.extend(all.iter().map(|(id, it)| (id.clone(), offsets_of(it)))))
+                .await;
+        }
+    }
+    let (ranges, mut lags) = (ranges_of(node, &groups).await, BTreeMap::<_, u64>::new());
+    for (group, offsets) in &groups {
+        for ((topic, _), lag) in
+            offsets.iter().filter_map(|(log, offset)| node.topic_of(*log).zip(lag(&ranges, *log, *offset)))
+        {
+            *lags.entry((group, topic.name.to_string())).or_default() += lag;
+        }
+    }
+    lags.into_iter().map(|((group, topic), lag)| (group.clone(), topic, lag)).collect()
+}
+
+fn offsets_of(group: &ConsumerGroup) -> Offsets {
+    group.offsets.iter().filter_map(|(log, committed)| Some((*log, committed.offset.try_into().ok()?))).collect()
+}
+
+async fn ranges_of<T>(node: &RaftNode, groups: &[(T, Offsets)]) -> Locations {
+    let logs = groups.iter().flat_map(|(_, offsets)| offsets).map(|(log, _)| *log).collect();
+    if groups.is_empty() { Locations::default() } else { Box::pin(node.reports().locate_with_ranges(&logs)).await }
+}
+
+fn lag(ranges: &Locations, log: LogId, offset: u64) -> Option<u64> {
+    ranges.logs.get(&log)?.range.map(|range| range.end().get().saturating_sub(offset.max(range.start().get())))
+}
+
+/// The member to which each partition is assigned.
+fn holders(node: &RaftNode, group: &ConsumerGroup) -> BTreeMap<LogId, String> {
+    let mut holders = BTreeMap::new();
+    for member in group.members.values().filter(|_| group.protocol_type == "consumer") {
+        for (topic, numbers) in quipu_kafka::consumer::assigned_partitions(&member.assignment).unwrap_or_default() {
+            let Some(topic) = node.topic(&topic) else { continue };
+            let logs = numbers.into_iter().filter_map(|number| topic.partitions.get(usize::try_from(number).ok()?));
+            holders.extend(logs.map(|log| (*log, member.id.clone())));
+        }
+    }
+    holders
+}
+
+fn refusal(handle: &GroupHandle, error: GroupError) -> v1::Error {
+    match error {
+        GroupError::Request(error) => error,
+        GroupError::Coordinator(error) => of_coordinator(handle.permit.node(), &handle.replica, error),
+    }
+}

@@ -1,0 +1,151 @@
+//! Consumer groups of Kafka's clients, at the coordinators that store them.
+
+mod administration;
+
+use bytes::Bytes;
+use quipu_formats::stored::consumer_group_command::{Action, Commit, Join};
+use quipu_formats::stored::{CommittedOffset, ConsumerId, NamedBytes};
+use quipu_protocol::{ConsumerGroupId, LogId, v1};
+use quipu_raft::{ConsumerGroup, CoordinatorError, CoordinatorReplica, JoinedGeneration};
+
+use super::directory::Directory;
+use super::parse;
+use super::permit::Permit;
+use super::reader_groups::of_lookup;
+use crate::security::Need;
+
+pub(crate) use administration::group_lags;
+pub(super) use administration::{
+    delete_consumer_group, describe_consumer_group, list_consumer_groups, seek_consumer_group,
+};
+
+/// Error of a request to a group.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum GroupError {
+    /// The request has not reached the coordinator.
+    #[error("{}", .0.message)]
+    Request(v1::Error),
+    #[error(transparent)]
+    Coordinator(#[from] CoordinatorError),
+}
+
+/// A group that the caller may see. It need not exist. Changes check their own permission.
+pub(crate) struct GroupHandle {
+    permit: Permit,
+    id: ConsumerGroupId,
+    replica: CoordinatorReplica,
+}
+
+impl GroupHandle {
+    /// Id of the coordinator of a group. Creates the coordinators if there are none.
+    pub(crate) async fn coordinator(directory: &Directory, id: &str) -> Result<LogId, v1::Error> {
+        let id: ConsumerGroupId = parse("group", id)?;
+        let permit = directory.permit.for_need(Need::SeeConsumerGroup(id.clone())).await?;
+        permit
+            .node()
+            .coordinator_id(id.stable_hash())
+            .await
+            .ok_or_else(|| v1::Error::unavailable("the coordinators cannot be created now"))
+    }
+
+    pub(crate) async fn open(directory: &Directory, id: &str) -> Result<Self, v1::Error> {
+        let id: ConsumerGroupId = parse("group", id)?;
+        let permit = directory.permit.for_need(Need::SeeConsumerGroup(id.clone())).await?;
+        let replica = Box::pin(permit.node().coordinator_of_shard(id.stable_hash())).await;
+        let replica = replica.map_err(|error| of_lookup(error).unwrap_or_else(|| unknown(&id)))?;
+        Ok(Self { permit, id, replica })
+    }
+
+    /// The groups that this node coordinates and the caller may see, without their lags.
+    pub(crate) async fn list_local(directory: &Directory) -> Result<Vec<v1::ConsumerGroupSummary>, GroupError> {
+        directory.confirm_rules().await.map_err(GroupError::Request)?;
+        let mut listed = Vec::new();
+        for replica in directory.permit.node().local_coordinators() {
+            match replica
+                .consumer_groups(|groups| listed.extend(groups.iter().map(|(id, group)| summary(id, group))))
+                .await
+            {
+                Ok(()) | Err(CoordinatorError::NotLeader { leader: Some(_) }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        listed.retain(|group| sees(&directory.permit, &group.group));
+        Ok(listed)
+    }
+
+    /// Calls `look` with the group as of now.
+    pub(crate) async fn look<T>(&self, look: impl FnOnce(Option<&ConsumerGroup>) -> T) -> Result<T, GroupError> {
+        Ok(self.replica.consumer_groups(|groups| look(groups.get(self.id.as_str()))).await?)
+    }
+
+    pub(crate) async fn issue_member_id(&self, client: &str) -> Result<String, GroupError> {
+        Ok(self.for_change().await?.issue_member_id(client).await?)
+    }
+
+    pub(crate) async fn join(&self, join: Join) -> Result<JoinedGeneration, GroupError> {
+        Ok(self.for_change().await?.join_consumer(self.id.as_str(), &self.permit.caller().owner(), join).await?)
+    }
+
+    pub(crate) async fn sync(
+        &self,
+        sender: &ConsumerId,
+        assignments: Vec<NamedBytes>,
+    ) -> Result<(Bytes, String, String), GroupError> {
+        Ok(self
+            .for_change()
+            .await?
+            .sync_consumer(self.id.as_str(), &self.permit.caller().owner(), sender, assignments)
+            .await?)
+    }
+
+    pub(crate) async fn heartbeat(&self, sender: &ConsumerId) -> Result<(), GroupError> {
+        Ok(self.for_change().await?.renew_consumer(self.id.as_str(), sender).await?)
+    }
+
+    pub(crate) async fn commit(
+        &self,
+        sender: Option<ConsumerId>,
+        offsets: Vec<CommittedOffset>,
+    ) -> Result<usize, GroupError> {
+        let retention_ms = self.permit.shared().settings.kafka_offsets_retention_ms;
+        self.change(sender, Action::Commit(Commit { offsets, retention_ms })).await
+    }
+
+    pub(crate) async fn change(&self, sender: Option<ConsumerId>, action: Action) -> Result<usize, GroupError> {
+        let _busy = self.permit.shared().active_requests.token();
+        Ok(self
+            .for_change()
+            .await?
+            .change_consumers(self.id.as_str(), &self.permit.caller().owner(), sender, action)
+            .await?)
+    }
+
+    async fn for_change(&self) -> Result<&CoordinatorReplica, GroupError> {
+        self.permit
+            .for_need(Need::ConsumerGroup(self.id.clone()))
+            .await
+            .map(|_| &self.replica)
+            .map_err(GroupError::Request)
+    }
+}
+
+fn sees(permit: &Permit, group: &str) -> bool {
+    group.parse().is_ok_and(|id| permit.caller().may(&Need::SeeConsumerGroup(id)))
+}
+
+fn unknown(id: &ConsumerGroupId) -> v1::Error {
+    v1::Error { message: format!("there is no consumer group {id}"), ..v1::Error::unknown_reader_group(id.as_str()) }
+}
+
+fn summary(id: &str, group: &ConsumerGroup) -> v1::ConsumerGroupSummary {
+    v1::ConsumerGroupSummary {
+        group: id.to_owned(),
+        state: group.state.into(),
+        protocol_type: group.protocol_type.clone(),
+        generation: group.generation,
+        members: group.members.len() as u64,
+        partitions: group.offsets.len() as u64,
+        lag: 0,
+        owner: group.owner.user().to_owned(),
+    }
+}

@@ -1,0 +1,181 @@
+//! The topics and the nodes of the cluster, as far as one request may know them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use quipu_protocol::access::Action;
+use quipu_protocol::{LogId, LogPattern, TopicName, v1};
+use quipu_raft::{Locations, Topic};
+
+use super::partition::Partition;
+use super::permit::Permit;
+use super::{error_mapping, parse, read};
+use crate::security::{Need, Traffic};
+
+/// Longest wait for the catalog's leader.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Refreshes of the node's copy of the catalog. Concurrent requests share one.
+#[derive(Default)]
+pub(crate) struct CatalogRefreshes {
+    begun: AtomicU64,
+    /// Number and error of the last one. Locked during a refresh.
+    last: tokio::sync::Mutex<(u64, Option<v1::Error>)>,
+}
+
+/// See the module. A topic is unknown only if a copy of the catalog that is newer than the request lacks it.
+pub(crate) struct Directory {
+    pub(super) permit: Permit,
+    /// Number of refreshes that began before the request.
+    refreshes: u64,
+    /// See [`Partition::turn`].
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Directory {
+    pub(super) fn new(permit: Permit) -> Self {
+        Self { refreshes: permit.shared().catalog_refreshes.begun.load(Ordering::SeqCst), permit, turn: Arc::default() }
+    }
+
+    pub(super) async fn of(permit: &Permit) -> Result<Self, v1::Error> {
+        permit.for_need(Need::Login).await.map(Self::new)
+    }
+
+    /// Waits until the node knows every change of the catalog from before the request.
+    pub(crate) async fn refresh(&self) -> Result<(), v1::Error> {
+        let shared = self.permit.shared();
+        let mut last = shared.catalog_refreshes.last.lock().await;
+        if last.0 <= self.refreshes {
+            let number = shared.catalog_refreshes.begun.fetch_add(1, Ordering::SeqCst) + 1;
+            let error = match shared
+                .environment
+                .clock
+                .timeout(REFRESH_TIMEOUT, Box::pin(shared.node.refresh_catalog()))
+                .await
+            {
+                Ok(refreshed) => refreshed.err().map(error_mapping::of_catalog),
+                Err(_) => Some(v1::Error::unavailable("the catalog has no leader that answers")),
+            };
+            *last = (number, error);
+        }
+        last.1.clone().map_or(Ok(()), Err)
+    }
+
+    /// Calls `look`, and once more after a refresh if it finds nothing.
+    async fn find<T>(&self, look: impl Fn() -> Option<T>, name: impl FnOnce() -> String) -> Result<T, v1::Error> {
+        if let Some(found) = look() {
+            return Ok(found);
+        }
+        self.refresh().await?;
+        look().ok_or_else(|| {
+            let name = name();
+            v1::Error { message: format!("there is no topic {name}"), ..v1::Error::unknown_log(&name) }
+        })
+    }
+
+    /// The topic of that name, if the caller may do `action` on it.
+    pub(crate) async fn topic(&self, action: Action, name: &str) -> Result<Arc<Topic>, v1::Error> {
+        self.permit.for_need(Need::Topic(action, parse("name", name)?)).await?;
+        let topic = self.find(|| self.permit.node().topic(name), || name.to_owned()).await?;
+        self.permit.for_need(need(action, &topic)).await.map(|_| topic)
+    }
+
+    /// The topic with this id, if the caller may see it.
+    pub(crate) async fn topic_with_id(&self, id: LogId) -> Result<Arc<Topic>, v1::Error> {
+        let look = || self.permit.node().topic_of(id).filter(|(_, number)| *number == 0);
+        let (topic, _) = self.find(look, || format!("with id {id}")).await?;
+        self.permit.for_need(need(Action::Monitor, &topic)).await.map(|_| topic)
+    }
+
+    /// Opens a partition for one of `actions`.
+    pub(crate) async fn partition(
+        &self,
+        actions: &'static [Action],
+        topic: &Topic,
+        number: u32,
+    ) -> Result<Partition, v1::Error> {
+        // The topic may have grown just now.
+        let look = || topic.partition(number).or_else(|| self.permit.node().topic_of(topic.id())?.0.partition(number));
+        let (id, name) = self.find(look, || format!("{} with a partition {number}", topic.name)).await?;
+        Ok(Partition::new(
+            self.permit.for_need(Need::Log(actions, name)).await?,
+            id,
+            topic.resumes_below,
+            Arc::clone(&self.turn),
+        ))
+    }
+
+    /// The topics that the caller may see, by name.
+    pub(crate) async fn topics(&self) -> Result<Vec<Arc<Topic>>, v1::Error> {
+        self.confirm_rules().await?;
+        Ok(self.permit.node().topics().into_iter().filter(|topic| self.sees(topic)).collect())
+    }
+
+    /// Checks that the access rules are new enough to filter an answer.
+    pub(super) async fn confirm_rules(&self) -> Result<(), v1::Error> {
+        let need = Need::AnyLog(&[Action::Monitor, Action::Group]);
+        if self.permit.caller().may(&need) { self.permit.for_need(need).await.map(drop) } else { Ok(()) }
+    }
+
+    /// Topic and number of a partition, if it exists and the caller may see it.
+    pub(crate) fn name_of(&self, log: LogId) -> Option<(TopicName, u32)> {
+        let (topic, number) = self.permit.node().topic_of(log)?;
+        self.sees(&topic).then(|| (topic.name.clone(), number))
+    }
+
+    fn sees(&self, topic: &Topic) -> bool {
+        self.permit.caller().is_unchecked() || self.may(Action::Monitor, topic)
+    }
+
+    /// Returns true if the caller may do `action` on `topic`.
+    pub(crate) fn may(&self, action: Action, topic: &Topic) -> bool {
+        self.permit.caller().may(&need(action, topic))
+    }
+
+    /// Returns true if the caller may manage the cluster.
+    pub(crate) fn is_administrator(&self) -> bool {
+        self.permit.caller().may(&Need::Manage)
+    }
+
+    /// The available nodes, and the leaders of logs or coordinators.
+    pub(crate) async fn locate(&self, groups: &BTreeSet<LogId>) -> Locations {
+        Box::pin(self.permit.node().reports().locate(groups)).await
+    }
+
+    /// Size in bytes of each partition on this node that the caller may see.
+    pub(crate) async fn local_sizes(&self) -> Result<Vec<(TopicName, Vec<(u32, u64)>)>, v1::Error> {
+        let node = self.permit.node();
+        let sizes: BTreeMap<u64, u64> = node.reports().sizes().into_iter().map(|it| (it.log, it.bytes)).collect();
+        let size = |topic: &Topic, number| {
+            let (id, name) = topic.partition(number)?;
+            let is_here = node.replicas_of(&name).iter().any(|replica| replica.node == node.id());
+            is_here.then(|| (number, sizes.get(&id.get()).copied().unwrap_or(0)))
+        };
+        let sizes =
+            |topic: Arc<Topic>| (topic.name.clone(), (0..topic.count()).filter_map(|it| size(&topic, it)).collect());
+        Ok(self.topics().await?.into_iter().map(sizes).collect())
+    }
+
+    /// Charges `bytes` to the caller's quota. Returns the time that it has to pause before its next request.
+    pub(crate) fn charge(&self, traffic: Traffic, bytes: u64) -> Duration {
+        self.permit.caller().charge(traffic, bytes);
+        self.permit.caller().reserve(traffic, 0).unwrap_or_else(|error| match error.kind {
+            Some(v1::error::Kind::Throttled(throttled)) => Duration::from_millis(throttled.retry_after_ms),
+            _ => Duration::ZERO,
+        })
+    }
+
+    /// Size limit of an answer with records.
+    pub(crate) fn answer_limit(&self) -> u64 {
+        read::answer_limit(self.permit.shared(), self.permit.caller())
+    }
+}
+
+fn need(action: Action, topic: &Topic) -> Need {
+    Need::Logs(
+        action,
+        if topic.is_plain_log { (&topic.name.as_log()).into() } else { LogPattern::partitions_of(&topic.name) },
+    )
+}

@@ -1,0 +1,202 @@
+//! A partition of a topic. Only an append wakes its log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use parking_lot::Mutex;
+use quipu_protocol::access::Action;
+use quipu_protocol::batch::{BatchError, BatchHeader, BatchLimits, Compression, KafkaBatch};
+use quipu_protocol::environment::BoxFuture;
+use quipu_protocol::v1::error::Kind;
+use quipu_protocol::{LogId, LogName, Offset, OffsetRange, ProducerId, Timestamp, v1};
+use quipu_raft::{LogHandle, Newcomers, ReadResult};
+
+use super::log::{Log, PendingAppend, in_memory, open_local};
+use super::permit::Permit;
+use super::read_ahead::ReadAhead;
+use super::{error_mapping, read, unless_disk_hangs};
+use crate::security::Need;
+
+/// Longest wait of an append for the election after a wake-up. A refusal would let later batches overtake it.
+const ELECTION_WAIT: Duration = Duration::from_secs(2);
+
+/// Time after which an unanswered append checks that its node still leads.
+const LEADER_CHECK_AFTER: Duration = Duration::from_secs(1);
+
+/// Size of decompressed records that a thread of the runtime checks itself: a few milliseconds of work.
+const INLINE_BYTES: usize = 4 << 20;
+
+/// A partition whose offsets the caller may see. Appends and reads check their own permissions.
+pub(crate) struct Partition {
+    permit: Permit,
+    id: LogId,
+    resumes_below: ProducerId,
+    turn: Arc<tokio::sync::Mutex<()>>,
+    /// Offset after the last read, and the batches from there on.
+    ahead: Mutex<Option<Box<(Offset, ReadAhead)>>>,
+}
+
+impl Partition {
+    pub(super) fn new(permit: Permit, id: LogId, resumes_below: ProducerId, turn: Arc<tokio::sync::Mutex<()>>) -> Self {
+        Self { permit, id, resumes_below, turn, ahead: Mutex::default() }
+    }
+
+    pub(crate) fn id(&self) -> LogId {
+        self.id
+    }
+
+    pub(crate) fn name(&self) -> &LogName {
+        self.permit.log(0).name
+    }
+
+    /// Proposes a batch after all that were proposed before. Returns the log's start, and the outcome, which is
+    /// known or given up by the monotonic time `deadline`.
+    pub(crate) async fn append(&self, batch: Bytes, deadline: Duration) -> Result<(Offset, PendingAppend), v1::Error> {
+        let (shared, id, bytes) = (Arc::clone(self.permit.shared()), self.id, batch.len());
+        let proposed = self.propose(batch, deadline).await;
+        let (start, outcome) = proposed.inspect_err(|error| shared.metrics.append_errors.add(error))?;
+        let busy = shared.active_requests.token();
+        let outcome = async move {
+            let clock = &shared.environment.clock;
+            let is_hopeless = async {
+                clock.sleep(LEADER_CHECK_AFTER).await;
+                let is_cut_off = Box::pin(shared.node.wait_for_record(id, Offset::new(u64::MAX)));
+                clock.timeout(deadline.saturating_sub(clock.monotonic()), is_cut_off).await
+            };
+            let outcome = tokio::select! {
+                biased;
+                outcome = outcome => outcome,
+                _ = is_hopeless => Err(v1::Error::outcome_unknown("no majority has confirmed the batch in time: it may be stored")),
+            };
+            shared.metrics.append(bytes, &outcome);
+            drop(busy);
+            outcome
+        };
+        Ok((start, outcome.boxed()))
+    }
+
+    async fn propose(&self, batch: Bytes, deadline: Duration) -> Result<(Offset, PendingAppend), v1::Error> {
+        let permit = self.permit.for_need(Need::Log(&[Action::Append], self.name().clone())).await?;
+        permit.caller().store(self.name(), batch.len() as u64)?;
+        let batch = self.inspect(batch).await?;
+        let log = loop {
+            match Log::open(&permit, self.id.get()).await {
+                // Its wake-up has waited in vain, and joins the queue again.
+                Err(v1::Error { kind: Some(Kind::Overloaded(_)), .. })
+                    if permit.shared().environment.clock.monotonic() < deadline => {}
+                opened => break opened?,
+            }
+        };
+        log.replica()?.wait_for_first_leader(ELECTION_WAIT).await;
+        let start = log.replica()?.range().start();
+        Ok((start, log.append_for_kafka(batch, Newcomers::Resuming { below: self.resumes_below })?))
+    }
+
+    /// Checks a batch. Its log checks its size.
+    async fn inspect(&self, batch: Bytes) -> Result<KafkaBatch, v1::Error> {
+        let shared = self.permit.shared();
+        let most = in_memory(shared.settings.max_decompressed_bytes);
+        let up_to = |max_decompressed_bytes| BatchLimits {
+            max_batch_bytes: usize::MAX,
+            max_decompressed_bytes,
+            check_records: true,
+        };
+        if !BatchHeader::parse(&batch).is_ok_and(|header| header.compression != Compression::None) {
+            return Ok(KafkaBatch::inspect(batch, &up_to(most))?);
+        }
+        let _turn = self.turn().await;
+        match KafkaBatch::inspect(batch.clone(), &up_to(most.min(INLINE_BYTES))) {
+            Err(BatchError::TooLarge { .. }) if most > INLINE_BYTES => {}
+            inspected => return Ok(inspected?),
+        }
+        let (_alone, (sender, inspected)) = (shared.expanding.lock().await, tokio::sync::oneshot::channel());
+        shared
+            .environment
+            .tasks
+            .spawn_blocking("inspect", Box::new(move || drop(sender.send(KafkaBatch::inspect(batch, &up_to(most))))));
+        Ok(inspected.await.map_err(|_| super::shutting_down())??)
+    }
+
+    /// Lets other tasks run before each decompression of one request. A megabyte of it can expand to gigabytes.
+    async fn turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        let turn = self.turn.lock().await;
+        tokio::task::yield_now().await;
+        turn
+    }
+
+    /// Range that includes everything that was acknowledged before the call. The future may be paused.
+    pub(crate) fn confirmed_range(&self) -> BoxFuture<'static, Result<OffsetRange, v1::Error>> {
+        let (shared, id) = (Arc::clone(self.permit.shared()), self.id);
+        async move { shared.node.confirmed_range(id).await.ok_or_else(|| error_mapping::not_leader(None, Vec::new())) }
+            .boxed()
+    }
+
+    /// Range of the local replica, unless another node is known to lead.
+    pub(crate) async fn served_range(&self) -> Option<OffsetRange> {
+        self.permit.node().served_range(self.id).await
+    }
+
+    /// Returns true once the record at `offset` can be read, and false if the range has to be confirmed again.
+    /// The future may be paused.
+    pub(crate) fn wait_for_record(&self, offset: Offset) -> BoxFuture<'static, bool> {
+        let (shared, id) = (Arc::clone(self.permit.shared()), self.id);
+        async move { shared.node.wait_for_record(id, offset).await }.boxed()
+    }
+
+    /// Size of the batches from `offset` on; `None` if it is unknown.
+    pub(crate) async fn bytes_from(&self, offset: Offset) -> Option<u64> {
+        let replica = self.open().await.ok()?;
+        replica.view().bytes_of(OffsetRange::new(offset, replica.view().range().end().max(offset))).ok()
+    }
+
+    /// Reads about `max_bytes` from `offset` on, and at least one batch. `None` if that has more than `limit` bytes.
+    ///
+    /// A consumer asks for more only after it has received everything. So the disk reads ahead for one that
+    /// continues after its last read.
+    pub(crate) async fn read(
+        &self,
+        offset: Offset,
+        max_bytes: u64,
+        limit: u64,
+    ) -> Result<Option<ReadResult>, v1::Error> {
+        let shared = self.permit.shared();
+        let mut ahead = self.ahead.lock().take().filter(|last| last.0 == offset).map(|last| last.1);
+        let read = unless_disk_hangs(shared, async {
+            self.permit.for_need(Need::Log(&[Action::Read], self.name().clone())).await?;
+            let mut replica = self.open().await?;
+            let read = match &mut ahead {
+                Some(ahead) => ahead.read(&mut replica, offset, max_bytes).await,
+                None => replica.read(offset, max_bytes).await,
+            };
+            read.map_err(|error| read::refusal(shared, self.name(), &replica, offset, error))
+        });
+        let read = Box::pin(read).await.inspect_err(|error| shared.metrics.read_errors.add(error))?;
+        let mut ahead = ahead.unwrap_or_else(|| ReadAhead::new(shared.fetch_ahead.clone()));
+        let bytes = read.batches.iter().map(|batch| batch.len() as u64).sum();
+        let (next, read) = if bytes > limit {
+            ahead.put_back(read);
+            (offset, None)
+        } else {
+            shared.metrics.read_batches.add(read.batches.len() as u64);
+            shared.metrics.read_bytes.add(bytes);
+            (read.next, Some(read))
+        };
+        *self.ahead.lock() = Some(Box::new((next, ahead)));
+        Ok(read)
+    }
+
+    /// The first record of the local replica at or after a time.
+    pub(crate) async fn seek(&self, at: Timestamp) -> Result<Option<(Offset, Timestamp)>, v1::Error> {
+        let _turn = self.turn().await;
+        let (shared, mut replica) = (self.permit.shared(), self.open().await?);
+        let most = in_memory(shared.settings.max_decompressed_bytes);
+        let sought = Box::pin(replica.seek(at, most)).await;
+        sought.map(|it| it.record).map_err(|error| read::refusal(shared, self.name(), &replica, Offset::ZERO, error))
+    }
+
+    async fn open(&self) -> Result<LogHandle, v1::Error> {
+        Box::pin(open_local(&self.permit, self.id.get())).await
+    }
+}

@@ -1,0 +1,100 @@
+//! Administration of topics.
+
+use quipu_formats::stored::change_topic::Change;
+use quipu_formats::stored::{AlterTopic, CreateTopic};
+use quipu_protocol::access::Action;
+use quipu_protocol::{LogId, NodeId, v1};
+
+use super::directory::Directory;
+use super::permit::Permit;
+use super::{error_mapping, log_id, page_size, topic_properties};
+use crate::security::check_audit_alteration;
+
+pub(super) async fn create_topic(
+    permit: &Permit,
+    request: v1::CreateTopicRequest,
+) -> Result<v1::TopicChanged, v1::Error> {
+    topic_properties::check(&request.properties)?;
+    let v1::CreateTopicRequest { name, partitions, config, properties, placement, dry_run } = request;
+    change(permit, None, Change::Create(CreateTopic { name, partitions, config, properties, placement, dry_run })).await
+}
+
+pub(super) async fn alter_topic(
+    permit: &Permit,
+    request: v1::AlterTopicRequest,
+) -> Result<v1::TopicChanged, v1::Error> {
+    topic_properties::check(&request.properties)?;
+    let directory = newest(permit).await?;
+    let topic = directory.topic(Action::Alter, &request.name).await?;
+    if request.partitions > topic.count() {
+        directory.topic(Action::Create, &request.name).await?;
+    }
+    if topic.name.as_log().is_audit() {
+        check_audit_alteration(request.change.unwrap_or_default())?;
+    }
+    let v1::AlterTopicRequest { name, partitions, properties, placement, dry_run, .. } = request;
+    let alteration = AlterTopic { name, partitions, change: request.change, properties, placement, dry_run };
+    change(permit, Some(topic.id()), Change::Alter(alteration)).await
+}
+
+pub(super) async fn delete_topic(
+    permit: &Permit,
+    request: v1::DeleteTopicRequest,
+) -> Result<v1::TopicChanged, v1::Error> {
+    let id = match (newest(permit).await?.topic(Action::Delete, &request.name).await, log_id(request.id)) {
+        (Ok(topic), id) if id.is_none_or(|id| id == topic.id()) => topic.id(),
+        // An earlier attempt has deleted it.
+        (Ok(_), _) | (Err(v1::Error { kind: Some(v1::error::Kind::UnknownLog(_)), .. }), Some(_)) => {
+            return Ok(v1::TopicChanged::default());
+        }
+        (Err(error), _) => return Err(error),
+    };
+    change(permit, Some(id), Change::Delete(request.name)).await
+}
+
+pub(super) async fn list_topics(
+    permit: &Permit,
+    request: v1::ListTopicsRequest,
+) -> Result<v1::ListTopicsResponse, v1::Error> {
+    let limit = page_size(request.limit)?;
+    let mut later =
+        newest(permit).await?.topics().await?.into_iter().filter(|it| it.name.as_str() > request.after.as_str());
+    let topics = later.by_ref().take(limit).map(|topic| topic.summary()).collect();
+    Ok(v1::ListTopicsResponse { topics, more: later.next().is_some() })
+}
+
+pub(super) async fn describe_topic(
+    permit: &Permit,
+    request: v1::DescribeTopicRequest,
+) -> Result<v1::DescribeTopicResponse, v1::Error> {
+    let directory = Directory::of(permit).await?;
+    // Without the catalog's leader, a known topic is described as it was.
+    let _ = directory.refresh().await;
+    let topic = directory.topic(Action::Monitor, &request.name).await?;
+    let logs = topic.partitions.iter().copied().collect();
+    let mut locations = permit.node().reports().locate_with_ranges(&logs).await;
+    let describe = |id: &LogId| {
+        let location = locations.logs.remove(id).unwrap_or_default();
+        v1::PartitionDescription {
+            log_id: id.get(),
+            leader: location.leader.map_or(0, NodeId::get),
+            replicas: location.replicas.into_iter().map(NodeId::get).collect(),
+            available: location.available.into_iter().map(NodeId::get).collect(),
+            start: location.range.map(|range| range.start().get()),
+            end: location.range.map(|range| range.end().get()),
+        }
+    };
+    Ok(v1::DescribeTopicResponse {
+        topic: Some(topic.summary()),
+        partitions: topic.partitions.iter().map(describe).collect(),
+    })
+}
+
+async fn newest(permit: &Permit) -> Result<Directory, v1::Error> {
+    let directory = Directory::of(permit).await?;
+    directory.refresh().await.map(|()| directory)
+}
+
+async fn change(permit: &Permit, id: Option<LogId>, change: Change) -> Result<v1::TopicChanged, v1::Error> {
+    Box::pin(permit.node().change_topic(permit.caller().user(), id, change)).await.map_err(error_mapping::of_create_log)
+}
