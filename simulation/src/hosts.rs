@@ -16,6 +16,11 @@ pub(crate) fn host_name(node: u64) -> String {
     format!("node-{node}")
 }
 
+/// A node's address for Kafka's clients.
+pub(crate) fn kafka_address(node: u64) -> String {
+    format!("{}:9092", host_name(node))
+}
+
 /// Name of the host of the client with this number, from 1.
 pub(crate) fn client_host_name(client: u64) -> String {
     format!("{CLIENT}{}", client - 1)

@@ -203,6 +203,23 @@ pub const ALL: &[(&str, &str)] = &[
         "a-wal-receiver-catches-up",
         "Once all faults are over, a receiver reports all WAL that the newest primary had then.",
     ),
+    // Of Kafka's clients.
+    ("kafka-acknowledged-is-stored", "Every replica has an acknowledged batch at its offset."),
+    ("kafka-batches-are-stored-once", "A partition has only whole batches that were sent, each once."),
+    ("kafka-refused-is-not-stored", "A batch is not stored after any error but REQUEST_TIMED_OUT."),
+    ("kafka-batches-keep-their-order", "Batches of a connection, or of an idempotent producer, are stored in order."),
+    ("kafka-expected-offset-holds", "A batch with an expected offset is stored there or nowhere."),
+    ("kafka-batches-outlive-their-connection", "Without faults, batches with acks=0 are stored after a close."),
+    ("kafka-producers-can-go-on", "The next sequence of a producer is accepted, even after a day."),
+    ("kafka-fetched-is-stored", "A fetch returns the stored records from its offset on, without gaps."),
+    ("kafka-end-covers-acknowledged", "ListOffsets returns at least the end that any earlier answer has shown."),
+    ("kafka-no-false-out-of-range", "No node answers OFFSET_OUT_OF_RANGE for an offset that exists."),
+    ("kafka-topics-keep-their-records", "Retention trims neither a compact topic nor one without limits."),
+    ("kafka-one-assignment-a-generation", "All assignments of a generation come from one SyncGroup request."),
+    ("kafka-fenced-commit-has-no-effect", "A commit of an ended generation is refused, and overwrites nothing."),
+    ("kafka-commits-are-kept", "OffsetFetch returns the last acknowledged commit, or a later one."),
+    ("kafka-errors-are-retriable", "Faults cause only errors after which Kafka's clients try again."),
+    ("kafka-clients-make-progress", "Without faults, clients produce, fetch, join and commit within 30 s."),
     // Of a backup that is restored beside its cluster.
     (
         "a-recovered-copy-stands-alone",

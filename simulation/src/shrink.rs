@@ -130,6 +130,7 @@ fn logs_of(job: &mut Job) -> [Option<&mut usize>; 2] {
         | Job::Visit { .. }
         | Job::Recreate { .. }
         | Job::Group { .. }
+        | Job::Kafka { .. }
         | Job::RevokeKeys
         | Job::Operate { .. } => [None, None],
     }

@@ -6,7 +6,8 @@
 
 use bytes::Bytes;
 use quipu_protocol::batch::{
-    BatchBuilder, BatchHeader, BatchLimits, Compression, HEADER_BYTES, Header, Producer, Record, records, validate,
+    BatchBuilder, BatchHeader, BatchLimits, Compression, EXPECTED_OFFSET_HEADER, HEADER_BYTES, Header, KafkaBatch,
+    Producer, Record, WRITER_EPOCH_HEADER, records, validate,
 };
 use quipu_protocol::{ProducerEpoch, ProducerId, Sequence, Timestamp};
 
@@ -27,6 +28,10 @@ pub fn run(input: &[u8]) {
     }
     let batch = Bytes::from(batch);
     let valid = validate(&batch, &LIMITS);
+    if let Ok(accepted) = KafkaBatch::inspect(batch.clone(), &LIMITS) {
+        assert_eq!(validate(&accepted.bytes, &LIMITS), Ok(accepted.inspected.header), "a corrected batch is valid");
+        assert!(valid.is_err() || accepted.bytes == batch, "a valid batch needs no correction");
+    }
     let parsed = BatchHeader::parse(&batch);
     let read: Vec<_> = match records(&batch, MAX_DECOMPRESSED_BYTES) {
         Ok(records) => records.collect(),
@@ -93,7 +98,14 @@ pub fn seeds() -> Vec<Vec<u8>> {
         headers: (0..n % 3).map(|_| header("a")).collect(),
     };
     let producer = Producer { id: ProducerId::new(7), epoch: ProducerEpoch::new(1), sequence: Sequence::new(5) };
-    let mut seeds = Vec::new();
+    let mut builder = BatchBuilder::new(Compression::None);
+    builder
+        .push(&Record { headers: [EXPECTED_OFFSET_HEADER, WRITER_EPOCH_HEADER].map(header).into(), ..record(0) })
+        .expect("room");
+    let mut conditional = builder.finish(None).expect("a record").to_vec();
+    // Its newest timestamp is unset, as in batches of Sarama.
+    conditional[35..43].fill(0xff);
+    let mut seeds = vec![[&[SEALED], &conditional[..]].concat()];
     for (code, compression) in (0_u8..).zip(Compression::ALL) {
         for count in [1, 20] {
             let mut builder = BatchBuilder::new(compression);

@@ -20,6 +20,7 @@ pub mod credentials;
 pub mod files;
 pub mod frames;
 mod image;
+pub mod kafka;
 pub mod logins;
 pub mod machines;
 mod node;
@@ -43,12 +44,13 @@ pub struct Target {
 }
 
 /// Every target.
-pub const TARGETS: [Target; 11] = [
+pub const TARGETS: [Target; 12] = [
     Target { name: "batch", run: batch::run, seeds: batch::seeds },
     Target { name: "config", run: config::run, seeds: config::seeds },
     Target { name: "credentials", run: credentials::run, seeds: credentials::seeds },
     Target { name: "files", run: files::run, seeds: files::seeds },
     Target { name: "frames", run: frames::run, seeds: frames::seeds },
+    Target { name: "kafka", run: kafka::run, seeds: kafka::seeds },
     Target { name: "logins", run: logins::run, seeds: logins::seeds },
     Target { name: "machines", run: machines::run, seeds: machines::seeds },
     Target { name: "peers", run: peers::run, seeds: peers::seeds },
@@ -71,6 +73,17 @@ pub fn begin(seeds: fn() -> Vec<Vec<u8>>) {
 /// Splits off the first byte, which selects a case; 0 if there is none.
 fn choice(input: &[u8]) -> (u8, &[u8]) {
     input.split_first().map_or((0, input), |(first, rest)| (*first, rest))
+}
+
+/// Replaces every `placeholder` in an input by a `value` that no input can guess.
+fn replace(mut input: &[u8], placeholder: &[u8], value: &[u8]) -> Vec<u8> {
+    let mut replaced = Vec::new();
+    while let Some(at) = input.windows(placeholder.len()).position(|bytes| bytes == placeholder) {
+        replaced.extend(input[..at].iter().chain(value));
+        input = &input[at + placeholder.len()..];
+    }
+    replaced.extend(input);
+    replaced
 }
 
 #[cfg(test)]

@@ -8,6 +8,8 @@
 //! | 2, 3 | likewise, after a handshake without a certificate |
 //! | 4 | is the `authorization` header of a call |
 //! | 5 | is the message of `RedeemJoinToken` |
+//! | 6, 7 | is sent to the port for Kafka, like 0 and 2 |
+//! | 8 | is a byte that selects a SASL mechanism and a version, and a token on each line |
 //!
 //! The node has a user with all permissions, and a join token. Both secrets are random, so that no input
 //! may get any message but the node's health, read the metrics, or change the access rules.
@@ -19,8 +21,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
+use quipu_kafka::{metadata, sasl_authenticate, sasl_handshake};
 use quipu_protocol::access::{Permission, Quotas, Secret, Subject, basic_header};
-use quipu_protocol::environment::Environment;
+use quipu_protocol::environment::{Connection, Environment};
 use quipu_protocol::transport::{self, ChannelOptions};
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{NodeId, UserName, v1};
@@ -33,8 +36,9 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Status};
 
 use crate::image::Input;
-use crate::node::{ADDRESS, HTTP_ADDRESS, LOG, Node, RawCodec};
-use crate::{authority, choice};
+use crate::kafka::{encode, with_length};
+use crate::node::{ADDRESS, HTTP_ADDRESS, KAFKA_ADDRESS, LOG, Node, RawCodec};
+use crate::{authority, choice, replace};
 
 const USER: &str = "ann";
 const STATUS: &str = "/quipu.v1.Cluster/Status";
@@ -49,8 +53,9 @@ const SERVING: [u8; 7] = [0, 0, 0, 0, 2, 8, 1];
 
 /// Number of times that other tasks run before the client stops waiting for more bytes.
 const MAX_POLLS: usize = 100;
-/// Size of the disk at which the node is replaced by a new one: its audit log only grows.
-const DISK_BYTES: u64 = 96 << 20;
+const MECHANISMS: [&str; 3] = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"];
+/// Stands for the node's nonce in a token.
+const NONCE: &str = "$nonce";
 
 thread_local! {
     static SECURED: RefCell<Option<Secured>> = const { RefCell::new(None) };
@@ -69,15 +74,18 @@ struct Secured {
 /// Sends the input on a new connection.
 pub fn run(input: &[u8]) {
     SECURED.with_borrow_mut(|secured| {
-        secured.take_if(|secured| secured.node.disk_bytes() > DISK_BYTES);
+        secured.take_if(|secured| secured.node.is_worn());
         let Secured { node, plaintext, anonymous, rules } = &*secured.get_or_insert_with(Secured::start);
         let (how, bytes) = choice(input);
-        node.talk(async |_| match how % 6 {
+        node.talk(async |_| match how % 9 {
             0 => assert!(!has_messages(&exchange(plaintext, ADDRESS, bytes).await), "a call is answered"),
             1 => assert!(!has_metrics(&exchange(plaintext, HTTP_ADDRESS, bytes).await), "the metrics are sent"),
             2 => assert!(!has_messages(&exchange(anonymous, ADDRESS, bytes).await), "a call is answered"),
             3 => assert!(!has_metrics(&exchange(anonymous, HTTP_ADDRESS, bytes).await), "the metrics are sent"),
             4 => log_in(anonymous, bytes).await,
+            6 => assert!(!has_metadata(node, &exchange(plaintext, KAFKA_ADDRESS, bytes).await), "the topics are sent"),
+            7 => assert!(!has_metadata(node, &exchange(anonymous, KAFKA_ADDRESS, bytes).await), "the topics are sent"),
+            8 => assert!(!has_metadata(node, &log_in_by_sasl(anonymous, bytes).await), "the topics are sent"),
             _ => refused(&call(anonymous, REDEEM, Request::new(Bytes::copy_from_slice(bytes))).await),
         });
         assert!(access_rules(node) == *rules, "the access rules have changed");
@@ -110,6 +118,10 @@ fn access_rules(node: &Node) -> Arc<AccessRules> {
 /// waits for one.
 async fn exchange(client: &Environment, address: &str, bytes: &[u8]) -> Vec<u8> {
     let mut connection = transport::connect(client, address, None).await.expect("the node accepts connections");
+    exchange_on(&mut connection, bytes).await
+}
+
+async fn exchange_on(connection: &mut Box<dyn Connection>, bytes: &[u8]) -> Vec<u8> {
     // The node may close the connection at any byte.
     let _ = connection.write_all(bytes).await;
     let _ = connection.flush().await;
@@ -147,6 +159,33 @@ fn has_messages(received: &[u8]) -> bool {
 /// Returns true if an answer has the content type of the metrics, as that to `HEAD` has too.
 fn has_metrics(received: &[u8]) -> bool {
     String::from_utf8_lossy(received).contains("openmetrics")
+}
+
+/// Returns true if a node's side of a connection has the id of its cluster, like the answer to [`list_topics`].
+fn has_metadata(node: &Node, received: &[u8]) -> bool {
+    String::from_utf8_lossy(received).contains(&node.server.node().cluster().expect("a cluster").to_string())
+}
+
+fn list_topics() -> Vec<u8> {
+    with_length(&encode(2, &metadata::Request::default()))
+}
+
+/// Sends the tokens, and returns the answer to [`list_topics`].
+async fn log_in_by_sasl(client: &Environment, input: &[u8]) -> Vec<u8> {
+    let (how, tokens) = choice(input);
+    let mut connection = transport::connect(client, KAFKA_ADDRESS, None).await.expect("the node accepts connections");
+    let (mechanism, version) = (MECHANISMS[usize::from(how % 3)].to_owned(), i16::from(how / 3 % 4));
+    let handshake = encode(version.min(1), &sasl_handshake::Request { mechanism });
+    let mut answer = exchange_on(&mut connection, &with_length(&handshake)).await;
+    for token in tokens.split(|byte| *byte == b'\n').take(3) {
+        let text = String::from_utf8_lossy(&answer);
+        let nonce = text.split_once("r=").and_then(|(_, rest)| rest.split(',').next()).unwrap_or_default();
+        let auth_bytes = Bytes::from(replace(token, NONCE.as_bytes(), nonce.as_bytes()));
+        let frame =
+            if version == 0 { auth_bytes } else { encode(version - 1, &sasl_authenticate::Request { auth_bytes }) };
+        answer = exchange_on(&mut connection, &with_length(&frame)).await;
+    }
+    exchange_on(&mut connection, &list_topics()).await
 }
 
 async fn log_in(client: &Environment, header: &[u8]) {
@@ -193,6 +232,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
         seeds.extend(grpc.iter().map(|bytes| (how, bytes.clone())));
         seeds.extend(http.iter().map(|text| (how + 1, text.as_bytes().to_vec())));
     }
+    let scram = |proof: String| format!("n,,n={USER},r=abc\nc=biws,r={NONCE},p={proof}");
+    let tokens = [format!("\0{USER}\0{}", secret.expose()), scram("A".repeat(43) + "="), scram("A".repeat(86) + "==")];
+    seeds.extend((0..12).zip(tokens.iter().cycle()).map(|(how, tokens)| (8, [&[how], tokens.as_bytes()].concat())));
+    seeds.extend([(6, list_topics()), (7, list_topics())]);
     seeds.extend([(4, header.into_bytes()), (5, redeem.encode_to_vec())]);
     seeds.into_iter().map(|(how, bytes)| [&[how], &bytes[..]].concat()).collect()
 }
@@ -251,6 +294,7 @@ mod tests {
         node.talk(async |_| {
             let answer = async |path: &str| exchange(&node.environment, ADDRESS, &http2(path, None, &[])).await;
             assert!(has_messages(&answer("/quipu.peer.v1.Peers/Hello").await));
+            assert!(has_metadata(&node, &exchange(&node.environment, KAFKA_ADDRESS, &list_topics()).await));
             let health = answer("/grpc.health.v1.Health/Check").await;
             assert!(health.windows(SERVING.len()).any(|bytes| bytes == SERVING) && !has_messages(&health));
             assert!(has_metrics(&exchange(&node.environment, HTTP_ADDRESS, b"HEAD /metrics HTTP/1.1\r\n\r\n").await));

@@ -91,6 +91,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
             batches: vec![batch(None)],
             conditions: vec![stored::AppendConditions {
                 cursors: vec![carried],
+                resumes_below: Some(NOW << 20),
                 ..stored::AppendConditions::default()
             }],
             commands: vec![
@@ -170,6 +171,12 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let access = [&commands[..1], &access_commands(NOW)[..]].concat();
     seeds.push(input(1, &access));
     seeds.push(input(3, &[&[snapshot_after::<Catalog>(&access[..access.len() - 1])], &access[..]].concat()));
+    let topics = [&commands[..1], &topic_commands(NOW)[..]].concat();
+    seeds.push(input(1, &topics));
+    seeds.push(input(3, &[&[snapshot_after::<Catalog>(&topics)], &topics[..]].concat()));
+    let consumers = consumer_commands(NOW);
+    seeds.push(input(4, &consumers));
+    seeds.push(input(6, &[&[snapshot_after::<GroupCoordinator>(&consumers[..5])], &consumers[..]].concat()));
     let leaders = leader_commands(NOW);
     seeds.push(input(0, &leaders));
     seeds.push(input(2, &[&[snapshot_after::<LogMachine>(&leaders[..3])], &leaders[..]].concat()));
@@ -298,6 +305,53 @@ fn coordinator_commands(now: i64) -> Vec<Bytes> {
     commands.into_iter().map(|command| coordinator::encode(stamp, command)).collect()
 }
 
+/// Commands to the catalog: a topic is created, grown, deleted and created again.
+fn topic_commands(now: i64) -> Vec<Bytes> {
+    use stored::change_topic::Change;
+    let name = || "events".to_owned();
+    let config = Some(v1::LogConfig { max_batch_bytes: Some(1 << 20), ..v1::LogConfig::default() });
+    let properties = vec![v1::TopicProperty { name: "cleanup.policy".to_owned(), value: Some("compact".to_owned()) }];
+    let placement = vec![v1::PartitionNodes { nodes: vec![3, 1, 2] }];
+    let create = Change::Create(stored::CreateTopic { name: name(), partitions: 2, config, ..Default::default() });
+    let alter = stored::AlterTopic { name: name(), partitions: 3, properties, placement, ..Default::default() };
+    let encode = |change| {
+        let command = stored::ChangeTopic { change: Some(change), id: 1, reachable: vec![1, 2], owner: String::new() };
+        catalog::encode(Timestamp::new(now), Command::ChangeTopic(command))
+    };
+    [create.clone(), Change::Alter(alter), Change::Delete(name()), create].map(encode).into()
+}
+
+/// Commands for a consumer group: two members join, get assignments, commit and leave. Then it is deleted.
+fn consumer_commands(now: i64) -> Vec<Bytes> {
+    use stored::consumer_group_command::{Action, Assign, Commit, DeleteOffsets, Join, Leave};
+    use stored::coordinator_command::Command;
+    let named = |name: &str| vec![stored::NamedBytes { name: name.to_owned(), bytes: Bytes::from_static(b"opaque") }];
+    let join = |id: &str, instance| {
+        let member = stored::Consumer { id: id.to_owned(), instance, protocols: named("range"), ..Default::default() };
+        Action::Join(Join { member: Some(member), is_new: true, protocol_type: "consumer".to_owned(), delay_ms: 5 })
+    };
+    let offsets = [1, 2].map(|log| stored::CommittedOffset { log, offset: 7, metadata: "note".to_owned() }).into();
+    let command = |action| {
+        let sender = Some(stored::ConsumerId { member: "a".to_owned(), instance: None, generation: 1 });
+        let group = "consumers".to_owned();
+        Command::ConsumerGroup(stored::ConsumerGroupCommand { group, sender, owner: owner(), action: Some(action) })
+    };
+    let commands = [
+        command(join("a", None)),
+        command(join("b", Some("static".to_owned()))),
+        command(Action::TimeOut(1)),
+        command(Action::Assign(Assign { assignments: named("b") })),
+        command(Action::Commit(Commit { offsets, retention_ms: 1_000 })),
+        command(join("c", Some("static".to_owned()))),
+        command(Action::Leave(Leave { members: vec!["a".to_owned(), "c".to_owned()] })),
+        command(Action::DeleteOffsets(DeleteOffsets { logs: vec![1] })),
+        Command::SweepConsumerGroups(stored::SweepConsumerGroups { deleted_logs: vec![2] }),
+        command(Action::Delete(stored::Blank {})),
+    ];
+    let stamp = Stamp { at: Timestamp::new(now), steady_ms: 1_000 };
+    commands.map(|command| coordinator::encode(stamp, command)).into()
+}
+
 fn snapshot_after<M: Machine<Reply: std::fmt::Debug> + Default>(commands: &[Bytes]) -> Bytes {
     let mut machine = M::default();
     for (command, index) in commands.iter().zip(1..) {
@@ -306,7 +360,8 @@ fn snapshot_after<M: Machine<Reply: std::fmt::Debug> + Default>(commands: &[Byte
     machine.snapshot()
 }
 
-fn input(how: u8, pieces: &[Bytes]) -> Vec<u8> {
+/// Joins a first byte and pieces, each with its length in two bytes.
+pub(crate) fn input(how: u8, pieces: &[Bytes]) -> Vec<u8> {
     let mut input = vec![how];
     for piece in pieces {
         input.extend_from_slice(&u16::try_from(piece.len()).expect("seeds are small").to_le_bytes());

@@ -10,8 +10,8 @@ use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
 use quipu_protocol::environment::{BoxFuture, Connection, Environment, Listener, Network, Tls};
 use quipu_protocol::transport::{ChannelOptions, channel};
-use quipu_protocol::v1;
 use quipu_protocol::v1::cluster_client::ClusterClient;
+use quipu_protocol::{TopicName, v1};
 use quipu_server::config::Draft;
 use quipu_server::{NodeEnvironment, Server};
 use quipu_storage::{Kv, MemoryDisk, MemoryKv};
@@ -28,9 +28,18 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const LOG: &str = "orders";
 
 const PIPE_BYTES: usize = 64 << 10;
-/// Addresses for gRPC and for HTTP.
+/// Addresses for gRPC, for HTTP and for Kafka's protocol.
 pub(crate) const ADDRESS: &str = "node:1";
 pub(crate) const HTTP_ADDRESS: &str = "http:1";
+pub(crate) const KAFKA_ADDRESS: &str = "kafka:1";
+/// Size of the disk, and number of logs, at which a node should be replaced.
+const DISK_BYTES: u64 = 96 << 20;
+const MAX_LOGS: usize = 2_000;
+
+/// Returns true for a valid number of partitions that would slow the fuzzer down.
+pub(crate) fn is_slow_to_create(partitions: u32) -> bool {
+    (65..=TopicName::MAX_PARTITIONS).contains(&partitions)
+}
 
 /// A running node, and a connection to it.
 pub(crate) struct Node {
@@ -65,8 +74,13 @@ impl Node {
         };
         // Small segments, since they are in memory. Cursor commits do not wait for others.
         let settings = "[journal]\nsegment_bytes = 2097152\n[log]\ncursor_commit_interval_ms = 0\n";
-        let draft =
-            Draft::new().node(1).http(HTTP_ADDRESS).toml(settings).and_then(|draft| draft.peers_text("1=node:1"));
+        let draft = Draft::new()
+            .node(1)
+            .http(HTTP_ADDRESS)
+            .kafka(KAFKA_ADDRESS)
+            .toml(settings)
+            .and_then(|draft| draft.peers_text("1=node:1"));
+        let draft = draft.and_then(|draft| draft.set("kafka.initial_rebalance_delay_ms", 0));
         let config = draft.and_then(Draft::validate).expect("a valid configuration");
         let (server, channel) = runtime.block_on(async {
             let server = Server::start(config, outside).await.expect("the node starts");
@@ -81,9 +95,9 @@ impl Node {
         Self { runtime, disk, server, environment, channel }
     }
 
-    /// Size of its disk, in bytes.
-    pub(crate) fn disk_bytes(&self) -> u64 {
-        self.disk.size()
+    /// Returns true if inputs have left so much data that the node should be replaced.
+    pub(crate) fn is_worn(&self) -> bool {
+        self.disk.size() > DISK_BYTES || self.server.node().view_catalog(|it| it.logs().len()) > Some(MAX_LOGS)
     }
 
     /// Runs `conversation` with the node.

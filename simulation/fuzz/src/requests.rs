@@ -8,15 +8,17 @@ use std::cell::RefCell;
 
 use bytes::Bytes;
 use prost::Message;
+use quipu_formats::peer::{self, peers_client::PeersClient};
 use quipu_protocol::batch::{BatchBuilder, Codecs, Compression, Record};
 use quipu_protocol::chunk_list::{ChunkList, ChunkRef, ChunkSize, Level};
 use quipu_protocol::{Digest, Timestamp, v1};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
+use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use crate::image::Input;
-use crate::node::{LOG, Node, RawCodec};
+use crate::node::{LOG, Node, RawCodec, is_slow_to_create};
 use crate::{batch, choice};
 
 const SEALED: u8 = 0x80;
@@ -34,7 +36,7 @@ const APPEND_ONE: usize = 0;
 const APPEND: &str = "/quipu.v1.Records/Append";
 const READ: &str = "/quipu.v1.Records/Read";
 /// Later calls, so that the ones above keep their numbers.
-const MORE: [&str; 43] = [
+const MORE: [&str; 54] = [
     "/quipu.v1.Records/OffsetAt",
     "/quipu.v1.Cluster/AlterLog",
     "/quipu.v1.Cluster/DeleteLog",
@@ -78,7 +80,23 @@ const MORE: [&str; 43] = [
     "/quipu.v1.Placement/ChangePolicy",
     "/quipu.v1.Placement/PlanRebalance",
     "/quipu.v1.Placement/Rebalance",
+    CREATE_TOPIC,
+    ALTER_TOPIC,
+    "/quipu.v1.Topics/ListTopics",
+    "/quipu.v1.Topics/DescribeTopic",
+    "/quipu.v1.Topics/DeleteTopic",
+    "/quipu.v1.ConsumerGroups/SeekConsumerGroup",
+    "/quipu.v1.ConsumerGroups/ListConsumerGroups",
+    "/quipu.v1.ConsumerGroups/DescribeConsumerGroup",
+    "/quipu.v1.ConsumerGroups/DeleteConsumerGroup",
+    LOCATE,
+    COMPARE,
 ];
+const CREATE_TOPIC: &str = "/quipu.v1.Topics/CreateTopic";
+const ALTER_TOPIC: &str = "/quipu.v1.Topics/AlterTopic";
+/// Calls of peers that Kafka's clients cause.
+const LOCATE: &str = "/quipu.peer.v1.Peers/Locate";
+const COMPARE: &str = "/quipu.peer.v1.Peers/Compare";
 const HEARTBEAT: &str = "/quipu.v1.ReaderGroups/Heartbeat";
 const DESCRIBE_WRITER: &str = "/quipu.v1.Records/DescribeWriter";
 const WATCH_SESSION: &str = "/quipu.v1.WriterSessions/Watch";
@@ -88,10 +106,8 @@ const FIRST_OF_MORE: usize = UNARY.len() + 2;
 const READ_MESSAGES: usize = 4;
 /// Number of times that other tasks run before the client stops waiting for a message.
 const MAX_POLLS: usize = 200;
-/// Number of inputs, and size of the disk, after which the node is replaced by a new one: logs may
-/// be deleted, and the data only grows.
+/// Number of inputs after which the node is replaced by a new one: logs may be deleted.
 const INPUTS: u32 = 5_000;
-const DISK_BYTES: u64 = 96 << 20;
 
 thread_local! {
     static NODE: RefCell<Option<(Node, u32)>> = const { RefCell::new(None) };
@@ -100,7 +116,7 @@ thread_local! {
 /// Makes the call.
 pub fn run(input: &[u8]) {
     NODE.with_borrow_mut(|serving| {
-        let worn = |(node, inputs): &mut (Node, u32)| *inputs >= INPUTS || node.disk_bytes() > DISK_BYTES;
+        let worn = |(node, inputs): &mut (Node, u32)| *inputs >= INPUTS || node.is_worn();
         if serving.as_mut().is_some_and(worn) {
             *serving = None;
         }
@@ -115,11 +131,25 @@ fn call(node: &Node, input: &[u8]) {
     let (sealed, which) = (how & SEALED != 0, usize::from(how & 0x3f) % (FIRST_OF_MORE + MORE.len()));
     let message = Bytes::copy_from_slice(message);
     node.talk(async |channel| {
-        let mut client = Grpc::new(channel);
+        let mut client = Grpc::new(channel.clone());
         client.ready().await.expect("the node takes calls");
         let unary = UNARY.get(which).or_else(|| MORE.get(which.checked_sub(FIRST_OF_MORE)?));
         if let Some(path) = unary {
-            let message = if which == APPEND_ONE && sealed { seal(&message) } else { message };
+            let message = match *path {
+                _ if which == APPEND_ONE && sealed => seal(&message),
+                CREATE_TOPIC
+                    if v1::CreateTopicRequest::decode(&*message).is_ok_and(|it| is_slow_to_create(it.partitions)) =>
+                {
+                    return;
+                }
+                ALTER_TOPIC
+                    if v1::AlterTopicRequest::decode(&*message).is_ok_and(|it| is_slow_to_create(it.partitions)) =>
+                {
+                    return;
+                }
+                LOCATE | COMPARE => return call_as_peer(PeersClient::new(channel), path, message).await,
+                _ => message,
+            };
             let called =
                 client.unary::<Bytes, Bytes, _>(Request::new(message), PathAndQuery::from_static(path), RawCodec);
             match *path {
@@ -160,6 +190,20 @@ fn call(node: &Node, input: &[u8]) {
             }
         }
     });
+}
+
+/// Replaces the introduction by one that the node accepts.
+async fn call_as_peer(mut client: PeersClient<Channel>, path: &str, message: Bytes) {
+    let own = client.hello(peer::HelloRequest::default()).await.expect("the node introduces itself").into_inner().from;
+    let from = own.map(|own| peer::Introduction { node: 2, incarnation: 2, address: String::new(), ..own });
+    let refusal = if path == LOCATE {
+        let request = peer::LocateRequest { from, to: 1, ..Message::decode(message).unwrap_or_default() };
+        client.locate(request).await.expect("an answer").into_inner().refusal
+    } else {
+        let request = peer::CompareRequest { from, to: 1, ..Message::decode(message).unwrap_or_default() };
+        client.compare(request).await.expect("an answer").into_inner().refusal
+    };
+    assert_eq!(refusal, None);
 }
 
 /// Reads the messages that come at once: a follower may wait for ever.
@@ -346,7 +390,30 @@ pub fn seeds() -> Vec<Vec<u8>> {
     ]);
     seeds.extend((28..).zip(checkpoint_seeds()));
     seeds.extend(leadership_seeds());
+    seeds.extend((52..).zip(topic_seeds()));
     seeds.into_iter().map(|(how, message)| [&[how], &message[..]].concat()).collect()
+}
+
+/// The calls for topics and consumer groups, and those of peers.
+fn topic_seeds() -> [Vec<u8>; 11] {
+    let (name, group) = (|| "events".to_owned(), || "consumers".to_owned());
+    let properties = vec![v1::TopicProperty { name: "cleanup.policy".to_owned(), value: Some("compact".to_owned()) }];
+    let placement = vec![v1::PartitionNodes { nodes: vec![1] }];
+    let offsets = vec![v1::PartitionOffset { topic: LOG.to_owned(), partition: 0, offset: 3 }];
+    let replicas = vec![peer::LastEntry { group: 1, last: Some(peer::EntryId { term: 1, index: 2 }) }];
+    [
+        v1::CreateTopicRequest { name: name(), partitions: 2, properties, ..Default::default() }.encode_to_vec(),
+        v1::AlterTopicRequest { name: name(), partitions: 3, placement, ..Default::default() }.encode_to_vec(),
+        v1::ListTopicsRequest { after: "a".to_owned(), limit: 2 }.encode_to_vec(),
+        v1::DescribeTopicRequest { name: name() }.encode_to_vec(),
+        v1::DeleteTopicRequest { name: name(), id: 0 }.encode_to_vec(),
+        v1::SeekConsumerGroupRequest { group: group(), offsets }.encode_to_vec(),
+        v1::ListConsumerGroupsRequest { coordinator: 1, after: "a".to_owned(), limit: 2 }.encode_to_vec(),
+        v1::DescribeConsumerGroupRequest { group: group() }.encode_to_vec(),
+        v1::DeleteConsumerGroupRequest { group: group() }.encode_to_vec(),
+        peer::LocateRequest { groups: vec![0, 1, 2, 99], with_ranges: true, ..Default::default() }.encode_to_vec(),
+        peer::CompareRequest { replicas, ..Default::default() }.encode_to_vec(),
+    ]
 }
 
 /// The calls of a leader and of a candidate.

@@ -17,6 +17,7 @@ use crate::violation::Violation;
 pub(crate) mod access;
 pub(crate) mod always;
 pub(crate) mod groups;
+pub(crate) mod kafka;
 pub mod linearizable;
 pub mod oracle;
 mod order;

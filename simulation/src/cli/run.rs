@@ -10,6 +10,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use owo_colors::OwoColorize as _;
 use quipu_simulation::bundle;
+use quipu_simulation::scenario::KAFKA_SEEDS;
 
 use super::one::load;
 use super::outcome::Outcome;
@@ -40,6 +41,9 @@ pub(crate) struct RunArguments {
     /// Begin with a seed that was never run, made from the current time.
     #[arg(long, conflicts_with = "from")]
     fresh: bool,
+    /// Run only scenarios with Kafka's clients and little other work. Their seeds count from 9092000000000.
+    #[arg(long)]
+    kafka: bool,
     /// Start no run after this many minutes.
     #[arg(long, value_name = "M")]
     minutes: Option<f64>,
@@ -47,7 +51,7 @@ pub(crate) struct RunArguments {
     #[arg(long)]
     keep_going: bool,
     /// Run the seeds and scenarios of simulation/regressions.txt, which failed before.
-    #[arg(long, conflicts_with_all = ["seeds", "from", "fresh"])]
+    #[arg(long, conflicts_with_all = ["seeds", "from", "fresh", "kafka"])]
     regressions: bool,
     #[command(flatten)]
     pool: PoolArguments,
@@ -64,6 +68,7 @@ pub(crate) fn run(arguments: &RunArguments) -> anyhow::Result<ExitCode> {
         (Box::new(tasks.into_iter()), Some(count))
     } else {
         let from = if arguments.fresh { fresh() } else { arguments.from };
+        let from = if arguments.kafka { kafka_seed(from) } else { from };
         let count = arguments.seeds.or_else(|| limit.is_none().then_some(SEEDS));
         let last = count.map_or(u64::MAX, |count| from.saturating_add(count));
         sweep.from = Some(from);
@@ -158,6 +163,11 @@ impl Progress {
         self.bar.set_message(format!(", {} simulated, {faults}, {failures}", seconds(sweep.simulated_ms)));
         self.bar.set_position(sweep.seeds);
     }
+}
+
+/// Maps a seed into the first half of [`KAFKA_SEEDS`], so that a sweep stays in that range.
+fn kafka_seed(seed: u64) -> u64 {
+    KAFKA_SEEDS.start + seed % ((KAFKA_SEEDS.end - KAFKA_SEEDS.start) / 2)
 }
 
 /// A seed that was never run.

@@ -9,6 +9,7 @@ use owo_colors::OwoColorize as _;
 use quipu_simulation::fault_kind::Kind;
 use quipu_simulation::marks;
 use quipu_simulation::recorder::FaultCounts;
+use quipu_simulation::scenario::KAFKA_SEEDS;
 use serde::{Deserialize, Serialize};
 
 use super::outcome::Outcome;
@@ -109,9 +110,14 @@ impl Sweep {
         self.faults.values().map(|struck| struck.fired).sum()
     }
 
-    /// Marks that no seed reached.
+    /// Marks that no seed reached. A sweep of [`KAFKA_SEEDS`] needs only those of Kafka's clients.
     pub(crate) fn never_reached(&self) -> Vec<&'static str> {
-        marks::ALL.iter().map(|(mark, _)| *mark).filter(|mark| !self.marks.contains_key(*mark)).collect()
+        let prefix = if self.from.is_some_and(|seed| KAFKA_SEEDS.contains(&seed)) { "kafka-" } else { "" };
+        marks::ALL
+            .iter()
+            .map(|(mark, _)| *mark)
+            .filter(|mark| mark.starts_with(prefix) && !self.marks.contains_key(*mark))
+            .collect()
     }
 
     /// Returns true if every promise was kept and, over enough seeds, every mark reached.

@@ -38,7 +38,7 @@ use crate::environment::random::SeededRandom;
 use crate::environment::relay::MessageFaults;
 use crate::environment::tls::{Certificates, Identity};
 use crate::event::{EventKind, Stop};
-use crate::hosts::{OTHER_ADDRESS, client_host_name, host_name};
+use crate::hosts::{OTHER_ADDRESS, client_host_name, host_name, kafka_address};
 use crate::links::Links;
 use crate::recorder::Recorder;
 use crate::scenario::Scenario;
@@ -565,7 +565,8 @@ fn address(node: u64) -> String {
 pub(crate) fn node_config(scenario: &Scenario, node: u64) -> Result<ServerConfig, ConfigError> {
     let peers = (1..=scenario.nodes).map(|number| (NodeId::new(number), address(number))).collect();
     let zone = node.checked_rem(scenario.zones).map(|zone| format!("zone-{zone}"));
-    with_settings(zone.into_iter().fold(Draft::new().node(node).peers(peers), Draft::zone), scenario)
+    let draft = zone.into_iter().fold(Draft::new().node(node).peers(peers), Draft::zone);
+    with_settings(if scenario.kafka_jobs() > 0 { draft.kafka(kafka_address(node)) } else { draft }, scenario)
 }
 
 fn with_settings(draft: Draft, scenario: &Scenario) -> Result<ServerConfig, ConfigError> {

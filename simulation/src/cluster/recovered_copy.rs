@@ -167,7 +167,9 @@ impl RecoveredCopy {
         for log in recovered.logs.iter().filter(|log| !log.name.is_audit()) {
             let used = use_log(&client, recovered.from, log, &mut restoration).await;
             used.map_err(|error| format!("log {}: {error}: {error:?}", log.name))?;
-            client.delete_log(&log.name).await?;
+            if log.name.as_partition().is_none() {
+                client.delete_log(&log.name).await?;
+            }
         }
         let config = LogConfig { replicas: Some(1), ..LogConfig::default() };
         restoration.numbers.push(client.create_log(&"restored".parse()?, config).await?.log.id.get());

@@ -22,7 +22,9 @@ use crate::environment::clock::now;
 use crate::history::{Call, Copies, Outcome, UNSEEN};
 use crate::scenario::{BurstPlan, LogPlan, names};
 use crate::violation::Violation;
-use crate::workloads::{Context, Shared, burst, checkpoints, create, filling, groups, pipeline, placement, read, wal};
+use crate::workloads::{
+    Context, Shared, burst, checkpoints, create, filling, groups, kafka, pipeline, placement, read, wal,
+};
 
 /// Client number of the judge.
 const NUMBER: u64 = 0;
@@ -60,6 +62,8 @@ pub(super) enum JudgeTask {
     LiftRates,
     /// Wait for the drains, and make all nodes active again.
     SettleNodes,
+    /// Use Kafka's protocol.
+    Kafka(kafka::Task),
     /// Fill disks, or free them.
     FullDisks(filling::Task),
 }
@@ -177,6 +181,10 @@ async fn execute(context: &Context, question: JudgeTask) -> JudgeResult {
         JudgeTask::Burst(plan) => JudgeResult::LongestAppend(Box::pin(burst::run(context, plan)).await),
         JudgeTask::FullDisks(task) => {
             Box::pin(filling::execute(context, task)).await;
+            JudgeResult::Done
+        }
+        JudgeTask::Kafka(task) => {
+            Box::pin(kafka::execute(context, task)).await;
             JudgeResult::Done
         }
         JudgeTask::LiftRates => {

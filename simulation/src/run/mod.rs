@@ -20,6 +20,7 @@ mod faults;
 mod followers;
 mod full_disks;
 mod judge;
+mod kafka;
 mod observations;
 mod placement;
 mod probe;
@@ -48,8 +49,9 @@ use crate::points;
 use crate::recorder::{Record, Recorder};
 use crate::run::faults::{ActiveFault, CopyStatus};
 use crate::scenario::names::{REPLICATED, WAL};
-use crate::scenario::{FaultPlan, Job, LogPlan, Scenario};
+use crate::scenario::{FaultPlan, Job, KAFKA_SEEDS, LogPlan, Scenario};
 use crate::violation::Violation;
+use crate::workloads::kafka::{KafkaClients, Task as KafkaTask};
 use crate::workloads::recreate::{self, RecreatedLogs};
 use crate::workloads::wal::Database;
 use crate::workloads::{self, Shared, Stage};
@@ -132,6 +134,7 @@ pub(crate) struct Run<'a> {
     groups: Arc<Mutex<Groups>>,
     access: Arc<Mutex<AccessHistory>>,
     database: Arc<Mutex<Database>>,
+    kafka: Arc<Mutex<KafkaClients>>,
     verdicts: Judge,
     backlogs: placement::Backlogs,
     /// Nodes that were removed, each with the boot number of its last process before that.
@@ -188,6 +191,7 @@ impl<'a> Run<'a> {
             disks: Arc::default(),
             access: Arc::default(),
             database: Arc::default(),
+            kafka: Arc::default(),
             revocation_limit: scenario.revocation_limit(),
             has_exact_clocks: scenario.has_exact_clocks(),
             loses_copies: scenario.loses_copies(),
@@ -227,6 +231,7 @@ impl<'a> Run<'a> {
             groups: Arc::clone(&shared.groups),
             access: Arc::clone(&shared.access),
             database: Arc::clone(&shared.database),
+            kafka: Arc::clone(&shared.kafka),
             verdicts,
             backlogs: BTreeMap::new(),
             catalog_version: 0,
@@ -246,6 +251,7 @@ impl<'a> Run<'a> {
         if !self.form_cluster() {
             return;
         }
+        self.ask_kafka(KafkaTask::Prepare);
         self.phase(Phase::Chaos);
         self.stage.send_replace(Stage::Work);
         self.chaos();
@@ -374,6 +380,7 @@ impl<'a> Run<'a> {
         self.check_internal_groups();
         self.check_followers();
         self.check_wal();
+        self.ask_kafka(KafkaTask::UseEverything);
         let mut jobs = self.scenario.clients.iter().flat_map(|client| &client.jobs);
         if jobs.any(|job| matches!(job, Job::Group { .. })) {
             match self.ask(JudgeTask::ReadTheRest, GROUPS_LIMIT) {
@@ -385,7 +392,7 @@ impl<'a> Run<'a> {
             return self.violated("every-copy-can-be-read", format!("not within {limit:?}"));
         };
         self.check_equal_states();
-        self.judge_copies(&copies);
+        self.judge_copies(copies.clone());
         self.judge_recovered_copy(&copies);
         self.check_final_chunks();
         self.check_leaders();
@@ -393,12 +400,15 @@ impl<'a> Run<'a> {
         self.check_leftover_tasks();
         match self.scenario.burst {
             Some(plan) => self.check_burst(plan),
+            // These take seconds, and involve none of Kafka's clients.
+            None if KAFKA_SEEDS.contains(&self.scenario.seed) => {}
             None => {
                 self.check_hung_disk();
                 self.check_failover();
             }
         }
         self.check_full_disks();
+        self.check_forgotten_producer();
     }
 
     /// Checks that a reader at a log's end soon gets the next record, if nothing is wrong.
@@ -413,10 +423,11 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn judge_copies(&mut self, copies: &Copies) {
+    fn judge_copies(&mut self, mut copies: Copies) {
+        let of_kafka = self.kafka.lock().history.judge(&mut copies);
         let operations = self.history.snapshot();
-        let delivered = self.groups.lock().judge(copies);
-        for violation in crate::checkers::judge(&operations, copies).into_iter().chain(delivered) {
+        let delivered = self.groups.lock().judge(&copies);
+        for violation in crate::checkers::judge(&operations, &copies).into_iter().chain(delivered).chain(of_kafka) {
             self.recorder.violated(self.now(), violation, None);
         }
     }

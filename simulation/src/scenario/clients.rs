@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use serde::{Deserialize, Serialize};
 
-use super::replicas;
+use super::{KafkaRole, replicas};
 
 /// Jobs of one client, which run at the same time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -248,6 +248,13 @@ pub enum Job {
         log: usize,
         /// Time until it begins, in milliseconds.
         after_ms: u64,
+    },
+    /// Uses Kafka's protocol.
+    Kafka {
+        /// Its work.
+        role: KafkaRole,
+        /// Longest pause between two steps, in milliseconds.
+        pause_ms: u64,
     },
     /// Creates logs.
     Create {

@@ -7,6 +7,8 @@
 mod burst;
 mod clients;
 mod full_disks;
+mod kafka;
+mod kafka_role;
 pub(crate) mod names;
 mod placement;
 mod security;
@@ -27,6 +29,8 @@ use clients::client;
 pub use burst::BurstPlan;
 pub use clients::{ClientPlan, Job, ReplicaPlan, WalPlan};
 pub use full_disks::{FullDisksPlan, Remedy};
+pub use kafka::KAFKA_SEEDS;
+pub use kafka_role::KafkaRole;
 pub(crate) use security::OVERLAP_MS;
 
 /// Input of a run.
@@ -152,8 +156,16 @@ const OF_MESSAGES: u64 = 1 << 63;
 impl Scenario {
     /// Creates the scenario of a seed.
     pub fn draw(seed: u64) -> Self {
+        match KAFKA_SEEDS.contains(&seed) {
+            true => Self::basic(seed, &[1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5]).focused_on_kafka(),
+            false => Self::basic(seed, &[1, 2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 5, 6, 7]).with_optional_parts(),
+        }
+    }
+
+    /// Draws the parts that every scenario has, for a cluster of one of these `sizes`.
+    fn basic(seed: u64, sizes: &[u64]) -> Self {
         let mut chance = StdRng::seed_from_u64(seed);
-        let nodes = *[1, 2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 5, 6, 7].choose(&mut chance).expect("not empty");
+        let nodes = *sizes.choose(&mut chance).expect("not empty");
         let logs: Vec<LogPlan> = (0..chance.random_range(1..=3))
             .map(|number| LogPlan::without_retention(format!("log-{number}"), replicas(&mut chance, nodes)))
             .collect();
@@ -186,32 +198,36 @@ impl Scenario {
             burst: None,
             full_disks: None,
         }
-        .with_rot()
-        .with_copies_to_spare()
-        .with_trims()
-        .with_disks_that_fill()
-        .with_retention()
-        .with_recreated_logs()
-        .with_primaries()
-        .with_late_appends()
-        .with_cursors()
-        .with_reader_groups()
-        .with_branches()
-        .with_barriers()
-        .with_holds()
-        .with_addresses_that_pass()
-        .with_suspensions()
-        .with_failing_metadata()
-        .with_a_lone_fault()
-        .with_sleep()
-        .with_checkpoints()
-        .with_replicas()
-        .with_security()
-        .with_wal()
-        .with_full_disks()
-        .with_a_recovered_copy()
-        .with_an_operator()
-        .or_burst()
+    }
+
+    fn with_optional_parts(self) -> Self {
+        self.with_rot()
+            .with_copies_to_spare()
+            .with_trims()
+            .with_disks_that_fill()
+            .with_retention()
+            .with_recreated_logs()
+            .with_primaries()
+            .with_late_appends()
+            .with_cursors()
+            .with_reader_groups()
+            .with_branches()
+            .with_barriers()
+            .with_holds()
+            .with_addresses_that_pass()
+            .with_suspensions()
+            .with_failing_metadata()
+            .with_a_lone_fault()
+            .with_sleep()
+            .with_checkpoints()
+            .with_replicas()
+            .with_security()
+            .with_wal()
+            .with_full_disks()
+            .with_a_recovered_copy()
+            .with_an_operator()
+            .with_kafka()
+            .or_burst()
     }
 
     /// Numbers of the clients that compete for a leadership.

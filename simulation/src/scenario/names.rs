@@ -10,3 +10,5 @@ pub(crate) const OUTPUT: &str = "carried-over";
 pub(crate) const REPLICATED: &str = "replicated";
 /// The log of PostgreSQL's WAL.
 pub(crate) const WAL: &str = "wal";
+/// Topic and number of each partition that Kafka's clients use.
+pub(crate) const PARTITIONS: [(&str, i32); 3] = [("events", 0), ("events", 1), ("table", 0)];

@@ -15,6 +15,7 @@ pub(crate) mod fight;
 pub(crate) mod filling;
 pub(crate) mod groups;
 mod hold;
+pub(crate) mod kafka;
 mod late;
 pub(crate) mod pipeline;
 pub(crate) mod placement;
@@ -34,7 +35,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_protocol::batch::Record;
-use quipu_protocol::environment::{Environment, Random, Task};
+use quipu_protocol::environment::{BoxFuture, Environment, Random, Task};
 use quipu_protocol::{LogName, Timestamp};
 use quipu_sdk::{Client, ClientConfig};
 use tokio::sync::watch;
@@ -101,6 +102,8 @@ pub(crate) struct Shared {
     pub(crate) access: Arc<Mutex<AccessHistory>>,
     /// The primaries of PostgreSQL, and the reports to them.
     pub(crate) database: Arc<Mutex<wal::Database>>,
+    /// Requests and answers of Kafka's clients.
+    pub(crate) kafka: Arc<Mutex<kafka::KafkaClients>>,
     /// Time after which a revocation holds on every node; `None` if there is no limit.
     pub(crate) revocation_limit: Option<Duration>,
     /// True if no fault changes a wall clock.
@@ -295,6 +298,7 @@ async fn do_job(context: Context, job: Job) {
         Job::Replica { log, plan } => Box::pin(replica::run(context, log, plan)).await,
         Job::Access { log, pause_ms } => Box::pin(access::run(context, log, pause_ms)).await,
         Job::Operate { pause_ms, until_ms } => Box::pin(placement::run(context, pause_ms, until_ms)).await,
+        Job::Kafka { role, pause_ms } => Box::pin(kafka::run(context, role, pause_ms)).await,
         Job::RevokeKeys => Box::pin(access::revoke_keys(context)).await,
         Job::Receive { log, plan } => Box::pin(wal::run(context, log, plan)).await,
         Job::Promote { log, after_ms } => Box::pin(wal::promote(context, log, after_ms)).await,
@@ -312,6 +316,17 @@ async fn do_job(context: Context, job: Job) {
         Job::Visit { logs, replicas, pause_ms, lasts_ms } => {
             create::visit(context, logs, replicas, pause_ms, lasts_ms).await;
         }
+    }
+}
+
+/// Runs `work`, and drops it when the clients have to finish.
+async fn until_finish(context: &Context, work: BoxFuture<'_, ()>) {
+    let mut stage = context.shared.stage.clone();
+    let finish = async move { stage.wait_for(|stage| *stage == Stage::Finish).await.is_ok() };
+    tokio::select! {
+        biased;
+        _ = finish => {}
+        () = work => {}
     }
 }
 

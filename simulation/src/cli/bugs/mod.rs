@@ -206,7 +206,8 @@ fn find_seed(
     let mut sound = Pool::new(&arguments.pool)?;
     let ends_at = pool::now() + minutes(arguments.minutes)?;
     let (mut seeds, mut cpu_ms) = (0, 0);
-    let mut next = 1..=arguments.seeds;
+    let first = patch.from.unwrap_or(1);
+    let mut next = first..first.saturating_add(arguments.seeds);
     loop {
         if !pool.is_full()
             && pool::now() < ends_at

@@ -4,6 +4,7 @@
 //! # about: an append is acknowledged before it is fsynced
 //! # needs: trimming              skipped until this feature exists
 //! # vendor: openraft             patches a copy of that crate at vendor/openraft
+//! # from: 9092000000001          first seed to try, instead of 1
 //! diff --git a/storage/src/journal/write/mod.rs b/storage/src/journal/write/mod.rs
 //! ```
 
@@ -24,6 +25,8 @@ pub(crate) struct Patch {
     pub(crate) needs: Option<String>,
     /// Dependency that it patches, if it is not one of our own crates.
     pub(crate) vendor: Option<String>,
+    /// First seed to try. Default: 1.
+    pub(crate) from: Option<u64>,
 }
 
 /// Sort key of a bug's name: its number, which may have any length.
@@ -56,6 +59,7 @@ fn parse(text: &str) -> Patch {
             "about" => patch.about = value,
             "needs" => patch.needs = Some(value),
             "vendor" => patch.vendor = Some(value),
+            "from" => patch.from = value.parse().ok(),
             _ => {}
         }
     }

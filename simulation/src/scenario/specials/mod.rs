@@ -56,7 +56,7 @@ const SPARE: u32 = 3;
 impl Scenario {
     /// Cuts off leaders one after the other, each long enough for the election of the next one, and
     /// for `longer_ms` more.
-    fn with_leaders_cut_off(mut self, chance: &mut StdRng, longer_ms: u64) -> Self {
+    pub(super) fn with_leaders_cut_off(mut self, chance: &mut StdRng, longer_ms: u64) -> Self {
         let election_ms = self.settings["raft.election_timeout_max_ms"];
         let mut at_ms = 0;
         loop {

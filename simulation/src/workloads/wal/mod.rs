@@ -24,7 +24,7 @@ use quipu_protocol::environment::{BoxFuture, Environment};
 use quipu_sdk::{LogName, ReaderConfig};
 use tokio::sync::{Notify, watch};
 
-use super::{Context, Stage};
+use super::{Context, until_finish};
 use crate::checkers::wal::{FIRST_LSN, StoredWal, check_committed};
 use crate::environment::clock::now;
 use crate::scenario::WalPlan;
@@ -192,16 +192,5 @@ async fn open(context: &Context, name: &LogName) -> WalLog {
             return log;
         }
         context.pause(RETRY_MS).await;
-    }
-}
-
-/// Runs `work`, and drops it when the clients have to finish.
-async fn until_finish(context: &Context, work: BoxFuture<'_, ()>) {
-    let mut stage = context.shared.stage.clone();
-    let finish = async move { stage.wait_for(|stage| *stage == Stage::Finish).await.is_ok() };
-    tokio::select! {
-        biased;
-        _ = finish => {}
-        () = work => {}
     }
 }
