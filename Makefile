@@ -32,10 +32,18 @@ demo-postgres: build ## destroy a PostgreSQL primary under load, rebuild it from
 	$(CARGO) build --release --bin quipu --bin quipu-postgres
 	scripts/demo-postgres "$(QUIPU)" "$(QUIPU_POSTGRES)"
 
+.PHONY: demo-logs
+demo-logs: build ## ship log files through Quipu into Elasticsearch, kill a node, and count the lines
+	scripts/demo-logs "$(QUIPU)"
+
 .PHONY: test
 test: set-up ## run every test, or with NAMES="a b" those whose names contain a or b
 	@scripts/set-up postgresql
 	scripts/test $(NAMES)
+
+.PHONY: test-kafka
+test-kafka: build ## test with Kafka's clients and tools: all, or those in NAMES, such as "kcat connect:kill"
+	tests/kafka/run "$(QUIPU)" $(NAMES)
 
 .PHONY: install
 install: optimized ## install an optimized quipu and quipu-postgres, man pages and completions under PREFIX (default: ~/.local)
