@@ -49,7 +49,7 @@ pub(crate) fn run(arguments: ReplayArguments) -> anyhow::Result<ExitCode> {
     let outcome = &finished.outcome;
     let mut output = for_people();
     for (name, value) in scenario.summary() {
-        writeln!(output, "{name:<32}{value}")?;
+        writeln!(output, "{name:<31} {value}")?;
     }
     let spent = format!("simulated in {} of processor time", seconds(outcome.cpu_ms));
     let calls = counted(outcome.operations, "call", "calls");

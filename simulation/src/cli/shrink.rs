@@ -68,7 +68,7 @@ pub(crate) fn run(arguments: ShrinkArguments) -> anyhow::Result<ExitCode> {
     let kept = shrinking.run(vec![smallest.clone()], true)?.pop().context("a run has an outcome")?;
     writeln!(output, "\n{}", format!("the smallest after {} runs", shrinking.runs).bold())?;
     for (name, value) in smallest.summary() {
-        writeln!(output, "  {name:<32}{value}")?;
+        writeln!(output, "  {name:<31} {value}")?;
     }
     for fault in &smallest.faults {
         writeln!(output, "  {:>6} ms  {} for {} ms", fault.at_ms, fault.kind, fault.lasts_ms)?;

@@ -127,6 +127,12 @@ impl Run<'_> {
         self.scenario.has_operator() && why.contains(&Fatal::Removed { node: NodeId::new(node) }.to_string())
     }
 
+    /// Returns true if the disk of `node` may hold a catalog without it. Its process ends only later.
+    pub(super) fn is_being_removed(&self, node: u64) -> bool {
+        let phase = self.newest_catalog(|catalog| catalog.nodes().get(&NodeId::new(node)).map(|it| it.phase));
+        matches!(phase, Some(None | Some(NodePhase::Removing)))
+    }
+
     /// Empties the disk of a removed node, so that it joins as a new one. That puts no copy in doubt.
     pub(super) fn recycle(&mut self, node: u64) {
         self.recorder.mark(self.now(), "node-removed");

@@ -59,11 +59,11 @@ impl Run<'_> {
     }
 
     /// Restores a snapshot of a node's disk on another machine. Not of a disk that a fault may have damaged,
-    /// or that was emptied after its removal.
+    /// or whose node is being removed or was so: recovery refuses those.
     pub(super) fn strike_with_a_copy(&mut self, plan: &FaultPlan) -> Option<Strike> {
         let node = self.cluster.recovered_copy.as_ref().filter(|_| plan.kind == Kind::RecoveredCopy)?.node;
         let is_intact = !self.may_stop.contains(&node) && !self.removed.contains_key(&node);
-        let is_started = is_intact && self.cluster.start_recovered_copy(plan.draw);
+        let is_started = is_intact && !self.is_being_removed(node) && self.cluster.start_recovered_copy(plan.draw);
         is_started.then(|| Strike::on([node], "its disk is copied"))
     }
 
