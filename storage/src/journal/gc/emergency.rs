@@ -164,8 +164,11 @@ impl Shared {
             }
             let kept = self.kept_by_round(ordinal == 0, live_bytes);
             kept_by_oldest = if ordinal == 0 { kept } else { kept_by_oldest };
-            let needed = packing.segments() + u64::from(packing.left() < kept);
-            fits &= needed <= if ordinal == 0 { for_oldest } else { segments };
+            fits &= match ordinal {
+                // As a last resort its pass takes the kept room, too.
+                0 => packing.segments() <= for_oldest,
+                _ => packing.segments() + u64::from(packing.left() < kept) <= segments,
+            };
             if fits {
                 fitting = Some(segment.id);
             }
@@ -183,7 +186,7 @@ impl Shared {
             best = self.end_of_dead_entries(&candidates, missing)?;
         }
         let through = fitting.zip(best).map(|(fitting, best)| best.min(fitting));
-        tracing::debug!(segments, written, freed, ?through, "estimated gain of an emergency collection");
+        tracing::debug!(segments, written, freed, ?fitting, ?best, "estimated gain of an emergency collection");
         Ok(through.map(|through| (through, kept_by_oldest)))
     }
 

@@ -249,6 +249,24 @@ fn trim_frees_space_in_segments_after_those_with_live_data_only() {
 }
 
 #[test]
+fn trim_frees_a_full_disk_if_the_oldest_segment_just_fits_into_the_spare() {
+    let memory = Memory::new(3);
+    let (journal, _) = memory.open(config());
+    // Two entries fill a segment, except for less than an eighth.
+    for (log, count) in [(2, 4), (1, 12)] {
+        for index in 0..count {
+            journal.append(key(log), vec![entry(1, index, 115_000)]).wait().unwrap();
+        }
+    }
+    memory.disk.limit_bytes(Some(memory.disk.size() + SHARED_BYTES / 4));
+    journal.0.check_space().unwrap();
+    journal.purge(key(1), id(1, 11)).wait().unwrap();
+    look(&memory, &journal);
+    assert_eq!(journal.0.low_space(), None);
+    assert_eq!(journal.read_all(key(2)).unwrap(), entries(1, 0..4, 115_000));
+}
+
+#[test]
 fn trim_from_before_a_restart_frees_its_space() {
     for without_kv in [false, true] {
         let memory = Memory::new(1);
