@@ -14,13 +14,14 @@ use quipu_protocol::{LogId, NodeId};
 use quipu_raft::{Broker, Locations, Topic};
 
 use super::call::{Call, TopicKey, int};
+use super::configs::Defaults;
 use super::failure::{Close, Failure};
 use super::produce::NO_TRANSACTIONS;
 use super::topics;
 use crate::services::GroupHandle;
 
 /// Longest wait for the newest catalog. After it, known topics are described as they were.
-const REFRESH_WAIT: Duration = Duration::from_millis(500);
+pub(super) const REFRESH_WAIT: Duration = Duration::from_millis(500);
 
 /// Kafka's operations on a topic, each as the number of its bit, and the action that allows it.
 const OPERATIONS: [(u8, Action); 8] = [
@@ -51,7 +52,7 @@ pub(super) fn api_versions(header: &RequestHeader) -> Vec<Bytes> {
 
 pub(super) async fn metadata(call: &Call, request: metadata::Request) -> Result<metadata::Response, Close> {
     let _ = call.clock().timeout(REFRESH_WAIT, call.directory.refresh()).await;
-    let may_create = request.allow_auto_topic_creation && call.settings().kafka_auto_create_topics == 1;
+    let may_create = request.allow_auto_topic_creation && Defaults::of(call).creates_on_first_use;
     let mut found = Vec::new();
     match request.topics.filter(|topics| call.header.version > 0 || !topics.is_empty()) {
         None => found.extend(call.directory.topics().await?.into_iter().map(Ok)),

@@ -12,12 +12,8 @@ const DEFAULT: i32 = -1;
 
 /// The creation of a topic about which a client says nothing but its name.
 pub(super) fn with_defaults(call: &Call, name: &str) -> v1::CreateTopicRequest {
-    v1::CreateTopicRequest {
-        name: name.to_owned(),
-        partitions: call.settings().kafka_default_partitions.try_into().unwrap_or(u32::MAX),
-        config: Some(configs::defaults(call.settings())),
-        ..Default::default()
-    }
+    let configs::Defaults { partitions, config, .. } = configs::Defaults::of(call);
+    v1::CreateTopicRequest { name: name.to_owned(), partitions, config: Some(config), ..Default::default() }
 }
 
 pub(super) async fn create_topics(
@@ -40,7 +36,7 @@ pub(super) async fn create_topics(
                 topic_id: if request.validate_only { Default::default() } else { call.topic_id(LogId::new(topic.id)) },
                 num_partitions: int(topic.partitions),
                 replication_factor: topic.config.and_then(|it| it.replicas?.try_into().ok()).unwrap_or(-1),
-                configs: Some(configs::of_topic(call.settings(), &topic).into_iter().map(config).collect()),
+                configs: Some(configs::of_topic(call, &topic).into_iter().map(config).collect()),
                 ..Default::default()
             },
             Err(failure) => create_topics::ResponseTopic {
@@ -73,6 +69,8 @@ async fn create(
             ));
         }
     }
+    // Another node may just have changed the defaults.
+    call.directory.refresh().await.map_err(Failure::of_change)?;
     let defaults = with_defaults(call, &topic.name);
     let config = defaults.config.unwrap_or_default();
     let (change, properties) =

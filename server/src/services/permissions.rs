@@ -63,6 +63,20 @@ impl Services {
     pub(crate) async fn directory(&self, sender: Sender) -> Result<Directory, v1::Error> {
         Ok(Directory::new(Permit::obtain(&self.0, sender, Rule::from(Need::Login).in_lane(), 0).await?))
     }
+
+    /// Changes the defaults of new topics. The caller has checked names and values.
+    pub(crate) async fn change_topic_defaults(
+        &self,
+        sender: Sender,
+        settings: Vec<v1::TopicProperty>,
+    ) -> Result<(), v1::Error> {
+        let changes: String = settings.iter().map(|it| format!(" {}={}", it.name, it.value())).collect();
+        let permit =
+            Permit::obtain(&self.0, sender, Rule::from(Need::Manage).audited(format!("brokers{changes}")), 0).await?;
+        let answer = super::topics::change_defaults(&permit, settings).await;
+        permit.finish(answer.as_ref().map(|()| 0)).await?;
+        answer
+    }
 }
 
 /// Readers keep positions in the logs that they read, and pipelines in those that they write.

@@ -1,7 +1,7 @@
 //! Administration of topics.
 
 use quipu_formats::stored::change_topic::Change;
-use quipu_formats::stored::{AlterTopic, CreateTopic};
+use quipu_formats::stored::{AlterTopic, ChangeTopicDefaults, CreateTopic};
 use quipu_protocol::access::Action;
 use quipu_protocol::{LogId, NodeId, v1};
 
@@ -50,6 +50,10 @@ pub(super) async fn delete_topic(
         (Err(error), _) => return Err(error),
     };
     change(permit, Some(id), Change::Delete(request.name)).await
+}
+
+pub(super) async fn change_defaults(permit: &Permit, settings: Vec<v1::TopicProperty>) -> Result<(), v1::Error> {
+    change(permit, None, Change::Defaults(ChangeTopicDefaults { settings })).await.map(drop)
 }
 
 pub(super) async fn list_topics(

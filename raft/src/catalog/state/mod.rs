@@ -387,10 +387,11 @@ impl Catalog {
             id: id.get(),
             disks: disks.iter().map(|disk| disk.get()).collect(),
         };
-        let (topics, deleted_topics) = self.topics.to_stored();
+        let (topics, deleted_topics, topic_defaults) = self.topics.to_stored();
         let snapshot = stored::Catalog {
             topics,
             deleted_topics,
+            topic_defaults,
             cluster_id: self.cluster.get(),
             nodes: self.nodes.iter().map(|(&id, node)| node.to_stored(id)).collect(),
             logs: self.logs.iter().map(|(&id, log)| log.to_stored(id, self.owners.of(id))).collect(),
@@ -452,8 +453,13 @@ impl Catalog {
         }
         let coordinators = catalog.logs.iter().filter(|(_, log)| log.kind == GroupKind::ReaderGroups);
         catalog.coordinators = coordinators.map(|(id, _)| *id).collect();
-        catalog.topics =
-            topics::Topics::from_stored(snapshot.topics, snapshot.deleted_topics, &catalog.names).map_err(bad)?;
+        catalog.topics = topics::Topics::from_stored(
+            snapshot.topics,
+            snapshot.deleted_topics,
+            snapshot.topic_defaults,
+            &catalog.names,
+        )
+        .map_err(bad)?;
         Ok(catalog)
     }
 }

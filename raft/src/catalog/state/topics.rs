@@ -47,6 +47,7 @@ pub struct Topic {
 pub(super) struct Topics {
     by_name: BTreeMap<TopicName, Arc<Topic>>,
     deleted: VecDeque<stored::DeletedTopic>,
+    defaults: BTreeMap<String, String>,
 }
 
 /// The sender of a change.
@@ -74,19 +75,18 @@ impl Topic {
 
     /// Its description for clients.
     pub fn summary(&self) -> v1::TopicSummary {
-        let property = |(name, value)| v1::TopicProperty { name, value: Some(value) };
         v1::TopicSummary {
             name: self.name.to_string(),
             id: self.id().get(),
             partitions: self.count(),
             config: Some(self.config),
-            properties: self.properties.clone().into_iter().map(property).collect(),
+            properties: listed(&self.properties),
             is_plain_log: self.is_plain_log,
         }
     }
 
     fn new(name: TopicName, config: LogConfig, properties: Vec<v1::TopicProperty>) -> Self {
-        let properties = properties.into_iter().filter_map(|it| Some((it.name, it.value?))).collect();
+        let properties = changed(BTreeMap::new(), properties);
         Self {
             name,
             partitions: Vec::new(),
@@ -134,6 +134,11 @@ impl Catalog {
         topics
     }
 
+    /// The defaults of new topics that operators have set, by the names of Kafka's broker settings.
+    pub fn topic_defaults(&self) -> &BTreeMap<String, String> {
+        &self.topics.defaults
+    }
+
     /// Checks that a new plain log may have this name.
     pub(super) fn check_no_topic(&self, name: &LogName) -> Result<(), ApiError> {
         let topic = name.as_partition().map_or(name.as_str(), |(topic, _)| topic);
@@ -169,6 +174,14 @@ impl Catalog {
             Some(Change::Alter(request)) => self.alter_topic(&*meant(&request.name)?, request, &by),
             Some(Change::Delete(_)) if self.is_deleted(id) => Ok(v1::TopicChanged::default()),
             Some(Change::Delete(name)) => Ok(self.delete_topic(&*meant(&name)?)),
+            Some(Change::Defaults(change)) => {
+                let defaults = changed(self.topics.defaults.clone(), change.settings);
+                let before = std::mem::replace(&mut self.topics.defaults, defaults);
+                if before != self.topics.defaults {
+                    self.changed(Affected::NoLog);
+                }
+                Ok(v1::TopicChanged { topic: None, changed: before != self.topics.defaults })
+            }
             None => Err(ApiError::invalid_argument("change", "it is missing")),
         }
     }
@@ -227,10 +240,7 @@ impl Catalog {
         let replicas = self.altered_config(present.id(), change)?.replicas;
         let mut topic =
             Topic { config: LogConfig { replicas, ..change.applied_to(present.config)? }, ..present.clone() };
-        for v1::TopicProperty { name, value } in request.properties {
-            topic.properties.remove(&name);
-            topic.properties.extend(value.map(|value| (name, value)));
-        }
+        topic.properties = changed(topic.properties, request.properties);
         let count = if request.partitions == 0 { topic.count() } else { request.partitions };
         if topic.is_plain_log && (count != 1 || !topic.properties.is_empty()) {
             let reason =
@@ -335,7 +345,7 @@ impl Catalog {
 
     fn delete_topic(&mut self, topic: &Topic) -> v1::TopicChanged {
         topic.partitions.iter().for_each(|id| self.remove_log(*id));
-        let Topics { by_name, deleted } = &mut self.topics;
+        let Topics { by_name, deleted, .. } = &mut self.topics;
         by_name.remove(&topic.name);
         deleted.push_back(stored::DeletedTopic { name: topic.name.to_string(), next_producer: self.next_producer });
         deleted.drain(..deleted.len().saturating_sub(REMEMBERED_DELETIONS));
@@ -344,18 +354,19 @@ impl Catalog {
 }
 
 impl Topics {
-    pub(super) fn to_stored(&self) -> (Vec<stored::Topic>, Vec<stored::DeletedTopic>) {
+    pub(super) fn to_stored(&self) -> (Vec<stored::Topic>, Vec<stored::DeletedTopic>, Vec<v1::TopicProperty>) {
         let topic = |it: &Arc<Topic>| stored::Topic {
             summary: Some(it.summary()),
             creation: it.creation,
             resumes_below: it.resumes_below.get(),
         };
-        (self.by_name.values().map(topic).collect(), self.deleted.clone().into())
+        (self.by_name.values().map(topic).collect(), self.deleted.clone().into(), listed(&self.defaults))
     }
 
     pub(super) fn from_stored(
         topics: Vec<stored::Topic>,
         deleted: Vec<stored::DeletedTopic>,
+        defaults: Vec<v1::TopicProperty>,
         logs: &BTreeMap<LogName, LogId>,
     ) -> Result<Self, String> {
         let mut by_name = BTreeMap::new();
@@ -371,6 +382,19 @@ impl Topics {
                 Arc::new(Topic { partitions, creation, resumes_below: ProducerId::new(resumes_below), ..topic }),
             );
         }
-        Ok(Self { by_name, deleted: deleted.into() })
+        Ok(Self { by_name, deleted: deleted.into(), defaults: changed(BTreeMap::new(), defaults) })
     }
+}
+
+/// Applies `changes`. One without a value removes its property.
+fn changed(mut properties: BTreeMap<String, String>, changes: Vec<v1::TopicProperty>) -> BTreeMap<String, String> {
+    for v1::TopicProperty { name, value } in changes {
+        properties.remove(&name);
+        properties.extend(value.map(|value| (name, value)));
+    }
+    properties
+}
+
+fn listed(properties: &BTreeMap<String, String>) -> Vec<v1::TopicProperty> {
+    properties.clone().into_iter().map(|(name, value)| v1::TopicProperty { name, value: Some(value) }).collect()
 }

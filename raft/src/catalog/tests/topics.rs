@@ -1,6 +1,6 @@
 //! Topics, and their partitions.
 
-use quipu_formats::stored::{AlterTopic, ChangeTopic, CreateTopic, change_topic::Change};
+use quipu_formats::stored::{AlterTopic, ChangeTopic, ChangeTopicDefaults, CreateTopic, change_topic::Change};
 
 use super::*;
 
@@ -79,4 +79,14 @@ fn compacted_topic_has_no_retention_in_old_or_new_partitions() {
         assert_eq!(["t/0", "t/1"].map(|log| story.log(log).config.retention_ms), [retention; 2]);
     }
     assert!(story.alter_topic(1, "delete").unwrap_err().contains("can only be added"));
+}
+
+#[test]
+fn default_of_new_topics_is_set_and_removed() {
+    let mut story = Story::founded(1);
+    for (value, is_new) in [(Some("3"), true), (Some("3"), false), (None, true)] {
+        let settings = vec![v1::TopicProperty { name: "num.partitions".into(), value: value.map(String::from) }];
+        assert_eq!(story.change_topic(1, Change::Defaults(ChangeTopicDefaults { settings })), Ok(is_new));
+        assert_eq!(story.catalog.topic_defaults().get("num.partitions").map(String::as_str), value);
+    }
 }

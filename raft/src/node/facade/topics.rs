@@ -1,5 +1,6 @@
 //! Finds topics in this node's copy of the catalog, and changes them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quipu_formats::peer::catalog_reply::Outcome;
@@ -26,6 +27,11 @@ impl RaftNode {
     /// All topics that this node knows, by name.
     pub fn topics(&self) -> Vec<Arc<Topic>> {
         self.parts.catalog.view(Catalog::topics).unwrap_or_default()
+    }
+
+    /// See [`Catalog::topic_defaults`].
+    pub fn topic_defaults(&self) -> BTreeMap<String, String> {
+        self.parts.catalog.view(|catalog| catalog.topic_defaults().clone()).unwrap_or_default()
     }
 
     /// Refuses the deletion of a single partition, unless its records are lost. Returns the id of the log to delete.

@@ -60,6 +60,20 @@ impl Kafka {
         self.call(create_topics::Request { topics: vec![topic], ..Default::default() }).await.topics[0].error_code
     }
 
+    /// Replaces the settings of all brokers.
+    pub(crate) async fn set_on_brokers(&mut self, settings: &[(&str, &str)], validate_only: bool) -> ErrorCode {
+        let config = |&(name, value): &(&str, &str)| alter_configs::RequestConfig {
+            name: name.into(),
+            value: Some(value.into()),
+        };
+        let resource = alter_configs::RequestResource {
+            resource_type: 4,
+            resource_name: String::new(),
+            configs: settings.iter().map(config).collect(),
+        };
+        self.call(alter_configs::Request { resources: vec![resource], validate_only }).await.responses[0].error_code
+    }
+
     pub(crate) async fn delete(&mut self) -> ErrorCode {
         let topics = vec![delete_topics::RequestTopic { name: Some(TOPIC.into()), ..Default::default() }];
         self.call(delete_topics::Request { topics, ..Default::default() }).await.responses[0].error_code

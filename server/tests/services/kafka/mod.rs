@@ -249,3 +249,23 @@ async fn omitted_setting_does_not_begin_to_delete_records() {
     assert_eq!(topic.config.retention_ms, None);
     assert_eq!(topic.properties.keys().collect::<Vec<_>>(), ["cleanup.policy"]);
 }
+
+#[tokio::test]
+async fn settings_of_brokers_are_the_defaults_of_later_topics() {
+    let (node, mut kafka) = with_topic(-1).await;
+    let topic = || node.server.node().topic(TOPIC).map(|it| (it.count(), it.config.retention_ms));
+    let (usual, changed) = (topic(), [("num.partitions", "3"), ("log.retention.ms", "-1")]);
+    for bad in [("num.partitions", "0"), ("message.max.bytes", "1"), ("log.retention.ms", "soon"), ("node.id", "2")] {
+        assert_eq!(kafka.set_on_brokers(&[changed[1], bad], false).await, ErrorCode::INVALID_CONFIG, "{bad:?}");
+    }
+    for (settings, is_dry, expected) in
+        [(&changed[..], true, usual), (&changed, false, Some((3, None))), (&[], false, usual)]
+    {
+        let before = topic();
+        assert_eq!(kafka.set_on_brokers(settings, is_dry).await, ErrorCode::NONE);
+        assert_eq!(topic(), before);
+        kafka.delete().await;
+        kafka.create(-1, &[]).await;
+        assert_eq!(topic(), expected);
+    }
+}

@@ -97,6 +97,9 @@ async fn each_request_needs_its_permission_and_a_denial_is_audited() {
     assert_eq!([ann.fetch(0).await.error_code, ann.commit(0).await, ann.delete().await], [DENIED; 3]);
     assert_eq!(record(&cluster, "kafka/Produce", "denied").await["user"], "ann");
     record(&cluster, "kafka/CreateTopics", "ok").await;
+    assert_eq!(ann.set_on_brokers(&[], true).await, ErrorCode::CLUSTER_AUTHORIZATION_FAILED);
+    assert_eq!(admin.set_on_brokers(&[], false).await, ErrorCode::NONE);
+    record(&cluster, "kafka/AlterConfigs", "ok").await;
 
     grant(Action::Read, "events/*").await;
     assert_eq!(ann.commit(0).await, ErrorCode::GROUP_AUTHORIZATION_FAILED);

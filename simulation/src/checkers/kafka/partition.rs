@@ -17,7 +17,7 @@ pub(crate) struct Batch {
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct PartitionHistory {
-    /// By first value, each with the number of its attempts that were not refused.
+    /// Sent batches, keyed by their first value. The number counts the attempts that the node may have stored.
     batches: BTreeMap<u64, (Batch, u32)>,
     /// Offsets and values.
     acknowledged: BTreeSet<(u64, u64)>,

@@ -119,7 +119,7 @@ impl Member {
         if !self.is_assigned {
             self.enter(connection).await?;
             if client.once_in(3) {
-                // As if the response was lost.
+                // A client repeats SyncGroup when its response is lost.
                 self.sync(connection).await?;
             }
             return self.read_offset(connection).await;

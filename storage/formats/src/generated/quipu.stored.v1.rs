@@ -686,6 +686,9 @@ pub struct Catalog {
     /// The last deleted topics, oldest first.
     #[prost(message, repeated, tag = "15")]
     pub deleted_topics: ::prost::alloc::vec::Vec<DeletedTopic>,
+    /// See ChangeTopicDefaults.
+    #[prost(message, repeated, tag = "16")]
+    pub topic_defaults: ::prost::alloc::vec::Vec<::quipu_protocol::v1::TopicProperty>,
 }
 /// A cluster from which another one was recovered.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1457,7 +1460,7 @@ pub mod access_rules {
         pub changed: bool,
     }
 }
-/// Changes all partitions of a topic. May be repeated.
+/// Changes all partitions of a topic, or the defaults of new topics. May be repeated.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeTopic {
     /// Id of the topic to alter or to delete. For a creation, a random number that its repeats share.
@@ -1469,7 +1472,7 @@ pub struct ChangeTopic {
     /// User against whose quota new partitions count; empty for none.
     #[prost(string, tag = "6")]
     pub owner: ::prost::alloc::string::String,
-    #[prost(oneof = "change_topic::Change", tags = "1, 2, 3")]
+    #[prost(oneof = "change_topic::Change", tags = "1, 2, 3, 7")]
     pub change: ::core::option::Option<change_topic::Change>,
 }
 /// Nested message and enum types in `ChangeTopic`.
@@ -1483,7 +1486,16 @@ pub mod change_topic {
         /// Name of the topic.
         #[prost(string, tag = "3")]
         Delete(::prost::alloc::string::String),
+        #[prost(message, tag = "7")]
+        Defaults(super::ChangeTopicDefaults),
     }
+}
+/// Changes what Kafka's clients get in new topics.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeTopicDefaults {
+    /// By the names of Kafka's broker settings. One without a value is removed.
+    #[prost(message, repeated, tag = "1")]
+    pub settings: ::prost::alloc::vec::Vec<::quipu_protocol::v1::TopicProperty>,
 }
 /// See quipu.v1.CreateTopicRequest.
 #[derive(Clone, PartialEq, ::prost::Message)]

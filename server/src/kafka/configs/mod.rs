@@ -1,5 +1,7 @@
 //! Kafka's settings of topics and brokers, and their counterparts in Quipu.
 
+mod broker;
+
 use std::collections::BTreeMap;
 
 use quipu_kafka::{ErrorCode, alter_configs, describe_configs, incremental_alter_configs as incremental};
@@ -7,9 +9,9 @@ use quipu_protocol::{LOG_SETTINGS, LogAlteration, LogConfig, LogSetting, v1};
 
 use super::call::{Call, check_count};
 use super::failure::{Close, Failure};
-use crate::config::Settings;
 use crate::services::topic_properties::{PROPERTIES, Values};
 
+pub(super) use broker::Defaults;
 pub(super) use describe_configs::ResponseConfig as Described;
 
 /// Settings of a topic that its logs have: Kafka's name, ours, and Kafka's number for "unlimited".
@@ -21,15 +23,13 @@ const MAPPED: [(&str, &str, i64); 5] = [
     ("retention.ms", "retention_ms", -1),
 ];
 
-/// Kafka's default limit of a batch is 1 MiB after its offset and its length.
-const BATCH_OVERHEAD_BYTES: u64 = 12;
-
 /// Kinds of resources.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 
 /// Sources of a value.
 const SET_ON_TOPIC: i8 = 1;
+const SET_ON_ALL_BROKERS: i8 = 3;
 const SET_AT_START: i8 = 4;
 const DEFAULT: i8 = 5;
 
@@ -47,22 +47,10 @@ const SUBTRACT: i8 = 3;
 /// Values by Kafka's names. `None` is the default.
 type Changes = BTreeMap<String, Option<String>>;
 
-/// Configuration of a topic that one of Kafka's clients creates.
-pub(super) fn defaults(settings: &Settings) -> LogConfig {
-    LogConfig {
-        max_batch_bytes: (settings.max_batch_bytes + BATCH_OVERHEAD_BYTES)
-            .min(settings.largest_max_batch_bytes)
-            .try_into()
-            .ok(),
-        retention_ms: Some(settings.kafka_retention_ms).filter(|ms| *ms > 0),
-        ..LogConfig::default()
-    }
-}
-
 /// A reset of its settings must not begin to trim a plain log.
-fn defaults_of(settings: &Settings, topic: &v1::TopicSummary) -> LogConfig {
-    let defaults = defaults(settings);
-    LogConfig { retention_ms: defaults.retention_ms.filter(|_| !topic.is_plain_log), ..defaults }
+fn defaults_of(call: &Call, topic: &v1::TopicSummary) -> LogConfig {
+    let defaults = Defaults::of(call).config;
+    if topic.is_plain_log { LogConfig { retention_ms: None, retention_bytes: None, ..defaults } } else { defaults }
 }
 
 fn mapped() -> impl Iterator<Item = (&'static str, &'static LogSetting, i64)> {
@@ -98,8 +86,8 @@ pub(super) fn parse(
 }
 
 /// All settings of a topic.
-pub(super) fn of_topic(settings: &Settings, topic: &v1::TopicSummary) -> Vec<Described> {
-    let (config, defaults) = (topic.config.unwrap_or_default(), defaults_of(settings, topic));
+pub(super) fn of_topic(call: &Call, topic: &v1::TopicSummary) -> Vec<Described> {
+    let (config, defaults) = (topic.config.unwrap_or_default(), defaults_of(call, topic));
     let of_logs = mapped().map(|(name, setting, unlimited)| {
         let value = setting.get(&config).map_or(unlimited, |it| it.try_into().unwrap_or(i64::MAX));
         described(
@@ -126,36 +114,6 @@ pub(super) fn of_topic(settings: &Settings, topic: &v1::TopicSummary) -> Vec<Des
     of_logs.chain(properties).collect()
 }
 
-async fn of_broker(call: &Call) -> Vec<Described> {
-    let address =
-        call.directory.locate(&Default::default()).await.brokers.remove(&call.services.0.node_id).map(|it| it.address);
-    let scheme = if call.services.0.security.is_some() { "SASL_SSL" } else { "PLAINTEXT" };
-    let (settings, node) = (call.settings(), &call.services.0.node);
-    let (topic, replicas) = (defaults(settings), node.addresses().len().min(3));
-    let values: [(&str, &dyn ToString); 17] = [
-        ("advertised.listeners", &format!("{scheme}://{}", address.unwrap_or_default())),
-        ("auto.create.topics.enable", &(settings.kafka_auto_create_topics == 1)),
-        ("broker.id", &node.id()),
-        ("connections.max.idle.ms", &settings.kafka_idle_timeout_ms),
-        ("default.replication.factor", &replicas),
-        ("delete.topic.enable", &true),
-        ("group.initial.rebalance.delay.ms", &settings.kafka_initial_rebalance_delay_ms),
-        ("group.min.session.timeout.ms", &settings.kafka_min_session_timeout_ms),
-        ("log.cleanup.policy", &"delete"),
-        ("log.message.timestamp.type", &"CreateTime"),
-        ("log.retention.bytes", &-1),
-        ("log.retention.ms", &topic.retention_ms.map_or(-1, u64::cast_signed)),
-        ("message.max.bytes", &topic.max_batch_bytes.unwrap_or_default()),
-        ("min.insync.replicas", &(replicas / 2 + 1)),
-        ("node.id", &node.id()),
-        ("num.partitions", &settings.kafka_default_partitions),
-        ("offsets.retention.minutes", &(settings.kafka_offsets_retention_ms / 60_000)),
-    ];
-    values
-        .map(|(name, value)| Described { read_only: true, ..described(name, value.to_string(), STRING, SET_AT_START) })
-        .into()
-}
-
 fn described(name: &str, value: impl ToString, config_type: i8, config_source: i8) -> Described {
     Described {
         name: name.to_owned(),
@@ -177,9 +135,6 @@ async fn topic(call: &Call, kind: i8, name: &str) -> Result<v1::TopicSummary, Fa
             }
             .await
         }
-        BROKER => {
-            invalid("the settings of a node are fixed at its start: change its file or its flags, and restart it")
-        }
         _ => invalid("only topics and brokers have settings"),
     };
     found.map(|topic| topic.summary()).map_err(|failure| failure.or_retry_with(ErrorCode::REQUEST_TIMED_OUT))
@@ -193,10 +148,8 @@ pub(super) async fn describe_configs(
     let mut results = Vec::new();
     for describe_configs::RequestResource { resource_type, resource_name, configuration_keys } in request.resources {
         let configs = match resource_type {
-            // Defaults for all brokers.
-            BROKER if resource_name.is_empty() => Ok(Vec::new()),
-            BROKER => Ok(of_broker(call).await),
-            kind => topic(call, kind, &resource_name).await.map(|topic| of_topic(call.settings(), &topic)),
+            BROKER => Ok(broker::describe(call, &resource_name).await),
+            kind => topic(call, kind, &resource_name).await.map(|topic| of_topic(call, &topic)),
         };
         let Failure { code: error_code, message: error_message } = Failure::of(&configs);
         let (mut configs, keys) = (configs.unwrap_or_default(), configuration_keys.unwrap_or_default());
@@ -229,14 +182,18 @@ pub(super) async fn alter_configs(
     let mut responses = Vec::new();
     for alter_configs::RequestResource { resource_type, resource_name, configs } in request.resources {
         let altered = async {
+            let named = configs.into_iter().map(|it| (it.name, it.value));
+            if resource_type == BROKER {
+                return broker::alter(call, broker::resets().chain(named).collect(), request.validate_only).await;
+            }
             let topic = topic(call, resource_type, &resource_name).await?;
-            let resets = of_topic(call.settings(), &topic)
+            let resets = of_topic(call, &topic)
                 .into_iter()
                 .filter(|it| {
                     it.config_source == SET_ON_TOPIC && it.name != "cleanup.policy" && it.value.as_deref() != Some("-1")
                 })
                 .map(|it| (it.name, None));
-            let changes = resets.chain(configs.into_iter().map(|it| (it.name, it.value))).collect();
+            let changes = resets.chain(named).collect();
             alter(call, topic, changes, request.validate_only).await
         };
         let Failure { code: error_code, message: error_message } = Failure::of(&altered.await);
@@ -253,8 +210,13 @@ pub(super) async fn incremental_alter_configs(
     let mut responses = Vec::new();
     for incremental::RequestResource { resource_type, resource_name, configs } in request.resources {
         let altered = async {
+            if resource_type == BROKER {
+                let changes = configs.into_iter().map(|config| new_value(&[], config)).collect::<Result<_, _>>()?;
+                return broker::alter(call, changes, request.validate_only).await;
+            }
             let topic = topic(call, resource_type, &resource_name).await?;
-            let changes = configs.into_iter().map(|config| new_value(&topic, config)).collect::<Result<_, _>>()?;
+            let changes =
+                configs.into_iter().map(|config| new_value(&topic.properties, config)).collect::<Result<_, _>>()?;
             alter(call, topic, changes, request.validate_only).await
         };
         let Failure { code: error_code, message: error_message } = Failure::of(&altered.await);
@@ -264,7 +226,7 @@ pub(super) async fn incremental_alter_configs(
 }
 
 fn new_value(
-    topic: &v1::TopicSummary,
+    properties: &[v1::TopicProperty],
     config: incremental::RequestConfig,
 ) -> Result<(String, Option<String>), Failure> {
     let value = match (config.config_operation, config.value) {
@@ -272,7 +234,7 @@ fn new_value(
         (DELETE, _) => None,
         // The only list.
         (operation @ (APPEND | SUBTRACT), Some(named)) if config.name == "cleanup.policy" => {
-            let present = topic.properties.iter().find(|it| it.name == config.name).map_or("delete", |it| it.value());
+            let present = properties.iter().find(|it| it.name == config.name).map_or("delete", |it| it.value());
             let others = present.split(',').filter(|policy| !named.split(',').any(|it| it == *policy));
             Some(others.chain(named.split(',').filter(|_| operation == APPEND)).collect::<Vec<_>>().join(","))
         }
@@ -286,14 +248,9 @@ fn new_value(
     Ok((config.name, value))
 }
 
-async fn alter(
-    call: &Call,
-    topic: v1::TopicSummary,
-    changes: Changes,
-    dry_run: bool,
-) -> Result<v1::TopicChanged, Failure> {
-    let (change, properties) = parse(&defaults_of(call.settings(), &topic), changes)?;
+async fn alter(call: &Call, topic: v1::TopicSummary, changes: Changes, dry_run: bool) -> Result<(), Failure> {
+    let (change, properties) = parse(&defaults_of(call, &topic), changes)?;
     let request =
         v1::AlterTopicRequest { name: topic.name, change: Some(change), properties, dry_run, ..Default::default() };
-    Box::pin(call.services.alter_topic(call.sender.clone(), request)).await.map_err(Failure::of_change)
+    Box::pin(call.services.alter_topic(call.sender.clone(), request)).await.map(drop).map_err(Failure::of_change)
 }

@@ -1,0 +1,166 @@
+//! Settings of brokers. The defaults of new topics can be changed, always for the whole cluster: any node may
+//! create the next topic. The others are fixed at a node's start.
+
+use quipu_kafka::ErrorCode;
+use quipu_protocol::{LogConfig, TopicName, v1};
+
+use super::{Changes, Described, SET_AT_START, SET_ON_ALL_BROKERS, STRING, described};
+use crate::config::Settings;
+use crate::kafka::call::Call;
+use crate::kafka::failure::Failure;
+use crate::kafka::metadata::REFRESH_WAIT;
+
+/// Kafka's default limit of a batch is 1 MiB after its offset and its length.
+const BATCH_OVERHEAD_BYTES: u64 = 12;
+
+/// What a topic gets that one of Kafka's clients creates.
+#[derive(Clone, Copy)]
+pub(in crate::kafka) struct Defaults {
+    pub(in crate::kafka) creates_on_first_use: bool,
+    pub(in crate::kafka) partitions: u32,
+    pub(in crate::kafka) config: LogConfig,
+}
+
+/// A setting that can be changed.
+struct Dynamic {
+    name: &'static str,
+    get: fn(&Defaults) -> String,
+    /// The error says what was expected.
+    set: fn(&mut Defaults, &str, &Settings) -> Result<(), String>,
+}
+
+const DYNAMIC: [Dynamic; 5] = [
+    Dynamic {
+        name: "auto.create.topics.enable",
+        get: |it| it.creates_on_first_use.to_string(),
+        set: |it, text, _| {
+            text.parse().map(|on| it.creates_on_first_use = on).map_err(|_| "expected true or false".to_owned())
+        },
+    },
+    Dynamic {
+        name: "log.retention.bytes",
+        get: |it| it.config.retention_bytes.map_or(-1, u64::cast_signed).to_string(),
+        set: |it, text, _| it.set_as_on_topic("retention.bytes", text),
+    },
+    Dynamic {
+        name: "log.retention.ms",
+        get: |it| it.config.retention_ms.map_or(-1, u64::cast_signed).to_string(),
+        set: |it, text, _| it.set_as_on_topic("retention.ms", text),
+    },
+    Dynamic {
+        name: "message.max.bytes",
+        get: |it| it.config.max_batch_bytes.unwrap_or_default().to_string(),
+        set: |it, text, settings| {
+            count(text, settings.largest_max_batch_bytes).and_then(|_| it.set_as_on_topic("max.message.bytes", text))
+        },
+    },
+    Dynamic {
+        name: "num.partitions",
+        get: |it| it.partitions.to_string(),
+        set: |it, text, _| count(text, TopicName::MAX_PARTITIONS.into()).map(|count| it.partitions = count),
+    },
+];
+
+fn count(text: &str, most: u64) -> Result<u32, String> {
+    text.parse()
+        .ok()
+        .filter(|it| (1..=most).contains(&u64::from(*it)))
+        .ok_or_else(|| format!("expected a number from 1 to {most}"))
+}
+
+impl Defaults {
+    /// The node's settings, and over them those in its copy of the catalog.
+    pub(in crate::kafka) fn of(call: &Call) -> Self {
+        let (settings, changed) = (call.settings(), call.services.0.node.topic_defaults());
+        let max_batch_bytes = (settings.max_batch_bytes + BATCH_OVERHEAD_BYTES).min(settings.largest_max_batch_bytes);
+        let mut defaults = Self {
+            creates_on_first_use: settings.kafka_auto_create_topics == 1,
+            partitions: settings.kafka_default_partitions.try_into().unwrap_or(u32::MAX),
+            config: LogConfig {
+                max_batch_bytes: max_batch_bytes.try_into().ok(),
+                retention_ms: Some(settings.kafka_retention_ms).filter(|ms| *ms > 0),
+                ..LogConfig::default()
+            },
+        };
+        for (setting, text) in DYNAMIC.iter().filter_map(|it| Some((it, changed.get(it.name)?))) {
+            // A value above a limit that was lowered since has no effect.
+            let _ = (setting.set)(&mut defaults, text, settings);
+        }
+        defaults
+    }
+
+    fn set_as_on_topic(&mut self, name: &str, text: &str) -> Result<(), String> {
+        let changes = [(name.to_owned(), Some(text.to_owned()))].into();
+        let (change, _) =
+            super::parse(&self.config, changes).map_err(|_| "expected a number from 0, or -1 for unlimited")?;
+        self.config = change.applied_to(self.config).map_err(|error| error.to_string())?;
+        Ok(())
+    }
+}
+
+/// The settings of this node. For the empty `name`, only those that were set for all brokers.
+pub(super) async fn describe(call: &Call, name: &str) -> Vec<Described> {
+    let _ = call.clock().timeout(REFRESH_WAIT, call.directory.refresh()).await;
+    let (defaults, changed) = (Defaults::of(call), call.services.0.node.topic_defaults());
+    let source = |name| if changed.contains_key(name) { SET_ON_ALL_BROKERS } else { SET_AT_START };
+    let dynamic = DYNAMIC.map(|it| described(it.name, (it.get)(&defaults), STRING, source(it.name)));
+    let all = dynamic.into_iter().chain(fixed(call).await);
+    all.filter(|it| !name.is_empty() || it.config_source == SET_ON_ALL_BROKERS).collect()
+}
+
+async fn fixed(call: &Call) -> Vec<Described> {
+    let address =
+        call.directory.locate(&Default::default()).await.brokers.remove(&call.services.0.node_id).map(|it| it.address);
+    let scheme = if call.services.0.security.is_some() { "SASL_SSL" } else { "PLAINTEXT" };
+    let (settings, node) = (call.settings(), &call.services.0.node);
+    let replicas = node.addresses().len().min(3);
+    let values: [(&str, &dyn ToString); 12] = [
+        ("advertised.listeners", &format!("{scheme}://{}", address.unwrap_or_default())),
+        ("broker.id", &node.id()),
+        ("connections.max.idle.ms", &settings.kafka_idle_timeout_ms),
+        ("default.replication.factor", &replicas),
+        ("delete.topic.enable", &true),
+        ("group.initial.rebalance.delay.ms", &settings.kafka_initial_rebalance_delay_ms),
+        ("group.min.session.timeout.ms", &settings.kafka_min_session_timeout_ms),
+        ("log.cleanup.policy", &"delete"),
+        ("log.message.timestamp.type", &"CreateTime"),
+        ("min.insync.replicas", &(replicas / 2 + 1)),
+        ("node.id", &node.id()),
+        ("offsets.retention.minutes", &(settings.kafka_offsets_retention_ms / 60_000)),
+    ];
+    values
+        .map(|(name, value)| Described { read_only: true, ..described(name, value.to_string(), STRING, SET_AT_START) })
+        .into()
+}
+
+/// The changes that return each setting to its value at the node's start.
+pub(super) fn resets() -> impl Iterator<Item = (String, Option<String>)> {
+    DYNAMIC.iter().map(|it| (it.name.to_owned(), None))
+}
+
+pub(super) async fn alter(call: &Call, changes: Changes, dry_run: bool) -> Result<(), Failure> {
+    let (mut defaults, mut settings) = (Defaults::of(call), Vec::new());
+    for (name, text) in changes {
+        let invalid = |reason: String| Failure::new(ErrorCode::INVALID_CONFIG, format!("{name:.100}{reason}"));
+        let setting = DYNAMIC.iter().find(|it| it.name == name).ok_or_else(|| {
+            invalid(format!(
+                " cannot be changed on running nodes: expected one of {}",
+                DYNAMIC.map(|it| it.name).join(", ")
+            ))
+        })?;
+        if let Some(text) = &text {
+            (setting.set)(&mut defaults, text.trim(), call.settings())
+                .map_err(|reason| invalid(format!("={text:.100}: {reason}")))?;
+        }
+        settings.push(v1::TopicProperty { name, value: text.map(|_| (setting.get)(&defaults)) });
+    }
+    // A dry run needs the permission, too.
+    settings.retain(|_| !dry_run);
+    let changed = Box::pin(call.services.change_topic_defaults(call.sender.clone(), settings)).await;
+    changed.map_err(|error| match Failure::of_change(error) {
+        Failure { code: ErrorCode::TOPIC_AUTHORIZATION_FAILED, message } => {
+            Failure { code: ErrorCode::CLUSTER_AUTHORIZATION_FAILED, message }
+        }
+        other => other,
+    })
+}
