@@ -76,6 +76,7 @@ struct Start {
 struct ReportedJournal {
     /// Start in which `commit` was reported.
     boot_count: BootCount,
+    boot_tag: u16,
     /// Number of the last commit on stable storage.
     commit: Arc<AtomicU64>,
     /// Time of the last message from the node on this disk, in microseconds of the monotonic
@@ -173,13 +174,14 @@ impl DiskHistory {
         let begun = from.starts.iter().find(|start| start.boot_count == from.boot_count);
         let journal = self.journals.entry(Incarnation::new(from.incarnation)).or_insert_with(|| ReportedJournal {
             boot_count,
+            boot_tag: 0,
             commit: Arc::default(),
             last_message: Arc::default(),
             newest_boot: Arc::default(),
             saved: 0,
             recalled: 0,
         });
-        journal.boot_count = boot_count;
+        (journal.boot_count, journal.boot_tag) = (boot_count, PeerCommit::tag(from.boot));
         journal.newest_boot.store(from.boot, Ordering::Relaxed);
         let reports = DiskReports {
             commit: Arc::clone(&journal.commit),
@@ -255,7 +257,12 @@ impl DiskHistory {
         self.check_boot_count(from)?;
         let Some(journal) = self.journals.get(&Incarnation::new(from.incarnation)) else { return Ok(()) };
         let held = journal.commit.load(Ordering::Relaxed);
-        let later = from.starts.iter().filter(|start| start.boot_count > journal.boot_count.get());
+        let later = from.starts.iter().filter(|start| {
+            // The start of a copy can have the number of the one that reported the commit.
+            let is_of_a_copy =
+                start.boot_count == journal.boot_count.get() && PeerCommit::tag(start.boot) != journal.boot_tag;
+            start.boot_count > journal.boot_count.get() || is_of_a_copy
+        });
         match later.map(|start| start.journal_commit).find(|commit| *commit < held) {
             None => Ok(()),
             Some(found) => Err(refusal(
@@ -329,9 +336,10 @@ impl DiskHistory {
     }
 
     /// Restores a commit that this node's own journal has saved.
-    pub(crate) fn restore(&mut self, disk: Incarnation, PeerCommit { boot_count, commit }: PeerCommit) {
+    pub(crate) fn restore(&mut self, disk: Incarnation, PeerCommit { boot_count, boot_tag, commit }: PeerCommit) {
         let journal = ReportedJournal {
             boot_count,
+            boot_tag,
             commit: Arc::new(AtomicU64::new(commit)),
             last_message: Arc::default(),
             newest_boot: Arc::default(),
@@ -359,7 +367,8 @@ impl DiskHistory {
             let commit = journal.commit.load(Ordering::Relaxed);
             if commit > journal.saved {
                 journal.saved = commit;
-                unsaved.push((*disk, PeerCommit { boot_count: journal.boot_count, commit }));
+                unsaved
+                    .push((*disk, PeerCommit { boot_count: journal.boot_count, boot_tag: journal.boot_tag, commit }));
             }
         }
         unsaved
@@ -470,7 +479,10 @@ mod tests {
         let running = history.admit(&started(&[(5, 40)]), CLUSTER, NOW).expect("first seen");
         running.receive(90, NOW).expect("it holds more than before");
         let unsaved = history.unsaved();
-        assert_eq!(unsaved, [(Incarnation::new(10), PeerCommit { boot_count: BootCount::new(5), commit: 90 })]);
+        assert_eq!(
+            unsaved,
+            [(Incarnation::new(10), PeerCommit { boot_count: BootCount::new(5), boot_tag: 105, commit: 90 })]
+        );
         assert_eq!(history.unsaved(), []);
         let mut restarted = DiskHistory::default();
         restarted.restore(unsaved[0].0, unsaved[0].1);
@@ -482,10 +494,14 @@ mod tests {
     #[test]
     fn copy_with_few_starts_is_refused_after_a_restart_of_this_node() {
         let mut history = DiskHistory::default();
-        history.restore(Incarnation::new(10), PeerCommit { boot_count: BootCount::new(6), commit: 90 });
+        history.restore(Incarnation::new(10), PeerCommit { boot_count: BootCount::new(6), boot_tag: 106, commit: 90 });
         // Copied in start 4, before the original was started twice.
         assert_eq!(refused(history.check(&started(&[(4, 40), (5, 60)]))), refusal::Reason::OlderDisk);
-        // Copied in start 5, so only its messages distinguish it from the original.
+        // Copied in start 5. Its own commits may soon pass those of the original.
+        let mut twin = started(&[(5, 40), (6, 60)]);
+        (twin.boot, twin.starts[1].boot) = (7, 7);
+        assert_eq!(refused(history.check(&twin)), refusal::Reason::OlderDisk);
+        // Copied with its running process, so only its messages distinguish it from the original.
         let copy = history.admit(&started(&[(5, 40), (6, 60)]), CLUSTER, NOW).expect("it may be the original");
         let lost = copy.receive(61, NOW).expect_err("the original had held more");
         history.mark_reverted(NodeId::new(1), lost.boot);
@@ -495,7 +511,7 @@ mod tests {
     #[test]
     fn running_disk_is_accepted_after_a_restart_of_this_node() {
         let mut history = DiskHistory::default();
-        history.restore(Incarnation::new(10), PeerCommit { boot_count: BootCount::new(6), commit: 90 });
+        history.restore(Incarnation::new(10), PeerCommit { boot_count: BootCount::new(6), boot_tag: 106, commit: 90 });
         let running = history.admit(&started(&[(5, 40), (6, 60)]), CLUSTER, NOW).expect("it is in the same start");
         running.receive(90, NOW).expect("it has lost nothing");
         // Arrived over another stream, and is older than the previous report.

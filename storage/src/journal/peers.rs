@@ -5,7 +5,7 @@
 //! copy, or lost synced data.
 //!
 //! A report is stored as a vote of the reserved group [`PEERS`]: the replica is the
-//! disk's incarnation, the term is the commit, and the candidate is the boot count. Votes
+//! disk's incarnation, the term is the commit, and the candidate names the start. Votes
 //! are hard state, so the newest one survives when segments are reclaimed. Reports are
 //! written with the next commit and cause none: a crash loses those of about a second,
 //! and an idle node writes nothing.
@@ -22,6 +22,8 @@ const PEERS: LogId = LogId::new(u64::MAX);
 pub struct PeerCommit {
     /// Boot count of the disk when the commit was reported.
     pub boot_count: BootCount,
+    /// Some bits of the random id of that start. A copy of the disk reaches the same count with another id.
+    pub boot_tag: u16,
     /// Number of the commit, as in [`LastCommit`](super::LastCommit).
     pub commit: u64,
 }
@@ -42,12 +44,18 @@ pub(super) fn disk(key: &ReplicaKey) -> Option<Incarnation> {
 }
 
 impl PeerCommit {
+    /// The [`boot_tag`](Self::boot_tag) of the start with the id `boot`.
+    pub const fn tag(boot: u64) -> u16 {
+        (boot & 0xffff) as u16
+    }
+
     pub(super) const fn to_vote(self) -> Vote {
-        let candidate = ReplicaId::new(self.boot_count.get());
+        let candidate = ReplicaId::new(self.boot_count.get() << 16 | self.boot_tag as u64);
         Vote { term: Term::new(self.commit), voted_for: Some(candidate), committed: false }
     }
 
     pub(super) fn from_vote(vote: Vote) -> Option<Self> {
-        Some(Self { boot_count: BootCount::new(vote.voted_for?.get()), commit: vote.term.get() })
+        let start = vote.voted_for?.get();
+        Some(Self { boot_count: BootCount::new(start >> 16), boot_tag: Self::tag(start), commit: vote.term.get() })
     }
 }

@@ -247,9 +247,17 @@ impl NodeContext {
         self.tasks.lock().clear();
     }
 
+    /// Stages the commits that peers have reported since the last call.
+    pub(crate) fn save_peer_commits(&self) {
+        for (disk, commit) in self.peers.unsaved_commits() {
+            self.journal.save_peer_commit(disk, commit);
+        }
+    }
+
     /// Closes the connections to peers, the journal and the metadata store.
     pub(crate) async fn close(&self) {
         self.peers.close();
+        self.save_peer_commits();
         let (done, closed) = oneshot::channel();
         self.journal.close(Box::new(move |result| {
             let _ = done.send(result);

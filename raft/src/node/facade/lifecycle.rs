@@ -90,9 +90,7 @@ impl Components {
         let reported = self.context.peers().commits_reported();
         loop {
             reported.notified().await;
-            for (disk, commit) in self.context.peers().unsaved_commits() {
-                self.context.journal().save_peer_commit(disk, commit);
-            }
+            self.context.save_peer_commits();
             self.context.clock().sleep(SAVE_COMMITS_INTERVAL).await;
         }
     }

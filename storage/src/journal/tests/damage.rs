@@ -120,7 +120,7 @@ fn commits_of_peers_are_saved_after_damage_that_cannot_be_attributed() {
     let memory = Memory::new(1);
     let (journal, _) = memory.open(tiny(SEGMENT_BYTES));
     let disk = Incarnation::new(5);
-    let reported = |commit| PeerCommit { boot_count: BootCount::new(3), commit };
+    let reported = |commit| PeerCommit { boot_count: BootCount::new(3), boot_tag: 103, commit };
     journal.append(key(1), entries(1, 0..1, 100)).wait().unwrap();
     journal.0.save_peer_commit(disk, reported(70));
     journal.append(key(1), entries(1, 1..2, 100)).wait().unwrap();

@@ -60,7 +60,7 @@ fn reports_of_peer_commits_cause_no_commits_and_outlive_their_segments() {
     journal.append(key(1), vec![entry(1, 0, 10)]).wait().unwrap();
     let (before, replicas) = (journal.0.last_commit().get(), journal.0.replicas());
     let (disk, replaced) = (Incarnation::new(5), Incarnation::new(6));
-    let reported = PeerCommit { boot_count: BootCount::new(3), commit: 77 };
+    let reported = PeerCommit { boot_count: BootCount::new(3), boot_tag: 103, commit: 77 };
     journal.0.save_peer_commit(disk, PeerCommit { commit: 70, ..reported });
     journal.0.save_peer_commit(disk, reported);
     journal.0.save_peer_commit(replaced, reported);
@@ -82,7 +82,7 @@ fn idle_journal_stages_one_frame_per_peer_with_its_newest_commit() {
     let (journal, _) = memory.open(tiny(SEGMENT_BYTES));
     journal.append(key(1), vec![entry(1, 0, 10)]).wait().unwrap();
     let disk = Incarnation::new(5);
-    let reported = |commit| PeerCommit { boot_count: BootCount::new(3), commit };
+    let reported = |commit| PeerCommit { boot_count: BootCount::new(3), boot_tag: 103, commit };
     journal.0.save_peer_commit(disk, reported(1));
     let staged = journal.0.staged_bytes();
     (2..=1000).for_each(|commit| journal.0.save_peer_commit(disk, reported(commit)));
