@@ -16,7 +16,7 @@
 //! no replica.
 
 use quipu_formats::stored;
-use quipu_protocol::{ApiError, LogId, NodeId, Timestamp};
+use quipu_protocol::{ApiError, LogId, NodeId, ReplicaId, Timestamp};
 
 use crate::catalog::changes::Affected;
 use crate::catalog::{Catalog, CatalogLog, MAX_MOVES, Place};
@@ -39,6 +39,8 @@ pub struct Move {
     pub bytes: u64,
     /// Time of its beginning.
     pub began_at: Timestamp,
+    /// Last replica that it has created; 0 for none.
+    pub last_replica: ReplicaId,
 }
 
 impl CatalogLog {
@@ -59,9 +61,12 @@ impl CatalogLog {
         self.wanted.iter().position(|place| place.node == node)
     }
 
-    /// True if a move creates its replica on `node`. No other replica depends on that one yet.
+    /// True if a move creates its replica on `node`. No other replica depends on that one yet. False for its
+    /// replacement, since it may have become a voter before it was lost.
     pub(crate) fn is_arriving_at(&self, node: NodeId) -> bool {
-        self.moving.as_ref().is_some_and(|moving| moving.targets().any(|target| target == node))
+        self.moving.as_ref().is_some_and(|moving| {
+            moving.targets().any(|target| target == node) && self.replica_on(node) <= Some(moving.last_replica)
+        })
     }
 }
 
@@ -108,6 +113,7 @@ impl Catalog {
             is_cancelled: false,
             bytes: request.bytes,
             began_at: now,
+            last_replica: arriving.last().map(|place| place.replica).unwrap_or_default(),
         };
         self.change_places(id, |log| {
             log.wanted.extend(arriving);
@@ -234,15 +240,33 @@ impl Move {
     }
 
     pub(super) fn to_stored(&self) -> stored::Move {
-        let Self { revision, from, to, companion, is_cancelled, bytes, began_at } = *self;
+        let Self { revision, from, to, companion, is_cancelled, bytes, began_at, last_replica } = *self;
         let [from, to, companion] = [from, to, companion].map(|node| node.map_or(0, NodeId::get));
-        stored::Move { revision, from, to, companion, is_cancelled, bytes, began_at: began_at.get() }
+        stored::Move {
+            revision,
+            from,
+            to,
+            companion,
+            is_cancelled,
+            bytes,
+            began_at: began_at.get(),
+            last_replica: last_replica.get(),
+        }
     }
 
     pub(super) fn from_stored(moving: stored::Move) -> Self {
-        let stored::Move { revision, from, to, companion, is_cancelled, bytes, began_at } = moving;
+        let stored::Move { revision, from, to, companion, is_cancelled, bytes, began_at, last_replica } = moving;
         let [from, to, companion] = [from, to, companion].map(node_or_none);
-        Self { revision, from, to, companion, is_cancelled, bytes, began_at: Timestamp::new(began_at) }
+        Self {
+            revision,
+            from,
+            to,
+            companion,
+            is_cancelled,
+            bytes,
+            began_at: Timestamp::new(began_at),
+            last_replica: ReplicaId::new(last_replica),
+        }
     }
 }
 

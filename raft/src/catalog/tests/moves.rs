@@ -121,3 +121,13 @@ fn voters_that_answer_stay_and_a_removed_disk_is_refused_but_not_its_number() {
     assert!(joined(story.register(2, 21, 1, 1, "n2:1")).catalog_replica >= FIRST_ALLOTTED_REPLICA);
     assert_eq!(refused(story.register(2, 20, 3, 1, "n2:1")), refusal::Reason::Removed);
 }
+
+#[test]
+fn replacement_of_an_arriving_replica_may_stand_for_a_voter() {
+    let (mut story, target) = (Story::founded(4), NodeId::new(4));
+    story.created("orders", 3);
+    story.moves("orders", 1, 4).unwrap();
+    assert!(story.log("orders").is_arriving_at(target));
+    story.apply(replace_replica(story.id("orders"), story.log("orders").replica_on(target).unwrap()));
+    assert!(!story.log("orders").is_arriving_at(target));
+}

@@ -62,6 +62,7 @@ impl Group {
     fn moves(&mut self, leader: u64, following: &[u64]) -> Option<Step> {
         self.status.leader = Some((id(leader), NodeId::new(leader)));
         let moving = Move {
+            last_replica: ReplicaId::new(u64::MAX),
             revision: 1,
             from: Some(NodeId::new(1)),
             to: Some(NodeId::new(4)),

@@ -569,6 +569,9 @@ pub struct Move {
     pub began_at: i64,
     #[prost(uint64, tag = "7")]
     pub companion: u64,
+    /// Last replica that it has created; 0 for none.
+    #[prost(uint64, tag = "8")]
+    pub last_replica: u64,
 }
 /// Registers a new node, a new disk or address of a node, or another start of a known
 /// node.
