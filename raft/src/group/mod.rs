@@ -386,7 +386,11 @@ impl<M: Machine> Group<M> {
     pub(crate) async fn purge_applied(&self) {
         let applied = *self.inner.shared.applied().borrow();
         let Some(applied) = applied.filter(|_| M::COMPACTION_POINT == CompactionPoint::Applied) else { return };
-        self.scope(compaction::purge(self.inner.raft.clone(), applied)).await;
+        // After a start, openraft takes the state in memory for a snapshot, and would ask for none.
+        match self.inner.shared.compact_to(applied).await {
+            Ok(_) => self.scope(compaction::purge(self.inner.raft.clone(), applied)).await,
+            Err(error) => tracing::warn!(key = %self.inner.key, %error, "cannot write the snapshot that a purge needs"),
+        }
     }
 
     /// Makes the current state durable, so that no start of this replica returns to an older

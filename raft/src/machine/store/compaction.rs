@@ -165,7 +165,7 @@ impl<M: Machine> Shared<M> {
 
     /// Writes a snapshot of the applied entry `to` into the journal. Returns the new compaction
     /// point.
-    pub(in crate::machine) async fn compact_to(&self, to: EntryId) -> io::Result<EntryId> {
+    pub(crate) async fn compact_to(&self, to: EntryId) -> io::Result<EntryId> {
         let there = || self.journal.replica(self.key).and_then(|state| state.snapshot);
         if let Some(there) = there().filter(|there| there.index >= to.index) {
             return Ok(there);
