@@ -29,6 +29,7 @@ mod log_store;
 pub mod machine;
 pub mod node;
 mod peers;
+mod points;
 mod rate_limiter;
 mod rounds;
 pub mod runtime;

@@ -22,6 +22,7 @@ use quipu_protocol::{Index, ReplicaId, Term};
 use quipu_storage::journal::{EntryId, Journal, JournalError, ReadDone, ReadError, ReadTicket, ReplicaKey};
 use tokio::sync::{oneshot, watch};
 
+use crate::points::replica_point;
 use crate::runtime::Runtime;
 use crate::traces::Traces;
 use crate::types::{self, Entry, RaftLogId, TypeConfig, Vote, entry};
@@ -84,7 +85,23 @@ impl LogStore {
                 read => break read.map_err(io::Error::other)?,
             }
         };
+        assert!(
+            entries.is_sorted_by(|one, next| one.id.index.next() == next.id.index),
+            "{}: a read has no gap",
+            self.key
+        );
+        assert!(
+            entries.iter().all(|it| (start..end).contains(&it.id.index.get())),
+            "{}: a read keeps to its range",
+            self.key
+        );
         entries.into_iter().map(entry::from_stored).collect()
+    }
+
+    /// The replica's term, if it was elected in that one.
+    fn term_as_leader(&self) -> Option<Term> {
+        let vote = self.journal.replica(self.key)?.vote?;
+        (vote.committed && vote.voted_for == Some(self.key.replica)).then_some(vote.term)
     }
 
     /// Indexes of `range` that the journal holds.
@@ -326,11 +343,20 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         };
         done(|done| self.journal.save_vote(self.key, vote, done)).await?;
         quipu_protocol::point!("vote-saved");
+        if self.term_as_leader() == Some(vote.term) {
+            quipu_protocol::point!("leader-elected");
+        }
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<RaftLogId>) -> Result<(), io::Error> {
         if let Some(committed) = committed {
+            replica_point!(
+                "commit-advanced",
+                self.key,
+                Some(types::entry_id(&committed)),
+                term = self.term_as_leader().map(Term::get)
+            );
             self.journal.save_committed(self.key, types::entry_id(&committed));
         }
         Ok(())

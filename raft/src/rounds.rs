@@ -68,8 +68,8 @@ impl RoundBudget {
     }
 
     pub(crate) fn gauge(&self) -> Gauge {
-        let rounds = self.lock();
-        Gauge { name: "rounds-in-flight", value: (rounds.new + rounds.old) as u64, bound: MAX_ROUNDS as u64 }
+        let taken = MAX_ROUNDS - self.0.free.available_permits();
+        Gauge { name: "rounds-in-flight", value: taken as u64, bound: MAX_ROUNDS as u64 }
     }
 
     fn lock(&self) -> MutexGuard<'_, Rounds> {

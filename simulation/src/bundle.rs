@@ -38,6 +38,9 @@ pub struct Bundle<'a> {
     pub violations: &'a [Violation],
 }
 
+/// Names the seeded bug that is on, in a program that `bugs` has built.
+pub const BUG_VARIABLE: &str = "QUIPU_BUG";
+
 /// Name of a failure's directory.
 pub fn name(seed: u64, violations: &[Violation]) -> String {
     let promise = violations.first().map_or("all-kept", |first| first.promise.as_str());
@@ -47,7 +50,11 @@ pub fn name(seed: u64, violations: &[Violation]) -> String {
 /// Command that repeats a run whose bundle is in `directory`. A scenario that differs from the one
 /// of its seed needs its file.
 pub fn replay_command(scenario: &Scenario, directory: &Path) -> String {
-    let command = format!("scripts/cargo run --release --bin quipu-simulation -- replay {}", scenario.seed);
+    let program = "scripts/cargo run --release --bin quipu-simulation --";
+    let command = match std::env::var(BUG_VARIABLE) {
+        Ok(bug) => format!("{BUG_VARIABLE}={bug} $({program} bugs --build quipu-simulation) replay {}", scenario.seed),
+        Err(_) => format!("{program} replay {}", scenario.seed),
+    };
     if Scenario::draw(scenario.seed) == *scenario {
         return command;
     }

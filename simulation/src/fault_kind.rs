@@ -35,6 +35,7 @@ kinds! {
     PartitionOneWay = "partition-one-way", "Messages from one part of the cluster to the other are lost, in one direction only.";
     PartitionBridge = "partition-bridge", "Two parts of the cluster cannot reach each other, but one node reaches both.";
     IsolatedLeader = "isolated-leader", "A leader cannot reach any other node, but clients can reach it.";
+    DeposedLeader = "deposed-leader", "Messages between the leader of the first log and its peers are held back, but clients can reach it.";
     CutOffClients = "cut-off-clients", "Clients cannot reach a node, but its peers can.";
     LostReplies = "lost-replies", "A node's responses to clients are lost, after it executed their requests.";
     Delay = "delay", "All messages take much longer than usual.";
@@ -143,7 +144,7 @@ impl Kind {
         self.needs_relays()
             || self.needs_scrubs()
             || self.needs_another_cluster()
-            || matches!(self, Self::RecoveredCopy)
+            || matches!(self, Self::RecoveredCopy | Self::DeposedLeader)
             || matches!(self, Self::SecondProcess | Self::Suspend | Self::FailingMetadata | Self::ChunkRot)
             || matches!(self, Self::ClientPause | Self::ClientCutOff | Self::LeaderTransferAll)
             || matches!(self, Self::CertificatesExpire | Self::KeysRevoked | Self::AuthorityRotated)

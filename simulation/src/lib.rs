@@ -25,6 +25,7 @@ pub mod bundle;
 pub mod checkers;
 mod chunk_files;
 mod cluster;
+mod commits;
 mod environment;
 pub mod event;
 pub mod fault_kind;

@@ -1,36 +1,69 @@
-//! Receives the points that the code under test reaches, with their hosts.
+//! Receives the points that the code under test reaches, with their processes.
 //!
 //! ```text
-//!   point!("…") ─▶ trace event ─▶ Points ─▶ the run's listener (host, name)
-//!                                    ▲
-//!   turmoil's span of the host ──────┘
+//!   point!("…") ─▶ trace event ─▶ PointLayer ─▶ the run's listener (origin, point)
+//!                                     ▲
+//!   the runtime of the host ──────────┘
 //! ```
 
 use std::cell::RefCell;
 
 use quipu_protocol::environment::POINT_TARGET;
+use quipu_protocol::{Index, LogId, ReplicaId, Term};
+use quipu_storage::journal::{EntryId, ReplicaKey};
+use tokio::runtime::{self, Handle};
 use tracing::field::{Field, Visit};
-use tracing::span::{Attributes, Id};
 use tracing::subscriber::Interest;
 use tracing::{Event, Metadata, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, SubscriberExt as _};
-use tracing_subscriber::registry::LookupSpan;
 
-/// Called with the host that reached a point, and the name of the point.
-type Listener = Box<dyn Fn(&str, &str)>;
+/// A point, with the numbers that it names.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Point {
+    pub(crate) name: String,
+    pub(crate) group: LogId,
+    pub(crate) replica: ReplicaId,
+    pub(crate) entry: Option<EntryId>,
+    /// Term of a vote, or of a leader.
+    pub(crate) term: Option<Term>,
+    pub(crate) candidate: ReplicaId,
+    /// A duration, in milliseconds.
+    pub(crate) ms: u64,
+}
+
+impl Point {
+    pub(crate) const fn key(&self) -> ReplicaKey {
+        ReplicaKey { group: self.group, replica: self.replica }
+    }
+}
+
+/// The process that has reached a point.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Node(u64),
+    SecondProcess,
+    /// A client, or a node of another cluster.
+    Outside,
+}
+
+type Listener = Box<dyn Fn(Origin, &Point)>;
 
 thread_local! {
-    /// Hosts whose spans are entered. Libraries instrument their tasks with the current span, so
-    /// that a host's span is entered within itself.
-    static HOSTS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
+    /// Each process has a runtime of its own.
+    static ORIGINS: RefCell<Vec<(runtime::Id, Origin)>> = const { RefCell::new(Vec::new()) };
     static LISTENER: RefCell<Option<Listener>> = const { RefCell::new(None) };
+}
+
+/// Names the origin of the current process's points.
+pub(crate) fn come_from(origin: Origin) {
+    ORIGINS.with_borrow_mut(|origins| origins.push((Handle::current().id(), origin)));
 }
 
 /// Calls `listener` for every point that a host reaches from now on. Simulations
 /// have one thread, and a process one simulation at a time.
-pub(crate) fn listen(listener: impl Fn(&str, &str) + 'static) {
+pub(crate) fn listen(listener: impl Fn(Origin, &Point) + 'static) {
     LISTENER.set(Some(Box::new(listener)));
 }
 
@@ -53,97 +86,57 @@ pub fn install(log: Option<Targets>) {
     };
 }
 
-/// Name of a host, from turmoil's span.
-struct HostName(String);
-
 /// Filters events itself, instead of being a filtered layer: an event that comes after one that a
 /// filter refused may not reach a filtered layer, and without all points a run is a different one.
 struct PointLayer {
-    /// True if there is no other subscriber, so that no other span has to be created: those of the
+    /// True if there is no other subscriber, so that no span has to be created: those of the
     /// libraries cost a quarter of a run.
     alone: bool,
 }
 
 impl PointLayer {
-    fn wants(metadata: &Metadata<'_>) -> bool {
-        let is_host = metadata.is_span() && metadata.name() == "node" && metadata.target().starts_with("turmoil");
-        is_host || metadata.target() == POINT_TARGET
+    fn wants(&self, metadata: &Metadata<'_>) -> bool {
+        !self.alone || metadata.target() == POINT_TARGET
     }
 }
 
-impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for PointLayer {
+impl<S: Subscriber> Layer<S> for PointLayer {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        if Self::wants(metadata) || !self.alone { Interest::always() } else { Interest::never() }
+        if self.wants(metadata) { Interest::always() } else { Interest::never() }
     }
 
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
-        Self::wants(metadata) || !self.alone
-    }
-
-    fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
-        if !Self::wants(attributes.metadata()) {
-            return;
-        }
-        let mut name = Text::named("name");
-        attributes.record(&mut name);
-        if let (Some(span), Some(name)) = (context.span(id), name.found) {
-            span.extensions_mut().insert(HostName(name));
-        }
-    }
-
-    fn on_enter(&self, id: &Id, context: Context<'_, S>) {
-        let Some(span) = context.span(id) else { return };
-        if let Some(HostName(name)) = span.extensions().get() {
-            HOSTS.with_borrow_mut(|hosts| hosts.push(name.clone()));
-        }
-    }
-
-    fn on_exit(&self, id: &Id, context: Context<'_, S>) {
-        let is_host = context.span(id).is_some_and(|span| span.extensions().get::<HostName>().is_some());
-        if is_host {
-            HOSTS.with_borrow_mut(Vec::pop);
-        }
+        self.wants(metadata)
     }
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        if !Self::wants(event.metadata()) {
-            return;
-        }
-        let mut point = Text::named("point");
+        let (POINT_TARGET, Ok(runtime)) = (event.metadata().target(), Handle::try_current()) else { return };
+        let origin = ORIGINS.with_borrow(|origins| origins.iter().rfind(|(id, _)| *id == runtime.id()).map(|it| it.1));
+        let mut point = Point::default();
         event.record(&mut point);
-        let Some(point) = point.found else { return };
-        HOSTS.with_borrow(|hosts| {
-            LISTENER.with_borrow(|listener| {
-                if let (Some(host), Some(listener)) = (hosts.last(), listener) {
-                    listener(host, &point);
-                }
-            });
-        });
+        LISTENER.with_borrow(|listener| listener.iter().for_each(|it| it(origin.unwrap_or(Origin::Outside), &point)));
     }
 }
 
-/// Extracts one text field.
-struct Text {
-    field: &'static str,
-    found: Option<String>,
-}
-
-impl Text {
-    fn named(field: &'static str) -> Self {
-        Self { field, found: None }
+impl Visit for Point {
+    fn record_str(&mut self, _: &Field, value: &str) {
+        value.clone_into(&mut self.name);
     }
-}
 
-impl Visit for Text {
-    fn record_str(&mut self, field: &Field, value: &str) {
-        if field.name() == self.field {
-            self.found = Some(value.to_owned());
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        match field.name() {
+            "group" => self.group = LogId::new(value),
+            "replica" => self.replica = ReplicaId::new(value),
+            "entry_term" => self.entry.get_or_insert_default().term = Term::new(value),
+            "index" => self.entry.get_or_insert_default().index = Index::new(value),
+            "term" => self.term = Some(Term::new(value)),
+            "candidate" => self.candidate = ReplicaId::new(value),
+            "ms" => self.ms = value,
+            _ => self.record_debug(field, &value),
         }
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
-        if field.name() == self.field {
-            self.found = Some(format!("{value:?}"));
-        }
+        unreachable!("a point has no field {field} = {value:?}");
     }
 }

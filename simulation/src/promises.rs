@@ -4,7 +4,42 @@
 
 /// Names of promises with their meanings, by the kind of check.
 pub const ALL: &[(&str, &str)] = &[
+    // At each step of a replica, by what the disks have synced.
+    ("granted-votes-are-stored", "A vote is on stable storage when its grant leaves the node."),
+    ("one-vote-a-term", "A replica grants its vote to one candidate in a term."),
+    ("no-vote-for-a-shorter-log", "No vote goes to a candidate whose log is behind the voter's."),
+    (
+        "acknowledged-entries-are-stored",
+        "An entry is on stable storage when its replica acknowledges it, or relies on it.",
+    ),
+    ("logs-match", "Entries with the same term and index are equal, and so are all before them."),
+    ("commits-are-of-the-own-term", "A leader commits only through an entry of its own term."),
+    ("only-committed-entries-take-effect", "A replica applies only committed entries, also after a restart."),
+    ("saved-state-is-backed", "A saved state reflects only entries on the replica's own stable storage."),
+    (
+        "purged-entries-have-a-snapshot",
+        "A snapshot is on stable storage before the entries that it replaces are purged.",
+    ),
+    ("refused-appends-are-in-no-entry", "A client may repeat a batch without a producer only if no entry has it."),
+    ("answers-count-for-their-request", "A leader counts a follower as of no later time than that of its answer."),
+    ("group-time-counts-no-jump", "An entry advances the time of its group by no more than has really passed."),
+    ("failed-steps-pause", "A change of a membership that has failed is not repeated at once."),
+    (
+        "recovery-keeps-synced-commits",
+        "A journal continues after its last synced commit, even if earlier ones are damaged.",
+    ),
+    (
+        "recovery-finds-what-was-synced",
+        "A recovered journal has the synced votes, snapshots and entries, and no others.",
+    ),
+    (
+        "commits-follow-synced-ones",
+        "A commit is written only after the one before it is synced, also after a recovery.",
+    ),
+    ("segments-are-listed-before-use", "The manifest lists a segment before a commit is written to it."),
+    ("files-are-synced-before-a-rename", "A file gets its final name only after its content is synced."),
     // At every moment, on every node.
+    ("new-voters-have-the-chunks", "A learner gets its vote only after it has the chunks of all checkpoints."),
     ("stopped-leader-needs-a-new-term", "A leader that has slept or restarted never leads in its old term again."),
     ("one-leader-a-term", "No two replicas ever lead a group in the same term."),
     ("votes-are-kept", "A replica that voted for a leader never returns to an earlier term, even after a crash."),
@@ -13,7 +48,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("applied-never-goes-back", "A replica's applied index never decreases while its process lives."),
     ("applied-lies-within-the-log", "A replica applies only entries that its own log has."),
     ("fsynced-survives", "Entries that a replica had fsynced exist again after its process ended or its power failed."),
-    ("terms-go-up", "After installing a snapshot, a replica has no later entries of an older term."),
+    ("terms-go-up", "Terms never decrease along a log, or after a snapshot, and do not exceed the stored vote."),
     ("committed-never-changes", "A committed entry is the same on every replica, for ever."),
     ("leader-has-all-that-is-committed", "A new leader has all entries that were committed before."),
     ("committed-is-durable-on-a-majority", "Committed entries are fsynced on a majority of the group's voters."),
@@ -76,6 +111,11 @@ pub const ALL: &[(&str, &str)] = &[
     ("idle-logs-sleep", "Once there are no more requests, all logs without retention fall asleep and stay so."),
     ("tasks-end", "Once there are no more requests, a node has only the tasks of its replicas and peers."),
     ("full-disks-heal", "Whichever disks are full, a trim or a deletion frees them, and all replicas catch up."),
+    (
+        "snapshots-restore-their-state",
+        "A log or a catalog that installs a snapshot has the state of which it was made.",
+    ),
+    ("budgets-are-returned", "A node without requests holds no permit, and has nothing queued."),
     ("equal-states", "Replicas that have applied the same entries have the same state, byte for byte."),
     // Of the clients' calls and the final contents of the replicas.
     ("created-log-exists", "A log exists once its creation was acknowledged."),
@@ -250,7 +290,7 @@ mod tests {
 
     #[test]
     fn table_of_promises_matches_the_source_code() {
-        let openings = ["Violation::new(", "violated(", "findings.add("];
+        let openings = ["Violation::new(", "violated(", "findings.add(", "require("];
         let found: BTreeSet<String> =
             openings.iter().flat_map(|opening| sources::literals(&["simulation/src"], opening)).collect();
         let listed: BTreeSet<String> = ALL.iter().map(|(promise, _)| (*promise).to_owned()).collect();

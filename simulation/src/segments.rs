@@ -2,42 +2,44 @@
 
 use std::collections::BTreeSet;
 
-use quipu_protocol::{LogId, ReplicaId};
 use quipu_storage::MemoryDisk;
 use quipu_storage::disk::ALIGNMENT;
 use quipu_storage::journal::ReplicaKey;
+use twox_hash::XxHash3_64;
 
-/// First bytes of a commit, at a multiple of [`ALIGNMENT`].
-const COMMIT_MAGIC: &[u8] = b"QCMT";
-/// First bytes of a frame, at a multiple of 8.
-const FRAME_MAGIC: &[u8] = b"QFRM";
-/// Length of a frame's header, without its descriptors: one for each entry.
-const FRAME_HEADER: u64 = 88;
-/// Length of a descriptor.
-const DESCRIPTOR: u64 = 16;
-/// Length of a commit's header.
-pub(crate) const COMMIT_HEADER: u64 = 64;
-/// Length of the item that lists a frame behind the header of its commit.
-const DIRECTORY_ITEM: usize = 24;
-/// Kind of a frame that retires its replica.
-const RETIRE: u8 = 7;
+use crate::commits::{self, Change, Commit, Frame, number};
+
+pub(crate) const MANIFEST: &str = "journal/MANIFEST";
 
 /// A segment that holds commits.
 #[derive(Clone, Debug)]
 pub(crate) struct Segment {
     pub(crate) path: String,
-    /// Positions of the commits.
+    /// Positions of the commits, without those of an earlier use of the file.
     pub(crate) commits: Vec<u64>,
-    /// Upper bound for the end of the last commit. Only zeros follow.
+    /// End of the last commit.
     pub(crate) end: u64,
 }
 
 /// A bit of a frame's payload.
 pub(crate) struct Place {
+    pub(crate) key: ReplicaKey,
     pub(crate) segment: u64,
     pub(crate) path: String,
+    /// Position of the frame.
+    pub(crate) frame: u64,
     pub(crate) byte: u64,
     pub(crate) bit: u8,
+}
+
+impl Segment {
+    /// Its frames, each with the position of its commit.
+    pub(crate) fn frames(&self, disk: &MemoryDisk) -> Vec<(u64, Frame)> {
+        let decode =
+            |at: u64| disk.with_content(&self.path, |bytes| Commit::decode(bytes.get(usize::try_from(at).ok()?..)?))?;
+        let commits = self.commits.iter().filter_map(|at| Some((*at, decode(*at)?)));
+        commits.flat_map(|(at, commit)| commit.frames.into_iter().map(move |frame| (at, frame))).collect()
+    }
 }
 
 /// Chooses a bit of an entry's payload in a segment that is not the newest. `below` draws a number
@@ -46,61 +48,58 @@ pub(crate) fn sealed_payload(disk: &MemoryDisk, mut below: impl FnMut(u64) -> u6
     let mut segments = written(disk);
     segments.pop()?;
     let segment = segments.get(usize::try_from(below(segments.len() as u64)).ok()?)?;
-    let bytes = disk.content(&segment.path)?;
-    let number = |at: usize, length: usize| {
-        let field = bytes.get(at..at + length)?;
-        Some(field.iter().rev().fold(0_u64, |number, byte| number << 8 | u64::from(*byte)))
-    };
-    let payloads = (0..bytes.len()).step_by(8).filter_map(|at| {
-        // A frame's kind is one that holds entries, and it has a payload.
-        let is_frame = bytes.get(at..at + 4)? == FRAME_MAGIC && [1, 8].contains(&number(at + 16, 1)?);
-        let (count, length) = (number(at + 20, 4)?, number(at + 64, 8)?);
-        let start = at as u64 + FRAME_HEADER + count * DESCRIPTOR;
-        (is_frame && length > 0 && start + length <= segment.end).then_some((start, length))
-    });
-    let payloads: Vec<(u64, u64)> = payloads.collect();
-    let (start, length) = *payloads.get(usize::try_from(below(payloads.len() as u64)).ok()?)?;
-    let byte = start + below(length);
-    let number = segment.path.rsplit('/').next()?.strip_suffix(".segment")?.parse().ok()?;
-    Some(Place { segment: number, path: segment.path.clone(), byte, bit: u8::try_from(below(8)).ok()? })
+    let mut frames = segment.frames(disk);
+    frames.retain(|(_, frame)| !frame.payload.is_empty());
+    let (commit, Frame { key, start, payload, .. }) = frames.get(usize::try_from(below(frames.len() as u64)).ok()?)?;
+    Some(Place {
+        key: *key,
+        segment: id_of(&segment.path)?,
+        path: segment.path.clone(),
+        frame: commit + *start as u64,
+        byte: commit + payload.start as u64 + below(payload.len() as u64),
+        bit: u8::try_from(below(8)).ok()?,
+    })
+}
+
+fn id_of(path: &str) -> Option<u64> {
+    path.rsplit('/').next()?.strip_suffix(".segment")?.parse().ok()
+}
+
+/// True if the manifest has the segment at `path`.
+pub(crate) fn is_listed(disk: &MemoryDisk, path: &str) -> bool {
+    let id = id_of(path);
+    // A header of 56 bytes, and 40 for each segment.
+    disk.with_content(MANIFEST, |bytes| (56..bytes.len()).step_by(40).any(|at| number(bytes, at, 8) == id))
+        == Some(true)
 }
 
 /// Replicas that the journal has retired.
 pub(crate) fn retired(disk: &MemoryDisk) -> BTreeSet<ReplicaKey> {
-    let mut retired = BTreeSet::new();
-    for segment in written(disk) {
-        let Some(bytes) = disk.content(&segment.path) else { continue };
-        let from = |at: u64| bytes.get(usize::try_from(at).ok()?..);
-        for commit in segment.commits {
-            let (Some(header), Some(directory)) = (from(commit), from(commit + COMMIT_HEADER)) else { continue };
-            let frames = u32::from_le_bytes(header[56..60].try_into().expect("four bytes are four bytes"));
-            for item in directory.chunks_exact(DIRECTORY_ITEM).take(frames as usize).filter(|item| item[20] == RETIRE) {
-                let number = |at: usize| u64::from_le_bytes(item[at..at + 8].try_into().expect("eight bytes"));
-                retired.insert(ReplicaKey { group: LogId::new(number(0)), replica: ReplicaId::new(number(8)) });
-            }
-        }
-    }
-    retired
+    let frames = written(disk).into_iter().flat_map(|segment| segment.frames(disk));
+    frames.filter(|(_, frame)| matches!(frame.change, Change::Retire)).map(|(_, frame)| frame.key).collect()
 }
 
 /// The segments that hold commits, the newest last.
 pub(crate) fn written(disk: &MemoryDisk) -> Vec<Segment> {
+    let examine = |path: &String, bytes: &[u8]| {
+        let nonce = number(bytes, 56, 8)?;
+        let is_commit = |at: &usize| {
+            let checksum = |header: &[u8]| XxHash3_64::oneshot_with_seed(nonce.wrapping_add(*at as u64), &header[16..]);
+            commits::header(&bytes[*at..]).is_some_and(|header| number(header, 8, 8) == Some(checksum(header)))
+        };
+        let commits: Vec<usize> = (0..bytes.len()).step_by(ALIGNMENT).filter(is_commit).collect();
+        let end = *commits.last()? as u64 + number(bytes, commits.last()? + 48, 8)?;
+        Some(Segment { path: path.clone(), commits: commits.into_iter().map(|at| at as u64).collect(), end })
+    };
     let paths = disk.list_files().into_iter().filter(|path| path.ends_with(".segment"));
-    let segments = paths.filter_map(|path| {
-        let bytes = disk.content(&path)?;
-        let sectors = bytes.chunks(ALIGNMENT).enumerate().filter(|(_, sector)| sector.starts_with(COMMIT_MAGIC));
-        let commits: Vec<u64> = sectors.map(|(at, _)| (at * ALIGNMENT) as u64).collect();
-        let end = bytes.iter().rposition(|byte| *byte != 0)? as u64 + 1;
-        Some(Segment { path, commits, end }).filter(|segment| !segment.commits.is_empty())
-    });
-    segments.collect()
+    paths.filter_map(|path| disk.with_content(&path, |bytes| examine(&path, bytes))?).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use quipu_protocol::{ClusterId, Incarnation, NodeId, Term};
+    use quipu_protocol::{ClusterId, Incarnation, LogId, NodeId, ReplicaId, Term};
     use quipu_storage::MemoryKv;
     use quipu_storage::journal::{Journal, JournalConfig, MIN_SEGMENT_BYTES, Owner, Vote};
 

@@ -14,6 +14,8 @@ const AFTER_LAST_MS: u64 = 500;
 /// Parts of a scenario that can be reduced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
+    /// Steps of the chain.
+    Steps,
     /// Clients, with all their jobs.
     Clients,
     /// Jobs of clients.
@@ -30,11 +32,13 @@ pub enum Part {
 
 impl Part {
     /// All parts, those first that save most.
-    pub const ALL: &[Self] = &[Self::Clients, Self::Jobs, Self::Logs, Self::Chaos, Self::Nodes, Self::Settings];
+    pub const ALL: &[Self] =
+        &[Self::Steps, Self::Clients, Self::Jobs, Self::Logs, Self::Chaos, Self::Nodes, Self::Settings];
 
     /// Name.
     pub const fn name(self) -> &'static str {
         match self {
+            Self::Steps => "steps",
             Self::Clients => "clients",
             Self::Jobs => "jobs",
             Self::Logs => "logs",
@@ -47,6 +51,9 @@ impl Part {
     /// Scenarios with one step less of this part, the largest step first.
     pub fn reduced(self, scenario: &Scenario) -> Vec<Scenario> {
         let proposed = match self {
+            Self::Steps => (0..scenario.chain.len())
+                .map(|at| Scenario { chain: without(&scenario.chain, at), ..scenario.clone() })
+                .collect(),
             Self::Clients => clients(scenario),
             Self::Jobs => jobs(scenario),
             Self::Logs => (0..scenario.logs.len()).map(|log| without_log(scenario, log)).collect(),

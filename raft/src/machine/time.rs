@@ -48,7 +48,12 @@ impl GroupTime {
 
     /// Applies the stamp of an entry.
     pub(crate) fn advance(&mut self, stamp: Stamp) {
-        self.now = self.at(stamp);
+        let now = self.at(stamp);
+        assert!(now >= self.now, "group time went back from {:?} to {now:?}", self.now);
+        if *self != Self::default() {
+            quipu_protocol::point!("group-time-advanced", ms = now.get().abs_diff(self.now.get()));
+        }
+        self.now = now;
         if stamp.at > self.last_stamp || self.is_put_back(stamp) {
             self.last_stamp = stamp.at;
         }

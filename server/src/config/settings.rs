@@ -149,7 +149,7 @@ settings! {
             "Maximum difference between this node's clock and the median of its peers' clocks. While it may be larger, or no peer was reachable for a minute, the node trims no log by age. Logs that it leads then use the median for their timestamps.";
         segment_bytes = "journal.segment_bytes", Bytes, JOURNAL.segment_bytes, MIB => 4 * GIB,
             "Size of a journal file, which is written once before its use. A multiple of 1 MiB. A larger batch gets a larger file.";
-        tail_cache_bytes = "journal.tail_cache_bytes", Bytes, JOURNAL.tail_cache_bytes, MIB => 64 * GIB,
+        tail_cache_bytes = "journal.tail_cache_bytes", Bytes, JOURNAL.tail_cache_bytes, KIB => 64 * GIB,
             "Memory for the newest entries, for followers and for readers at the end of logs.";
         staged_bytes = "journal.staged_bytes", Bytes, LogOptions::STAGED_BYTES, 64 * KIB => 64 * GIB,
             "Maximum amount of data that waits for this node's disk. Beyond it, the node's logs reject appends as overloaded: a majority of other nodes may be faster than this disk.";

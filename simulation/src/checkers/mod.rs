@@ -2,6 +2,7 @@
 //! contents.
 //!
 //! ```text
+//!   disks, points ▶ rules      Raft's rules, at the moment of each step
 //!   nodes ────▶ always         invariants of every node, and between nodes
 //!   history ─┬─▶ oracle        one promise after the other, each by its name
 //!   copies  ─┴─▶ linearizable  one order of the calls that explains every answer
@@ -23,6 +24,7 @@ pub mod oracle;
 mod order;
 mod reference;
 pub(crate) mod replicas;
+pub(crate) mod rules;
 pub(crate) mod wal;
 
 #[cfg(test)]

@@ -38,10 +38,11 @@ Exit codes: 0 all promises were kept, 1 a promise was broken, 2 wrong usage or a
 Examples:
   quipu-simulation run --seeds 100 --keep-going     many seeds; each failure leaves a bundle
   quipu-simulation run --fresh --minutes 60         new seeds for an hour
+  quipu-simulation run --only elections             one family of scenarios
   quipu-simulation replay 17 --trace                repeat one of them, and print its events
   quipu-simulation replay 17 --bundle /tmp/17       repeat it, and write a timeline for the browser
   quipu-simulation shrink 17                        find the smallest scenario that still fails
-  quipu-simulation bugs                             check that known defects are found";
+  quipu-simulation bugs --all                       check that known defects are found";
 
 #[derive(Debug, Subcommand)]
 enum Command {

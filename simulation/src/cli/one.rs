@@ -142,7 +142,6 @@ pub(crate) fn execute(scenario: &Scenario, recorder: &Recorder, note: Option<Pat
     };
     let outcome = Outcome {
         seed: scenario.seed,
-        nodes: scenario.nodes,
         violations,
         marks: record.marks.clone(),
         faults: record.faults.clone(),

@@ -12,8 +12,6 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Outcome {
     pub(crate) seed: u64,
-    /// Number of nodes; 0 if unknown.
-    pub(crate) nodes: u64,
     /// Broken promises; empty if every promise was kept.
     pub(crate) violations: Vec<Violation>,
     pub(crate) marks: BTreeSet<String>,

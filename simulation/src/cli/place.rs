@@ -6,13 +6,13 @@
 //!   <target>/simulation/failures/SEED-PROMISE/   a bundle for each failure
 //!                       sweeps.jsonl             a line for each sweep
 //!                       work-PROCESS-POOL/       files of child processes
-//!                       scratch/                 the source with a bug in it
+//!                       scratch/                 the source with the seeded bugs in it
 //!                       scratch-target/          its target directory
-//!                       scratch.check/           a copy in which patches are only tried
 //! ```
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::LazyLock;
 
 use anyhow::Context as _;
 
@@ -45,9 +45,14 @@ pub(crate) fn scratch() -> anyhow::Result<(PathBuf, PathBuf)> {
     Ok((simulation.join("scratch"), simulation.join("scratch-target")))
 }
 
-/// The repository's root.
+/// The root of the checkout around the current directory, or else of the one that was built.
 pub(crate) fn repository() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the repository")
+    static ROOT: LazyLock<PathBuf> = LazyLock::new(|| {
+        let (current, built) = (std::env::current_dir().unwrap_or_default(), Path::new(env!("CARGO_MANIFEST_DIR")));
+        let around = current.ancestors().find(|it| it.join("simulation/regressions.txt").exists());
+        around.or(built.parent()).expect("the crate lies in the repository").to_owned()
+    });
+    &ROOT
 }
 
 /// Checked-out commit, with `+` after it if tracked files were changed. `None` outside of a

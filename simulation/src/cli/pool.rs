@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use clap::Args;
-use quipu_simulation::bundle::{self, Bundle};
+use quipu_simulation::bundle::{self, BUG_VARIABLE, Bundle};
 use quipu_simulation::violation::Violation;
 use rustix::process::Signal;
 
@@ -28,7 +28,7 @@ use super::outcome::Outcome;
 use super::place;
 
 /// Interval at which children are checked.
-const CHECK_EVERY: Duration = Duration::from_millis(5);
+const CHECK_EVERY: Duration = Duration::from_millis(2);
 /// A child that waits uses no processor time. It is ended after its limit times this factor, in
 /// wall-clock time.
 const WALL_PER_CPU: u32 = 5;
@@ -81,6 +81,7 @@ pub(crate) struct Pool {
     jobs: usize,
     cpu_limit: u64,
     program: PathBuf,
+    bug: Option<String>,
     work: PathBuf,
     failures: PathBuf,
     commit: Option<String>,
@@ -109,6 +110,7 @@ impl Pool {
             jobs: arguments.jobs.unwrap_or(cores).max(1),
             cpu_limit: arguments.cpu_limit.max(1),
             program,
+            bug: None,
             work,
             failures: place::failures()?,
             commit: place::commit(),
@@ -135,6 +137,12 @@ impl Pool {
     /// Lets children run this binary instead of their parent's own.
     pub(crate) fn of_program(mut self, program: PathBuf) -> Self {
         self.program = program;
+        self
+    }
+
+    /// Turns a seeded bug on in the children.
+    pub(crate) fn with_bug(mut self, name: &str) -> Self {
+        self.bug = Some(name.to_owned());
         self
     }
 
@@ -169,6 +177,9 @@ impl Pool {
         if let Some(commit) = &self.commit {
             command.arg("--commit").arg(commit);
         }
+        command.envs(self.bug.iter().map(|bug| (BUG_VARIABLE, bug)));
+        // Huge pages save a run most of its page faults.
+        command.env("MIMALLOC_ALLOW_THP", "1").env("MIMALLOC_ALLOW_LARGE_OS_PAGES", "1");
         let words = File::create(self.file(number, "words"))?;
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(words);
         let child = command.spawn().with_context(|| format!("cannot start {}", self.program.display()))?;

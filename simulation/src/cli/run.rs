@@ -7,10 +7,11 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context as _;
 use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use indicatif::{ProgressBar, ProgressStyle};
 use owo_colors::OwoColorize as _;
 use quipu_simulation::bundle;
-use quipu_simulation::scenario::KAFKA_SEEDS;
+use quipu_simulation::scenario::Family;
 
 use super::one::load;
 use super::outcome::Outcome;
@@ -28,7 +29,7 @@ const REGRESSIONS: &str = "simulation/regressions.txt";
 ///
 /// A seed that breaks a promise leaves a bundle: a timeline, the trace, the history, and the
 /// command that repeats the run. The summary is also appended to simulation/sweeps.jsonl in the
-/// build's target directory. The command fails if a promise was broken, or if a sweep of 500 seeds
+/// build's target directory. The command fails if a promise was broken, or if a sweep with 500 full runs
 /// or more never reached one of the rare states that it has to reach.
 #[derive(Debug, Args)]
 pub(crate) struct RunArguments {
@@ -41,9 +42,9 @@ pub(crate) struct RunArguments {
     /// Begin with a seed that was never run, made from the current time.
     #[arg(long, conflicts_with = "from")]
     fresh: bool,
-    /// Run only scenarios with Kafka's clients and little other work. Their seeds count from 9092000000000.
-    #[arg(long)]
-    kafka: bool,
+    /// Run only the seeds of this family of scenarios.
+    #[arg(long, value_name = "FAMILY", default_value = "all", value_parser = family())]
+    only: Family,
     /// Start no run after this many minutes.
     #[arg(long, value_name = "M")]
     minutes: Option<f64>,
@@ -51,7 +52,7 @@ pub(crate) struct RunArguments {
     #[arg(long)]
     keep_going: bool,
     /// Run the seeds and scenarios of simulation/regressions.txt, which failed before.
-    #[arg(long, conflicts_with_all = ["seeds", "from", "fresh", "kafka"])]
+    #[arg(long, conflicts_with_all = ["seeds", "from", "fresh", "only"])]
     regressions: bool,
     #[command(flatten)]
     pool: PoolArguments,
@@ -68,12 +69,12 @@ pub(crate) fn run(arguments: &RunArguments) -> anyhow::Result<ExitCode> {
         (Box::new(tasks.into_iter()), Some(count))
     } else {
         let from = if arguments.fresh { fresh() } else { arguments.from };
-        let from = if arguments.kafka { kafka_seed(from) } else { from };
+        let from = arguments.only.seeds(from).next().unwrap_or(from);
         let count = arguments.seeds.or_else(|| limit.is_none().then_some(SEEDS));
-        let last = count.map_or(u64::MAX, |count| from.saturating_add(count));
+        let seeds = (0..count.unwrap_or(u64::MAX)).zip(arguments.only.seeds(from));
         sweep.from = Some(from);
         writeln!(output, "from seed {from}, {} at a time", pool.jobs())?;
-        (Box::new((from..last).map(Task::of_seed)), count)
+        (Box::new(seeds.map(|(_, seed)| Task::of_seed(seed))), count)
     };
     let ends = StopConditions { at: limit.map(|limit| pool::now() + limit), at_failure: !arguments.keep_going };
     let progress = Progress::new(count);
@@ -84,6 +85,11 @@ pub(crate) fn run(arguments: &RunArguments) -> anyhow::Result<ExitCode> {
     }
     sweep.print(&mut output)?;
     Ok(if sweep.is_good() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Parses the name of a family.
+pub(crate) fn family() -> impl TypedValueParser<Value = Family> {
+    PossibleValuesParser::new(Family::names()).try_map(Family::try_from)
 }
 
 /// Duration of an option in minutes.
@@ -165,14 +171,9 @@ impl Progress {
     }
 }
 
-/// Maps a seed into the first half of [`KAFKA_SEEDS`], so that a sweep stays in that range.
-fn kafka_seed(seed: u64) -> u64 {
-    KAFKA_SEEDS.start + seed % ((KAFKA_SEEDS.end - KAFKA_SEEDS.start) / 2)
-}
-
 /// A seed that was never run.
 #[expect(clippy::disallowed_methods, reason = "the first seed of a sweep is chosen outside of every simulation")]
-fn fresh() -> u64 {
+pub(crate) fn fresh() -> u64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     // With seconds alone, sweeps that begin one after the other would overlap.
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)

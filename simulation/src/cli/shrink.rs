@@ -182,7 +182,7 @@ fn is_the_same(one: &Violation, other: &Violation) -> bool {
 fn size(scenario: &Scenario) -> String {
     let jobs: usize = scenario.clients.iter().map(|client| client.jobs.len()).sum();
     let (nodes, logs) = (counted(scenario.nodes, "node", "nodes"), scenario.logs.len() as u64);
-    let faults = counted(scenario.faults.len() as u64, "fault", "faults");
+    let faults = counted((scenario.faults.len() + scenario.chain.len()) as u64, "fault", "faults");
     let (jobs, logs) = (counted(jobs as u64, "job", "jobs"), counted(logs, "log", "logs"));
     format!("{faults}, {jobs}, {logs}, {nodes}, {} ms", scenario.timing.chaos_ms)
 }

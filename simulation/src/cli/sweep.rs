@@ -9,7 +9,7 @@ use owo_colors::OwoColorize as _;
 use quipu_simulation::fault_kind::Kind;
 use quipu_simulation::marks;
 use quipu_simulation::recorder::FaultCounts;
-use quipu_simulation::scenario::KAFKA_SEEDS;
+use quipu_simulation::scenario::{Family, KAFKA_SEEDS};
 use serde::{Deserialize, Serialize};
 
 use super::outcome::Outcome;
@@ -34,21 +34,21 @@ pub(crate) struct Sweep {
     pub(crate) faults: BTreeMap<String, FaultCounts>,
     /// Number of seeds that reached each mark.
     pub(crate) marks: BTreeMap<String, u64>,
-    /// Time of runs by their number of nodes, on which the speed depends.
+    /// Time of runs by the family of their scenarios.
     #[serde(default)]
-    pub(crate) by_nodes: BTreeMap<u64, Spent>,
+    pub(crate) by_family: BTreeMap<String, Spent>,
 }
 
-/// Time of some runs, in milliseconds.
+/// Number and processor time of some runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Spent {
-    pub(crate) simulated_ms: u64,
+    pub(crate) seeds: u64,
     pub(crate) cpu_ms: u64,
 }
 
 impl Spent {
     fn add(&mut self, other: Self) {
-        self.simulated_ms += other.simulated_ms;
+        self.seeds += other.seeds;
         self.cpu_ms += other.cpu_ms;
     }
 }
@@ -73,8 +73,8 @@ impl Sweep {
         for mark in &outcome.marks {
             *self.marks.entry(mark.clone()).or_default() += 1;
         }
-        let spent = Spent { simulated_ms: outcome.simulated_ms, cpu_ms: outcome.cpu_ms };
-        self.by_nodes.entry(outcome.nodes).or_default().add(spent);
+        let spent = Spent { seeds: 1, cpu_ms: outcome.cpu_ms };
+        self.by_family.entry(Family::of(outcome.seed).to_string()).or_default().add(spent);
         if let Some(promise) = outcome.broken() {
             self.failures.push(Failed { seed: outcome.seed, promise: promise.to_owned() });
         }
@@ -92,8 +92,8 @@ impl Sweep {
         for (mark, seeds) in &other.marks {
             *self.marks.entry(mark.clone()).or_default() += seeds;
         }
-        for (nodes, spent) in &other.by_nodes {
-            self.by_nodes.entry(*nodes).or_default().add(*spent);
+        for (family, spent) in &other.by_family {
+            self.by_family.entry(family.clone()).or_default().add(*spent);
         }
         self.failures.extend(other.failures.iter().cloned());
     }
@@ -122,7 +122,11 @@ impl Sweep {
 
     /// Returns true if every promise was kept and, over enough seeds, every mark reached.
     pub(crate) fn is_good(&self) -> bool {
-        self.failures.is_empty() && (self.seeds < SEEDS_FOR_ALL_MARKS || self.never_reached().is_empty())
+        self.failures.is_empty() && (self.full_runs() < SEEDS_FOR_ALL_MARKS || self.never_reached().is_empty())
+    }
+
+    fn full_runs(&self) -> u64 {
+        [Family::Full, Family::Kafka].iter().filter_map(|it| Some(self.by_family.get(&it.to_string())?.seeds)).sum()
     }
 
     /// Appends this sweep to the recorded ones.
@@ -144,13 +148,9 @@ impl Sweep {
         let faults = counted(self.fired(), "fault", "faults");
         writeln!(output, "\n{}", counted(self.seeds, "seed", "seeds").bold())?;
         writeln!(output, "  {simulated} of processor time: {speed}")?;
-        if self.by_nodes.len() > 1 {
-            let each = self
-                .by_nodes
-                .iter()
-                .map(|(nodes, spent)| format!("{nodes}: {:.1}", per(spent.simulated_ms, spent.cpu_ms)));
-            writeln!(output, "  the same by number of nodes: {}", each.collect::<Vec<_>>().join(", "))?;
-        }
+        let each =
+            self.by_family.iter().map(|(name, it)| format!("{name} {} × {} ms", it.seeds, it.cpu_ms / it.seeds.max(1)));
+        writeln!(output, "  {}", each.collect::<Vec<_>>().join(", "))?;
         writeln!(output, "  {calls}, {faults}")?;
         let failures = counted(self.failures.len() as u64, "failure", "failures");
         if self.failures.is_empty() {
@@ -191,10 +191,10 @@ impl Sweep {
         if missing.is_empty() {
             return Ok(());
         }
-        let verdict = if self.seeds < SEEDS_FOR_ALL_MARKS {
-            format!("no failure in a sweep of fewer than {SEEDS_FOR_ALL_MARKS} seeds")
+        let verdict = if self.full_runs() < SEEDS_FOR_ALL_MARKS {
+            format!("no failure in a sweep of fewer than {SEEDS_FOR_ALL_MARKS} full runs")
         } else {
-            format!("{} in a sweep of {SEEDS_FOR_ALL_MARKS} seeds or more", "a failure".red())
+            format!("{} in a sweep of {SEEDS_FOR_ALL_MARKS} full runs or more", "a failure".red())
         };
         writeln!(output, "never reached ({verdict}): {}", missing.join(", "))
     }
@@ -213,7 +213,7 @@ mod tests {
         let all: BTreeSet<String> = marks::ALL.iter().map(|(mark, _)| (*mark).to_owned()).collect();
         let mut sweep = Sweep::default();
         for seed in 1..SEEDS_FOR_ALL_MARKS {
-            sweep.add(&Outcome { seed, marks: all.iter().skip(1).cloned().collect(), ..Outcome::default() });
+            sweep.add(&Outcome { seed: 10 * seed, marks: all.iter().skip(1).cloned().collect(), ..Outcome::default() });
         }
         assert!(sweep.is_good(), "{} seeds need not reach everything", sweep.seeds);
         sweep.add(&Outcome::default());

@@ -28,10 +28,12 @@ use tokio::sync::Notify;
 
 use self::second_process::SecondProcess;
 use crate::checkers::always::Tasks;
+use crate::checkers::rules::Rules;
 use crate::environment::Host;
 use crate::environment::clock::{Suspensions, now};
 use crate::environment::disk::{DiskBehaviour, SimulatedDisk};
 use crate::environment::kv::KvBehaviour;
+use crate::environment::medium::Medium;
 use crate::environment::network::{ClosedPorts, PassedAddresses};
 use crate::environment::pause::Pausable;
 use crate::environment::random::SeededRandom;
@@ -40,6 +42,7 @@ use crate::environment::tls::{Certificates, Identity};
 use crate::event::{EventKind, Stop};
 use crate::hosts::{OTHER_ADDRESS, client_host_name, host_name, kafka_address};
 use crate::links::Links;
+use crate::points::{self, Origin};
 use crate::recorder::Recorder;
 use crate::scenario::Scenario;
 use crate::segments::{self, Segment};
@@ -68,6 +71,7 @@ pub(crate) struct Node {
     pub(crate) host: Host,
     pub(crate) behaviour: Arc<DiskBehaviour>,
     pub(crate) metadata: Arc<KvBehaviour>,
+    pub(crate) medium: Arc<Medium>,
     config: ServerConfig,
     recorder: Recorder,
     state: Mutex<NodeState>,
@@ -164,8 +168,21 @@ impl Node {
     pub(crate) fn set_disk(&self, disk: MemoryDisk) {
         let mut state = self.state.lock();
         assert_eq!(state.process, Process::Down, "a disk is changed while nothing runs");
+        if disk.list_files().is_empty() {
+            self.medium.clear();
+        } else {
+            self.medium.distrust();
+        }
         state.disk = Arc::new(disk);
         state.known_segment = None;
+    }
+
+    /// A copy of its key-value store. No process may be running.
+    pub(crate) fn copy_metadata(&self) -> MemoryKv {
+        let mut state = self.state.lock();
+        let [kept, copy] = [0, 0].map(|seed| state.kv.lose_unflushed(seed));
+        state.kv = Arc::new(kept);
+        copy
     }
 
     /// Removes its key-value store. No process may be running.
@@ -194,6 +211,9 @@ impl Node {
             Stop::PowerLost | Stop::Failed => state.disk.restore(draw),
             Stop::Killed | Stop::ShutDown => state.disk.kill(draw),
         };
+        if matches!(how, Stop::PowerLost | Stop::Failed) {
+            self.medium.on_stable(at, &disk, None);
+        }
         let why = match &state.process {
             Process::Ended { why, .. } => Some(why.clone()),
             Process::Down | Process::Up { .. } => None,
@@ -210,7 +230,7 @@ impl Node {
     }
 
     fn simulated_disk(&self, disk: Arc<MemoryDisk>) -> SimulatedDisk {
-        SimulatedDisk::new(disk, Arc::clone(&self.behaviour), Arc::clone(&self.host.pause))
+        SimulatedDisk::new(disk, Arc::clone(&self.behaviour), Arc::clone(&self.host.pause), Arc::clone(&self.medium))
     }
 
     /// Runs one process from its start to its end.
@@ -224,6 +244,7 @@ impl Node {
         };
         self.recorder.event(now(), EventKind::Started { node: self.number, boot: self.boots() });
         self.host.cpu.begin_process();
+        points::come_from(Origin::Node(self.number));
         let known_segment = segments::written(&disk).pop();
         self.metadata.rule(&kv);
         let outside = NodeEnvironment {
@@ -289,7 +310,8 @@ pub(crate) struct Cluster<'a> {
     pub(crate) nodes: BTreeMap<u64, Arc<Node>>,
     pub(crate) links: Links,
     pub(crate) random: Arc<SeededRandom>,
-    suspensions: Arc<Suspensions>,
+    pub(crate) rules: Arc<Mutex<Rules>>,
+    pub(crate) suspensions: Arc<Suspensions>,
     /// Second processes by node number. Empty if no fault of the scenario starts them.
     second_processes: BTreeMap<u64, Arc<SecondProcess>>,
     /// `None` if no fault of the scenario starts it.
@@ -322,6 +344,7 @@ impl Cluster<'_> {
         // For nodes only. Connections of clients stay unanswered, which is harder for them.
         let closed: Arc<ClosedPorts> = Arc::default();
         let certificates: Option<Arc<Certificates>> = scenario.secured.then(Arc::default);
+        let rules = Arc::new(Mutex::new(Rules::new(tick, scenario.kafka_jobs() > 0)));
         let mut nodes = BTreeMap::new();
         for number in 1..=scenario.nodes {
             let message_faults =
@@ -338,6 +361,7 @@ impl Cluster<'_> {
                 behaviour: DiskBehaviour::new(Arc::clone(&host.random), scenario.timing.disk_us),
                 metadata: KvBehaviour::new(SeededRandom::new(scenario.seed, METADATA + number)),
                 host,
+                medium: Medium::new(number, &rules, recorder),
                 config: node_config(scenario, number)?,
                 recorder: recorder.clone(),
                 state: Mutex::new(NodeState {
@@ -369,7 +393,7 @@ impl Cluster<'_> {
             add_other_cluster(&mut sim, scenario, &suspensions, certificates.as_ref())?;
         }
         let second_processes = match scenario.has_second_processes() {
-            true => second_process::add(&mut sim, scenario, recorder, &suspensions, certificates.as_ref()),
+            true => second_process::add(&mut sim, scenario, recorder, &rules, &suspensions, certificates.as_ref()),
             false => BTreeMap::new(),
         };
         let links = Links::new(nodes.keys().map(|number| host_name(*number)));
@@ -385,6 +409,7 @@ impl Cluster<'_> {
             nodes,
             links,
             random,
+            rules,
             suspensions,
             second_processes,
             recovered_copy,
@@ -572,5 +597,7 @@ pub(crate) fn node_config(scenario: &Scenario, node: u64) -> Result<ServerConfig
 fn with_settings(draft: Draft, scenario: &Scenario) -> Result<ServerConfig, ConfigError> {
     // No simulated cluster grows from one node, so a node that is alone need not wait for callers.
     let draft = draft.set("raft.founding_delay_ms", 0)?;
+    // No client asks for it, and each start would decode all descriptors.
+    let draft = draft.set("server.reflection", 0)?;
     scenario.settings.iter().try_fold(draft, |draft, (key, value)| draft.set(key, *value))?.validate()
 }

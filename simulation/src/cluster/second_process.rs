@@ -16,9 +16,13 @@ use quipu_server::{NodeEnvironment, Server};
 use quipu_storage::{Kv, MemoryDisk, MemoryKv};
 
 use super::{Cluster, PORT, address, with_settings};
+use crate::checkers::rules::Rules;
 use crate::environment::Host;
 use crate::environment::clock::{Suspensions, now};
+use crate::environment::disk::{DiskBehaviour, SimulatedDisk};
+use crate::environment::medium::Medium;
 use crate::environment::tls::Certificates;
+use crate::points::{self, Origin};
 use crate::recorder::Recorder;
 use crate::scenario::Scenario;
 
@@ -28,6 +32,7 @@ const FIRST: u64 = 1 << 36;
 /// The host of a node's second process.
 pub(super) struct SecondProcess {
     host: Host,
+    medium: Arc<Medium>,
     recorder: Recorder,
     /// Configuration of the next process. None starts without it.
     next: Mutex<Option<Start>>,
@@ -44,13 +49,19 @@ pub(super) fn add(
     sim: &mut turmoil::Sim<'_>,
     scenario: &Scenario,
     recorder: &Recorder,
+    rules: &Arc<Mutex<Rules>>,
     suspensions: &Arc<Suspensions>,
     certificates: Option<&Arc<Certificates>>,
 ) -> BTreeMap<u64, Arc<SecondProcess>> {
     let add = |number: u64| {
         let identity = certificates.map(|it| it.for_host(&host_name(number), number));
         let host = Host { suspensions: Arc::clone(suspensions), identity, ..Host::new(scenario.seed, FIRST + number) };
-        let second = Arc::new(SecondProcess { host, recorder: recorder.clone(), next: Mutex::new(None) });
+        let second = Arc::new(SecondProcess {
+            host,
+            medium: Medium::new(number, rules, recorder),
+            recorder: recorder.clone(),
+            next: Mutex::new(None),
+        });
         let software = Arc::clone(&second);
         sim.host(host_name(number), move || {
             let second = Arc::clone(&software);
@@ -69,10 +80,14 @@ impl SecondProcess {
     async fn run(&self) {
         let start = self.next.lock().take();
         let Some(Start { config, disk }) = start else { return };
+        points::come_from(Origin::SecondProcess);
+        self.medium.clear();
+        let (disk, fast) =
+            (Arc::new(MemoryDisk::new(disk)), DiskBehaviour::new(Arc::clone(&self.host.random), (20, 200)));
         let kv: Arc<dyn Kv> = Arc::new(MemoryKv::new());
         let outside = NodeEnvironment {
             environment: self.host.environment(),
-            disk: Arc::new(MemoryDisk::new(disk)),
+            disk: Arc::new(SimulatedDisk::new(disk, fast, Arc::clone(&self.host.pause), Arc::clone(&self.medium))),
             kv: Arc::new(move || Ok(Arc::clone(&kv))),
             cpu_micros: Arc::new(|| 0),
             max_descriptors: None,

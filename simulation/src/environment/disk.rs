@@ -26,6 +26,7 @@ use quipu_storage::{Access, Completion, Disk, Lane, MemoryDisk, Operation, Outco
 use tokio::sync::watch;
 
 use super::clock;
+use super::medium::Medium;
 use super::pause::{Pausable, Pause};
 use super::random::SeededRandom;
 
@@ -150,13 +151,36 @@ pub(crate) struct SimulatedDisk {
     pause: Arc<Pause>,
     /// Time at which each sequential lane is free again.
     free_at: Mutex<BTreeMap<Lane, Duration>>,
+    medium: Arc<Medium>,
+    paths: Mutex<BTreeMap<FileId, String>>,
 }
 
 impl SimulatedDisk {
     /// Opens `inner` for a new process.
-    pub(crate) fn new(inner: Arc<MemoryDisk>, behaviour: Arc<DiskBehaviour>, pause: Arc<Pause>) -> Self {
+    pub(crate) fn new(
+        inner: Arc<MemoryDisk>,
+        behaviour: Arc<DiskBehaviour>,
+        pause: Arc<Pause>,
+        medium: Arc<Medium>,
+    ) -> Self {
         inner.hold();
-        Self { inner, behaviour, pause, free_at: Mutex::default() }
+        Self { inner, behaviour, pause, free_at: Mutex::default(), medium, paths: Mutex::default() }
+    }
+
+    fn path(&self, file: FileId) -> String {
+        self.paths.lock().get(&file).cloned().unwrap_or_default()
+    }
+
+    /// Shows a write to the medium at once, and a sync just before its process learns of it.
+    fn follow(&self, operation: &Operation, done: Completion) -> Completion {
+        if let Operation::Write { file, offset, buffer } = operation
+            && self.inner.length(*file).is_ok()
+        {
+            self.medium.on_write(clock::now(), &self.inner, self.path(*file), *offset, buffer);
+        }
+        let Operation::Sync { file } = operation else { return done };
+        let (medium, path) = (Arc::clone(&self.medium), self.path(*file));
+        Box::new(move |result| done(result.inspect(|_| medium.on_commit_synced(clock::now(), &path))))
     }
 
     /// Completion time of an operation that is submitted now.
@@ -196,15 +220,16 @@ impl SimulatedDisk {
 
 impl Disk for SimulatedDisk {
     fn open(&self, path: &str, access: Access) -> io::Result<FileId> {
-        self.inner.open(path, access)
+        self.inner.open(path, access).inspect(|file| drop(self.paths.lock().insert(*file, path.to_owned())))
     }
 
     fn create(&self, path: &str, access: Access) -> io::Result<FileId> {
-        self.inner.create(path, access)
+        self.inner.create(path, access).inspect(|file| drop(self.paths.lock().insert(*file, path.to_owned())))
     }
 
     fn close(&self, file: FileId) {
         self.inner.close(file);
+        self.paths.lock().remove(&file);
     }
 
     fn access(&self, file: FileId) -> io::Result<Access> {
@@ -220,7 +245,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn write_at(&self, file: FileId, offset: u64, buffer: &AlignedBuffer) -> io::Result<()> {
-        self.inner.write_at(file, offset, buffer)
+        self.inner.write_at(file, offset, buffer).inspect(|()| self.medium.on_other_write(self.path(file)))
     }
 
     fn allocate(&self, file: FileId, length: u64) -> io::Result<()> {
@@ -228,7 +253,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn sync(&self, file: FileId) -> io::Result<()> {
-        self.inner.sync(file)
+        self.inner.sync(file).inspect(|()| self.medium.on_stable(clock::now(), &self.inner, Some(&self.path(file))))
     }
 
     fn list(&self, directory: &str) -> io::Result<Vec<String>> {
@@ -248,7 +273,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.inner.rename(from, to)
+        self.inner.rename(from, to).inspect(|()| self.medium.on_rename(clock::now(), from, to))
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
@@ -278,7 +303,11 @@ impl Disk for SimulatedDisk {
             Operation::Sync { .. } => Step::Sync,
             _ => Step::Other,
         };
+        let done = self.follow(&operation, done);
         let (operation, done, spoiled) = self.spoil(operation, done);
+        if spoiled {
+            self.medium.distrust();
+        }
         let step = if spoiled { Step::Other } else { step };
         let due = self.due(lane);
         self.inner.submit(lane, operation, done);

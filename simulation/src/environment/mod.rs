@@ -17,6 +17,7 @@ pub(crate) mod clock;
 pub(crate) mod cpu;
 pub(crate) mod disk;
 pub(crate) mod kv;
+pub(crate) mod medium;
 pub(crate) mod network;
 pub(crate) mod pause;
 pub(crate) mod random;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_protocol::{Checkpoint, Digest, LogId};
+use quipu_raft::Role;
 use quipu_storage::MemoryDisk;
 
 use super::judge::{JudgeResult, JudgeTask};
@@ -55,6 +56,43 @@ impl Run<'_> {
         }
     }
 
+    /// Checks that a replica has every chunk when its leader makes it a voter.
+    pub(super) fn check_chunks_of_new_voters(&mut self) {
+        let Some((_, log)) = self.checkpointed() else { return };
+        let replicas =
+            self.always.groups().filter(|(group, _)| *group == log).flat_map(|(_, replicas)| replicas.values());
+        let Some(leader) = replicas.filter(|it| it.status.role == Role::Leader).max_by_key(|it| it.status.term) else {
+            return;
+        };
+        let Some((_, kept)) =
+            self.cluster.nodes[&leader.node].server().and_then(|it| it.node().applied_checkpoints(log))
+        else {
+            return;
+        };
+        let membership = &leader.status.membership;
+        let (known, earlier) = (&mut self.chunk_voters.0, std::mem::replace(&mut self.chunk_voters.1, kept.clone()));
+        let new: Vec<_> =
+            membership.replicas.iter().filter(|(id, _)| membership.is_voter(**id) && known.insert(**id)).collect();
+        for (replica, node) in new {
+            let Some(node) = self.cluster.nodes.get(&node.get()) else { continue };
+            // A fault may have taken its disk since.
+            let is_there = node
+                .server()
+                .is_some_and(|it| it.node().journal().replicas_of(log).iter().any(|key| key.replica == *replica));
+            let named = kept
+                .iter()
+                .filter(|it| earlier.contains(it))
+                .filter_map(|it| chunk_files::named_by(&self.disks(), log, it));
+            let stored = chunk_files::all(&node.disk());
+            if let Some(hash) = named.flatten().find(|hash| is_there && !stored.contains(&(log, *hash))) {
+                self.violated(
+                    "new-voters-have-the-chunks",
+                    format!("replica {replica} on node {} lacks {hash}", node.number),
+                );
+            }
+        }
+    }
+
     /// Checks that all checkpoints can be read, and that each replica comes to have their chunks intact,
     /// and no others.
     pub(super) fn check_final_chunks(&mut self) {
@@ -66,7 +104,7 @@ impl Run<'_> {
         };
         let deadline = self.now() + TIDY_LIMIT;
         while let Some(difference) = self.difference(log, &kept) {
-            if self.now() >= deadline {
+            if self.now() >= deadline || self.recorder.has_violations() {
                 return self.violated("replicas-have-exactly-their-chunks", format!("{}: {difference}", plan.name));
             }
             self.until(TIDY_INTERVAL, |_| false);

@@ -7,17 +7,28 @@
 //! ```
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Run;
 use crate::cluster::Process;
 use crate::environment::clock;
 use crate::event::Stop;
-use crate::hosts::node_of;
-use crate::points;
+use crate::points::{self, Origin};
 
 /// Random part of the time until a node is restarted that ended by itself.
 const RESTART_WITHIN_MS: u64 = 1_500;
+
+/// Points after which the nodes are observed at once: a role, a membership or the shape of a log may have changed.
+const CHANGES: &[&str] = &[
+    "vote-saved",
+    "replica-started",
+    "replica-unloaded",
+    "entries-truncated",
+    "snapshot-kept",
+    "snapshot-installed",
+    "membership-step",
+];
 
 /// A process that will be ended when it reaches a point, or some time after.
 #[derive(Clone, Debug)]
@@ -36,18 +47,30 @@ pub(crate) struct ArmedCrash {
 }
 
 impl Run<'_> {
-    /// Installs the listener for points: they are marks, and processes crash there.
+    /// Installs the listener for points: they are marks, the rules are checked, and processes crash there.
     pub(super) fn listen(&self) {
         let nodes = self.cluster.nodes.clone();
         let hosts = self.cluster.links.hosts();
         let (armed, crashed, recorder) = (Rc::clone(&self.armed), Rc::clone(&self.crashed), self.recorder.clone());
-        points::listen(move |host, point| {
-            let now = clock::now();
+        let (rules, suspensions) = (Arc::clone(&self.cluster.rules), Arc::clone(&self.cluster.suspensions));
+        let (chain, has_changed) = (Rc::clone(&self.chain), Rc::clone(&self.has_changed));
+        points::listen(move |origin, reached| {
+            let (now, point) = (clock::now(), reached.name.as_str());
             recorder.mark(now, point);
-            let Some(node) = node_of(host).and_then(|number| nodes.get(&number)) else { return };
+            let node = if let Origin::Node(number) = origin { nodes.get(&number) } else { None };
+            // A process that has crashed at a point runs until the end of the tick, without any effect.
+            if origin == Origin::Outside || node.is_some_and(|node| node.process() == Process::Down) {
+                return;
+            }
+            if let Err(violation) = rules.lock().on_point(suspensions.counted(now), reached) {
+                recorder.violated(now, violation, node.map(|node| node.number));
+            }
+            has_changed.set(has_changed.get() || CHANGES.contains(&point));
+            let Some(node) = node.filter(|node| node.is_up()) else { return };
             let mut armed = armed.borrow_mut();
+            armed.extend(chain.borrow_mut().on_point(node.number, point));
             let waits = |it: &ArmedCrash| it.node == node.number && it.point == point && it.reached.is_none();
-            let Some(position) = armed.iter().position(waits).filter(|_| node.is_up()) else { return };
+            let Some(position) = armed.iter().position(waits) else { return };
             if armed[position].skip > 0 {
                 armed[position].skip -= 1;
                 return;
@@ -66,6 +89,7 @@ impl Run<'_> {
     pub(crate) fn stop_node(&mut self, node: u64, how: Stop) {
         self.observe_nodes();
         self.cluster.stop(node, how);
+        self.audit_journal(node);
         self.replace_spoiled_tail(node);
     }
 
@@ -74,6 +98,7 @@ impl Run<'_> {
         for (node, how) in crashed {
             self.always.ended_unseen(node);
             self.cluster.take_down(node, how);
+            self.audit_journal(node);
             self.replace_spoiled_tail(node);
         }
     }

@@ -12,6 +12,7 @@
 //! the run observes all nodes, ends and begins faults, and starts nodes in place of an operator.
 
 mod access;
+mod audit;
 mod burst;
 mod checkpoints;
 mod ends;
@@ -29,7 +30,7 @@ mod recovered_copy;
 mod sleep;
 mod wal;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -45,11 +46,13 @@ use crate::checkers::replicas::Replicas;
 use crate::cluster::Cluster;
 use crate::event::{EventKind, Phase, Stop};
 use crate::history::{Copies, History, Operation};
+use crate::hosts::host_name;
+use crate::links::LinkFault;
 use crate::points;
 use crate::recorder::{Record, Recorder};
-use crate::run::faults::{ActiveFault, CopyStatus};
+use crate::run::faults::{ActiveFault, Chain, CopyStatus};
 use crate::scenario::names::{REPLICATED, WAL};
-use crate::scenario::{FaultPlan, Job, KAFKA_SEEDS, LogPlan, Scenario};
+use crate::scenario::{Family, FaultPlan, Job, Judgement, KAFKA_SEEDS, LogPlan, Scenario, Step};
 use crate::violation::Violation;
 use crate::workloads::kafka::{KafkaClients, Task as KafkaTask};
 use crate::workloads::recreate::{self, RecreatedLogs};
@@ -81,10 +84,10 @@ const READING_LIMIT: Duration = Duration::from_secs(300);
 const STAYING_TIMEOUTS: u32 = 4;
 /// Limit until the tasks of earlier requests have ended.
 const CALM_LIMIT: Duration = Duration::from_secs(10);
-/// Interval at which all nodes are observed.
+/// Interval at which all nodes are observed while roles or memberships change.
 const OBSERVE_EVERY: Duration = Duration::from_millis(5);
-/// Interval at which committed entries are checked for durability.
-const DURABLE_EVERY: Duration = Duration::from_millis(25);
+/// The same at other times. Votes, appends and commits are checked one by one anyway.
+const OBSERVE_QUIET_EVERY: Duration = Duration::from_millis(50);
 /// Interval at which the chunks of checkpoints are counted.
 const CHUNKS_EVERY: Duration = Duration::from_millis(100);
 
@@ -110,8 +113,9 @@ pub(crate) struct Run<'a> {
     pub(crate) recorder: Recorder,
     pub(crate) history: History,
     pub(crate) copy_status: CopyStatus,
-    /// Nodes and segments in which a bit has rotted.
-    pub(crate) rotted: Vec<(u64, u64)>,
+    /// The bits that have rotted.
+    pub(crate) rotted: Vec<crate::segments::Place>,
+    chain: Rc<RefCell<Chain>>,
     pub(crate) active: Vec<ActiveFault>,
     pub(crate) armed: Rc<RefCell<Vec<ArmedCrash>>>,
     /// Copies of disks, for faults that bring them back.
@@ -145,7 +149,10 @@ pub(crate) struct Run<'a> {
     catalog_version: u64,
     observe_every: Duration,
     observed_at: Duration,
-    durable_at: Duration,
+    /// True if a point since then has asked for an observation.
+    has_changed: Rc<Cell<bool>>,
+    /// The voters of the log with checkpoints, and its checkpoints, as they were last observed.
+    chunk_voters: (BTreeSet<quipu_protocol::ReplicaId>, Vec<quipu_protocol::Checkpoint>),
     chunks_at: Duration,
 }
 
@@ -215,6 +222,7 @@ impl<'a> Run<'a> {
             history,
             copy_status: CopyStatus::Good,
             rotted: Vec::new(),
+            chain: Rc::default(),
             active: Vec::new(),
             armed: Rc::default(),
             copies: Vec::new(),
@@ -239,7 +247,8 @@ impl<'a> Run<'a> {
             moved_away: BTreeSet::new(),
             observe_every: OBSERVE_EVERY,
             observed_at: Duration::ZERO,
-            durable_at: Duration::ZERO,
+            has_changed: Rc::default(),
+            chunk_voters: Default::default(),
             chunks_at: Duration::ZERO,
         };
         run.listen();
@@ -255,6 +264,9 @@ impl<'a> Run<'a> {
         self.phase(Phase::Chaos);
         self.stage.send_replace(Stage::Work);
         self.chaos();
+        if self.recorder.has_violations() {
+            return;
+        }
         self.phase(Phase::Healing);
         self.heal();
         self.phase(Phase::Liveness);
@@ -302,8 +314,15 @@ impl<'a> Run<'a> {
         let end = began + Duration::from_millis(self.scenario.timing.chaos_ms);
         let mut planned: Vec<FaultPlan> = self.scenario.faults.clone();
         planned.reverse();
+        // Most chains begin once the log has records.
+        let delay = |first: &Step| Duration::from_millis(first.draw % (self.scenario.timing.chaos_ms / 2).max(1));
+        let mut chain_at = self.scenario.chain.first().map(|first| began + delay(first));
         while self.now() < end && !self.recorder.has_violations() {
             self.step();
+            if let Some(at) = chain_at.take_if(|at| *at <= self.now()) {
+                self.chain.replace(Chain::new(&self.scenario.chain, at));
+            }
+            self.advance_chain();
             self.end_faults(false);
             let due = |plan: &FaultPlan, now: Duration| began + Duration::from_millis(plan.at_ms) <= now;
             while let Some(plan) = planned.pop_if(|plan| due(plan, self.cluster.elapsed())) {
@@ -319,6 +338,7 @@ impl<'a> Run<'a> {
             self.end_faults(true);
         }
         self.armed.borrow_mut().clear();
+        self.chain.take();
         if let CopyStatus::InDoubt(node) = self.copy_status {
             self.replace_disk(node);
         }
@@ -378,7 +398,9 @@ impl<'a> Run<'a> {
         self.check_readiness();
         self.check_access();
         self.check_internal_groups();
-        self.check_followers();
+        if self.scenario.judgement == Judgement::Full {
+            self.check_followers();
+        }
         self.check_wal();
         self.ask_kafka(KafkaTask::UseEverything);
         let mut jobs = self.scenario.clients.iter().flat_map(|client| &client.jobs);
@@ -395,6 +417,17 @@ impl<'a> Run<'a> {
         self.judge_copies(copies.clone());
         self.judge_recovered_copy(&copies);
         self.check_final_chunks();
+        self.check_budgets();
+        match self.scenario.judgement {
+            Judgement::Full => self.judge_with_patience(),
+            Judgement::Brief => {}
+            Judgement::Journals => (1..=self.scenario.nodes).for_each(|node| self.stop_node(node, Stop::PowerLost)),
+        }
+        self.check_forgotten_producer();
+    }
+
+    /// Makes the checks that wait for timeouts.
+    fn judge_with_patience(&mut self) {
         self.check_leaders();
         self.check_idle_logs();
         self.check_leftover_tasks();
@@ -408,7 +441,6 @@ impl<'a> Run<'a> {
             }
         }
         self.check_full_disks();
-        self.check_forgotten_producer();
     }
 
     /// Checks that a reader at a log's end soon gets the next record, if nothing is wrong.
@@ -432,8 +464,12 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Checks that no replica campaigns against a leader, if nothing is wrong.
+    /// Checks that no replica campaigns against a leader, if nothing is wrong. In a small cluster of three
+    /// or five replicas, one cut link does not count as wrong.
     fn check_leaders(&mut self) {
+        let has_cut = matches!(Family::of(self.scenario.seed), Family::Focus(_)) && self.scenario.nodes >= 3;
+        let cut = LinkFault::between(&[host_name(1)], &[host_name(2)][..usize::from(has_cut)]);
+        self.cluster.links.apply(&self.cluster.sim, &cut);
         let mut before = self.always.leaders();
         let watched = self.scenario.election_timeout() * STAYING_TIMEOUTS;
         self.until(watched, |run| {
@@ -441,6 +477,7 @@ impl<'a> Run<'a> {
             run.sleeping_groups().iter().for_each(|group| _ = before.remove(group));
             false
         });
+        self.cluster.links.undo(&self.cluster.sim, &cut);
         let after = self.always.leaders();
         for (group, led) in before {
             let now = after.get(&group);
@@ -475,12 +512,12 @@ impl<'a> Run<'a> {
         self.remove_ended();
         self.restart_due();
         let now = self.now();
-        if now.saturating_sub(self.observed_at) >= self.observe_every {
+        let interval =
+            if self.has_changed.get() { self.observe_every } else { self.observe_every.max(OBSERVE_QUIET_EVERY) };
+        if now.saturating_sub(self.observed_at) >= interval {
             self.observed_at = now;
+            self.has_changed.set(false);
             self.observe_nodes();
-        }
-        if now.saturating_sub(self.durable_at) >= DURABLE_EVERY.max(self.observe_every) {
-            self.durable_at = now;
             for violation in self.always.committed_is_durable(self.copy_status.node()) {
                 self.recorder.violated(now, violation, None);
             }
@@ -498,7 +535,8 @@ impl<'a> Run<'a> {
             if done(self) {
                 return true;
             }
-            if self.now() >= deadline {
+            // A run that has failed waits for nothing more.
+            if self.now() >= deadline || self.recorder.has_violations() {
                 return false;
             }
             self.step();
@@ -527,7 +565,10 @@ impl<'a> Run<'a> {
     }
 
     pub(crate) fn violated(&self, promise: &str, details: String) {
-        self.recorder.violated(self.now(), Violation::new(promise, details), None);
+        // After the first violation, waits end early.
+        if !self.recorder.has_violations() {
+            self.recorder.violated(self.now(), Violation::new(promise, details), None);
+        }
     }
 
     fn finish(self) -> Finished {

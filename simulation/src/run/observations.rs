@@ -2,13 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quipu_protocol::LogId;
 use quipu_raft::Role;
+use quipu_raft::catalog::Catalog;
+use quipu_raft::log::LogMachine;
+use quipu_raft::machine::Machine;
+use quipu_storage::journal::ReplicaKey;
 
-use super::{Run, readiness};
+use super::{CALM_LIMIT, Run, readiness};
 use crate::checkers::always::{Dropped, Observation, Replica, Tasks, tasks_end};
 use crate::cluster::Node;
 use crate::event::{self, EventKind};
 use crate::run::faults::CopyStatus;
+use crate::segments::Place;
 use crate::violation::Violation;
 
 /// Number of calls of a candidate that are in no history, and that a node may not count as requests.
@@ -38,10 +44,13 @@ impl Run<'_> {
                 footprint: server.footprint(),
                 tasks: Tasks { calls, ..self.tasks_of(node) },
                 started_at: &|key| raft.started_at(key),
-                has_old_rot: &|key| {
+                is_rotted: &|key| {
                     // The journal forgets the damage before the replica runs again.
-                    let is_there = |segment| raft.journal().damage(key).is_none_or(|it| it.segment == segment);
-                    self.rotted.iter().any(|(number, segment)| *number == node.number && is_there(*segment))
+                    let damage = raft.journal().damage(key);
+                    let is_found = |rot: &Place| {
+                        damage.is_none_or(|it| it.segment == rot.segment && (rot.frame..=rot.byte).contains(&it.byte))
+                    };
+                    self.rotted.iter().any(|rot| rot.key == key && is_found(rot))
                 },
                 restarts: &|key| raft.restarts(key),
                 entries: &|key, index| raft.journal().entry_id(key, index),
@@ -61,7 +70,16 @@ impl Run<'_> {
                 let violation = Violation::new("nothing-stops-without-a-cause", details);
                 self.recorder.violated(now, violation, Some(node.number));
             }
-            let (violations, changes) = self.always.observe(&observed);
+            let (mut violations, changes) = self.always.observe(&observed);
+            for &(group, replica, ref status) in &observed.replicas {
+                violations.extend(
+                    self.cluster
+                        .rules
+                        .lock()
+                        .check_durable(ReplicaKey { group, replica }, status.durable, "relies on")
+                        .err(),
+                );
+            }
             for violation in violations {
                 let violation =
                     if violation.promise == "tasks-are-bounded" { with_task_names(violation, node) } else { violation };
@@ -88,6 +106,7 @@ impl Run<'_> {
                 self.recorder.violated(now, violation, Some(node.number));
             }
         }
+        self.check_chunks_of_new_voters();
         if self.scenario.has_operator() {
             self.check_placement();
         }
@@ -183,6 +202,17 @@ impl Run<'_> {
         })
     }
 
+    /// Checks that each node's budgets for requests become free at some moment, once its clients have finished.
+    pub(super) fn check_budgets(&mut self) {
+        const BUDGETS: [&str; 4] = ["rounds-in-flight", "entries-in-flight", "append-queue-bytes", "waiting-commands"];
+        for node in self.cluster.nodes.clone().values() {
+            let taken = || node.server()?.footprint().into_iter().find(|it| it.value > 0 && BUDGETS.contains(&it.name));
+            if !self.until(CALM_LIMIT, |_| taken().is_none()) {
+                self.violated("budgets-are-returned", format!("node {}: {:?}", node.number, taken()));
+            }
+        }
+    }
+
     /// Checks that replicas which have applied the same entries have equal states.
     pub(super) fn check_equal_states(&mut self) {
         let mut states = BTreeMap::new();
@@ -194,6 +224,16 @@ impl Run<'_> {
         }
         for ((group, applied), snapshots) in states {
             let (first, snapshot) = &snapshots[0];
+            let is_log =
+                self.cluster.nodes[first].server().is_some_and(|it| it.node().applied_checkpoints(group).is_some());
+            let survives = match group {
+                LogId::CATALOG => survives_install(Catalog::default(), snapshot),
+                _ => !is_log || survives_install(LogMachine::new(), snapshot),
+            };
+            if !survives {
+                self.violated("snapshots-restore-their-state", format!("group {group} as of {applied}"));
+            }
+
             for (node, other) in &snapshots[1..] {
                 if other != snapshot {
                     let details = format!("group {group} as of {applied}: nodes {first} and {node} differ");
@@ -202,6 +242,10 @@ impl Run<'_> {
             }
         }
     }
+}
+
+fn survives_install(mut blank: impl Machine, snapshot: &bytes::Bytes) -> bool {
+    blank.install(snapshot).is_ok() && blank.snapshot() == snapshot
 }
 
 fn role(role: Role) -> event::Role {

@@ -56,6 +56,7 @@ impl Run<'_> {
 
     /// Checks that the coordinators and the audit log have a voter wherever the catalog has one.
     pub(super) fn check_internal_groups(&mut self) {
+        self.observe_nodes();
         let Some(server) = self.cluster.nodes.values().find_map(|node| node.server()) else { return };
         let voters = |group: LogId| -> Option<BTreeSet<NodeId>> {
             let (_, replicas) = self.always.groups().find(|(id, _)| *id == group)?;

@@ -45,16 +45,13 @@ impl Scenario {
         Self {
             seed: self.seed,
             nodes: 3,
-            zones: 0,
+
             logs: vec![LogPlan::without_retention("log-0".to_owned(), 3)],
             settings,
             timing: Timing { tick_ms: 2, latency_ms: 2, disk_us: (50, 1_000), chaos_ms: 100 },
-            clients: Vec::new(),
-            faults: Vec::new(),
-            breaks: None,
-            secured: false,
+
             burst: Some(burst),
-            full_disks: None,
+            ..Self::default()
         }
     }
 }

@@ -82,7 +82,11 @@ mod tests {
 
     #[test]
     fn third_of_the_ordinary_seeds_and_all_of_their_own_range_have_kafka_clients() {
-        let ordinary = (0..600).filter(|seed| Scenario::draw(*seed).kafka_jobs() > 0).count();
+        let ordinary = crate::scenario::Family::Full
+            .seeds(0)
+            .take(600)
+            .filter(|seed| Scenario::draw(*seed).kafka_jobs() > 0)
+            .count();
         assert!((200..280).contains(&ordinary), "{ordinary} of 600");
         for scenario in KAFKA_SEEDS.take(600).map(Scenario::draw) {
             assert!(scenario.kafka_jobs() > 0);

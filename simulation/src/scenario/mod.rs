@@ -5,13 +5,16 @@
 //! seed and from the scenario's own draws, so that a smaller scenario is just as repeatable.
 
 mod burst;
+mod chain;
 mod clients;
+mod family;
 mod full_disks;
 mod kafka;
 mod kafka_role;
 pub(crate) mod names;
 mod placement;
 mod security;
+mod small;
 mod specials;
 mod wal;
 
@@ -27,14 +30,16 @@ use crate::fault_kind::Kind;
 use clients::client;
 
 pub use burst::BurstPlan;
+pub use chain::{Action, Step, Target};
 pub use clients::{ClientPlan, Job, ReplicaPlan, WalPlan};
+pub use family::Family;
 pub use full_disks::{FullDisksPlan, Remedy};
 pub use kafka::KAFKA_SEEDS;
 pub use kafka_role::KafkaRole;
 pub(crate) use security::OVERLAP_MS;
 
 /// Input of a run.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scenario {
     /// Seed of the scenario, and of the run's random numbers.
     pub seed: u64,
@@ -65,6 +70,24 @@ pub struct Scenario {
     /// Disks that fill up at the end of the run.
     #[serde(default)]
     pub full_disks: Option<FullDisksPlan>,
+    /// Faults that wait for points of the code, one after the other.
+    #[serde(default)]
+    pub chain: Vec<Step>,
+    /// Checks at the end of the run.
+    #[serde(default)]
+    pub judgement: Judgement,
+}
+
+/// Checks at the end of a run. Histories and copies are always judged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Judgement {
+    /// Also those that take seconds: leaders stay, logs fall asleep, tasks end.
+    #[default]
+    Full,
+    /// No others.
+    Brief,
+    /// Also recovers a copy of each journal, and compares it with what was synced. So does each crash.
+    Journals,
 }
 
 /// Work and breaks of all clients, in turn.
@@ -119,7 +142,7 @@ impl LogPlan {
 }
 
 /// Timing of a run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timing {
     /// Length of a tick, for which each host runs at a time, in milliseconds.
     pub tick_ms: u64,
@@ -153,12 +176,16 @@ const MAX_BATCH_BYTES: u64 = 1 << 20;
 const ONE_IN_RELAYED: u32 = 3;
 /// Separates their random numbers from the scenario's others.
 const OF_MESSAGES: u64 = 1 << 63;
+/// Choices for the longest time between the beginnings of two faults, in milliseconds.
+const PAUSES_MS: &[u64] = &[300, 800, 2_000];
+
 impl Scenario {
     /// Creates the scenario of a seed.
     pub fn draw(seed: u64) -> Self {
-        match KAFKA_SEEDS.contains(&seed) {
-            true => Self::basic(seed, &[1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5]).focused_on_kafka(),
-            false => Self::basic(seed, &[1, 2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 5, 6, 7]).with_optional_parts(),
+        match Family::of(seed) {
+            Family::Kafka => Self::basic(seed, &[1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5]).focused_on_kafka(),
+            Family::Full => Self::basic(seed, &[1, 2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 5, 6, 7]).with_optional_parts(),
+            _ => Self::small(seed),
         }
     }
 
@@ -184,20 +211,7 @@ impl Scenario {
         if chance.random_range(0..4) == 0 {
             settings.insert("journal.staged_bytes".to_owned(), (64 << 10) * chance.random_range(1..=8));
         }
-        Self {
-            seed,
-            nodes,
-            zones: 0,
-            logs,
-            settings,
-            timing,
-            clients,
-            faults,
-            breaks: None,
-            secured: false,
-            burst: None,
-            full_disks: None,
-        }
+        Self { seed, nodes, logs, settings, timing, clients, faults, ..Self::default() }
     }
 
     fn with_optional_parts(self) -> Self {
@@ -268,6 +282,7 @@ impl Scenario {
     /// Settings as names and values, for a person.
     pub fn summary(&self) -> Vec<(String, String)> {
         let mut lines = vec![
+            ("family".to_owned(), Family::of(self.seed).to_string()),
             ("nodes".to_owned(), self.nodes.to_string()),
             (
                 "logs".to_owned(),
@@ -279,6 +294,9 @@ impl Scenario {
             ("latency".to_owned(), format!("up to {} ms", self.timing.latency_ms)),
             ("disk".to_owned(), format!("{} to {} µs an operation", self.timing.disk_us.0, self.timing.disk_us.1)),
         ];
+        let step =
+            |it: &Step| format!("after {}: {:?} {:?}", it.after.as_deref().unwrap_or("that"), it.action, it.target);
+        lines.extend((1..).zip(&self.chain).map(|(number, it)| (format!("step {number}"), step(it))));
         lines.extend(self.secured.then(|| ("TLS".to_owned(), "on".to_owned())));
         lines.extend(self.burst.map(|it| ("burst".to_owned(), format!("{} logs, {} µs a poll", it.logs, it.poll_us))));
         lines.extend(self.settings.iter().map(|(key, value)| (key.clone(), value.to_string())));
@@ -288,6 +306,10 @@ impl Scenario {
     fn jobs(&self) -> usize {
         self.clients.iter().map(|client| client.jobs.len()).sum()
     }
+}
+
+fn pick<T: Clone>(chance: &mut StdRng, choices: &[T]) -> T {
+    choices.choose(chance).expect("not empty").clone()
 }
 
 fn replicas(chance: &mut StdRng, nodes: u64) -> u32 {
@@ -331,13 +353,18 @@ fn faults(chance: &mut StdRng, chaos_ms: u64, nodes: u64, settings: &BTreeMap<St
     let possible = Kind::ALL.iter().copied().filter(|kind| nodes >= kind.least_nodes());
     let possible = possible.filter(|kind| !kind.is_drawn_apart());
     let on: Vec<Kind> = possible.filter(|_| chance.random_range(0..100) < share).collect();
-    plan(chance, &on, chaos_ms, settings)
+    plan(chance, &on, chaos_ms, PAUSES_MS, settings)
 }
 
 /// Plans when faults of these kinds begin, and how long they last.
-fn plan(chance: &mut StdRng, on: &[Kind], chaos_ms: u64, settings: &BTreeMap<String, u64>) -> Vec<FaultPlan> {
-    // Longest time between the beginnings of two faults.
-    let pause_ms = *[300, 800, 2_000].choose(chance).expect("not empty");
+fn plan(
+    chance: &mut StdRng,
+    on: &[Kind],
+    chaos_ms: u64,
+    pauses_ms: &[u64],
+    settings: &BTreeMap<String, u64>,
+) -> Vec<FaultPlan> {
+    let pause_ms = pick(chance, pauses_ms);
     let mut planned = Vec::new();
     let mut at_ms = 0;
     while let Some(kind) = on.choose(chance) {
@@ -372,7 +399,7 @@ fn faults_of_messages(
     let possible: Vec<Kind> =
         Kind::ALL.iter().copied().filter(|kind| kind.needs_relays() && nodes >= kind.least_nodes()).collect();
     let on: Vec<Kind> = possible.into_iter().filter(|_| chance.random_range(0..3) > 0).collect();
-    let mut planned = plan(&mut chance, &on, chaos_ms, settings);
+    let mut planned = plan(&mut chance, &on, chaos_ms, PAUSES_MS, settings);
     for (number, fault) in (others as u64..).zip(&mut planned) {
         fault.number = number;
     }
@@ -410,7 +437,7 @@ mod tests {
 
     #[test]
     fn second_processes_start_before_any_other_fault() {
-        let scenarios: Vec<Scenario> = (0..600).map(Scenario::draw).collect();
+        let scenarios: Vec<Scenario> = Family::Full.seeds(0).take(600).map(Scenario::draw).collect();
         let doubled: Vec<_> = scenarios.iter().filter(|scenario| scenario.has_second_processes()).collect();
         assert!((20..100).contains(&doubled.len()), "{} of 600", doubled.len());
         for scenario in doubled {
@@ -422,7 +449,7 @@ mod tests {
 
     #[test]
     fn some_runs_have_message_faults_and_most_have_no_relays() {
-        let scenarios: Vec<Scenario> = (0..600).map(Scenario::draw).collect();
+        let scenarios: Vec<Scenario> = Family::Full.seeds(0).take(600).map(Scenario::draw).collect();
         let relayed = scenarios.iter().filter(|scenario| scenario.has_relays()).count();
         assert!((100..300).contains(&relayed), "{relayed} of 600");
         assert!(scenarios.iter().all(|scenario| scenario.nodes > 1 || !scenario.has_relays()));

@@ -107,7 +107,12 @@ mod tests {
 
     #[test]
     fn third_of_the_scenarios_is_secured() {
-        let secured = (0..600).map(Scenario::draw).filter(|scenario| scenario.secured).count();
+        let secured = crate::scenario::Family::Full
+            .seeds(0)
+            .take(600)
+            .map(Scenario::draw)
+            .filter(|scenario| scenario.secured)
+            .count();
         assert!((150..250).contains(&secured), "{secured} of 600");
     }
 

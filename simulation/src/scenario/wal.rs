@@ -53,7 +53,12 @@ mod tests {
 
     #[test]
     fn quarter_of_the_scenarios_has_receivers_with_and_without_tls() {
-        let receiving: Vec<Scenario> = (0..600).map(Scenario::draw).filter(|it| it.receivers() > 0).collect();
+        let receiving: Vec<Scenario> = crate::scenario::Family::Full
+            .seeds(0)
+            .take(600)
+            .map(Scenario::draw)
+            .filter(|it| it.receivers() > 0)
+            .collect();
         assert!((110..190).contains(&receiving.len()), "{} of 600", receiving.len());
         assert!(receiving.iter().any(|it| it.secured) && receiving.iter().any(|it| !it.secured));
     }

@@ -103,6 +103,11 @@ impl AckTracker {
 
     /// Records that `replica` accepted `request` of the leader of `term`.
     pub(super) fn on_answer(&self, term: Term, replica: u64, request: Request) {
+        quipu_protocol::point!(
+            "follower-counted",
+            replica = replica,
+            ms = u64::try_from(self.clock.monotonic().saturating_sub(request.sent).as_millis()).ok()
+        );
         self.state.send_if_modified(|answers| answers.record(term, replica, request));
     }
 

@@ -144,7 +144,10 @@ impl LogMachine {
             stored::OnHolds::Stop => to = in_the_way.iter().map(|hold| hold.offset).fold(to, Offset::min),
             stored::OnHolds::Refuse | stored::OnHolds::End => {}
         }
+        let passes_checkpoint = holds.iter().any(|hold| hold.is_checkpoint && hold.offset < to);
+        assert!(!passes_checkpoint || trim.on_holds() == stored::OnHolds::End, "only a forced trim ends a checkpoint");
         self.start = self.start.max(to);
+        assert!(self.start <= self.end, "the start {} has passed the end {}", self.start, self.end);
         self.times.trim(self.start, self.end);
         self.checkpoints.trim(self.start);
         holds.retain(|hold| hold.offset < self.start);
@@ -279,6 +282,7 @@ impl LogMachine {
                 header.as_ref().map_or(BatchOutcome::Malformed, |header| self.append_batch(header, conditions));
             if let (BatchOutcome::Appended(range), Ok(header)) = (&outcome, header) {
                 assert_eq!(range.start(), self.end, "a batch starts at the end");
+                assert_eq!(range.count(), u64::from(header.count), "each record gets one offset");
                 self.end = range.end();
                 self.bytes += batch.len() as u64;
                 newest = newest.max(header.max_timestamp);

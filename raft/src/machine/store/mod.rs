@@ -33,6 +33,7 @@ use tokio::sync::{Notify, watch};
 use super::saved::{self, SavedState};
 use super::{CompactionPoint, LoadError, Machine};
 use crate::log_store::{self, Durable, LogStore};
+use crate::points::replica_point;
 use crate::traces::Traces;
 use crate::types::{self, AnyReply, RaftLogId, StoredMembership, TypeConfig};
 
@@ -207,7 +208,7 @@ impl<M: Machine> Shared<M> {
                 }
                 written => written?,
             }
-            quipu_protocol::point!("state-saved");
+            replica_point!("state-saved", self.key, Some(applied));
             assert!(saving.saved < Some(applied), "saved {:?} went back to {applied:?}", saving.saved);
             saving.saved = Some(applied);
             self.state.write().machine.saved(applied);
@@ -313,7 +314,7 @@ impl<M: Machine> Shared<M> {
         state.unsaved += cost;
         self.since_compaction.fetch_add(cost, Ordering::Relaxed);
         state.applied = Some(log_id);
-        quipu_protocol::point!("entry-applied");
+        replica_point!("entry-applied", self.key, Some(types::entry_id(&log_id)));
         Ok(reply)
     }
 

@@ -77,11 +77,15 @@ impl Memberships {
             return true;
         }
         let Some((term, work)) = self.work_of(group, &local) else { return false };
-        self.busy.lock().insert(group);
+        let was_idle = self.busy.lock().insert(group);
+        assert!(was_idle, "group {group} changes its membership one step at a time");
         let this = Arc::clone(self);
         self.context.spawn("membership-step", async move {
             let taken = this.context.clock().timeout(STEP_TIMEOUT, Box::pin(this.run(group, &local, term, work))).await;
             this.busy.lock().remove(&group);
+            if let Ok(Err(_)) = taken {
+                quipu_protocol::point!("membership-step-failed", group = group.get());
+            }
             match taken {
                 Ok(Ok(true)) => this.reconcile_queue.request_pass(),
                 // Retried with the next pass, not at once: the cause may still exist.

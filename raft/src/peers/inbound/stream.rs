@@ -20,8 +20,8 @@ use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 use prost::Message;
 use quipu_formats::peer::{self, Frame, Piece, Refusal, Reply, Request, frame, refusal as refused, reply, request};
-use quipu_protocol::{LogId, NodeId, ReplicaId, Term};
-use quipu_storage::journal::ReplicaKey;
+use quipu_protocol::{Index, LogId, NodeId, ReplicaId, Term};
+use quipu_storage::journal::{EntryId, ReplicaKey};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Streaming;
@@ -34,7 +34,8 @@ use crate::peers::framing::pieces::{Arrived, Flow, Incoming, Outgoing};
 use crate::peers::framing::readings::Readings;
 use crate::peers::framing::{StreamKind, bundles, convert};
 use crate::peers::{DiskReports, Peers, check_format, refusal};
-use crate::types::TypeConfig;
+use crate::points::replica_point;
+use crate::types::{self, TypeConfig};
 
 /// Serves one stream until it ends, or until this node ends all of them. With TLS, `certified` is the
 /// node in the peer's certificate.
@@ -155,8 +156,8 @@ struct AppendLane {
     pipeline: u64,
     /// Passes appends to the replica; `None` once the stream has ended.
     entrance: Option<mpsc::UnboundedSender<AppendEntriesRequest<TypeConfig>>>,
-    /// Requests without an answer, in order.
-    unanswered: VecDeque<u64>,
+    /// Requests without an answer, in order, each with the last entry that its success acknowledges.
+    unanswered: VecDeque<(u64, Option<EntryId>)>,
 }
 
 /// Answer to the next append of a lane; `None` at its end.
@@ -346,7 +347,8 @@ impl InboundStream {
         let Some(lane) = self.lanes.get_mut(&number) else { return };
         match &lane.entrance {
             Some(entrance) => {
-                lane.unanswered.push_back(id);
+                let last = append.entries.last().map(|entry| &entry.log_id).or(append.prev_log_id.as_ref());
+                lane.unanswered.push_back((id, last.map(types::entry_id)));
                 // If the receiver is gone, the end of the lane answers this request.
                 let _ = entrance.send(append);
             }
@@ -376,7 +378,9 @@ impl InboundStream {
         let Some(lane) = self.lanes.get_mut(&event.lane) else { return };
         match event.answer {
             Some(kind) => {
-                if let Some(request) = lane.unanswered.pop_front() {
+                if let Some((request, last)) = lane.unanswered.pop_front() {
+                    let (group, _, replica) = lane.key;
+                    announce(ReplicaKey { group, replica }, last, &kind);
                     self.answer(Answered { request, kind });
                 }
             }
@@ -399,7 +403,7 @@ impl InboundStream {
         if is_current && !is_here {
             self.current_lanes.remove(&key);
         }
-        for request in unanswered {
+        for (request, _) in unanswered {
             self.answer(Answered { request, kind: reply::Kind::Refusal(session_ended()) });
         }
     }
@@ -489,7 +493,12 @@ impl Address {
                 agrees.map(reply::Kind::Agrees).ok_or_else(|| stopped("the replica does not take part".to_owned()))
             }
             request::Kind::Wake(_) => Ok(reply::Kind::Agrees(control()?.on_wake(key).await)),
-            kind => Ok(answer_one(&*found?, kind).await),
+            kind => {
+                let last = if let request::Kind::Vote(vote) = &kind { vote.last } else { None };
+                let reply = answer_one(&*found?, kind).await;
+                announce(key, last.map(|it| EntryId { term: Term::new(it.term), index: Index::new(it.index) }), &reply);
+                Ok(reply)
+            }
         }
     }
 }
@@ -571,6 +580,20 @@ async fn try_answer(endpoint: &dyn Endpoint, kind: request::Kind) -> Result<repl
         // Only a node starts and stops its replicas.
         request::Kind::Sleep(_) | request::Kind::Wake(_) => reply::Kind::Agrees(false),
     })
+}
+
+/// Marks the moment at which `reply` leaves. `last` is the last entry of its append, or of its candidate.
+fn announce(key: ReplicaKey, last: Option<EntryId>, reply: &reply::Kind) {
+    match reply {
+        reply::Kind::Appended(peer::Appended { outcome: Some(peer::appended::Outcome::Done(_)), .. }) => match last {
+            Some(_) => replica_point!("entries-acknowledged", key, last),
+            None => replica_point!("heartbeat-answered", key, last),
+        },
+        reply::Kind::Vote(peer::VoteReply { granted: true, ballot: Some(ballot), .. }) => {
+            replica_point!("vote-granted", key, last, term = ballot.term, candidate = ballot.voted_for);
+        }
+        _ => {}
+    }
 }
 
 fn session_ended() -> Refusal {

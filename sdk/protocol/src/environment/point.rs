@@ -7,11 +7,11 @@
 /// Target of these events.
 pub const POINT_TARGET: &str = "quipu::point";
 
-/// Marks a point: `point!("vote-saved")`.
+/// Marks a point: `point!("vote-saved")`. Numbers may follow, for the simulator's checks: `term = 7`.
 #[macro_export]
 macro_rules! point {
-    ($name:literal) => {
-        $crate::environment::trace!(target: "quipu::point", point = $name)
+    ($name:literal $(, $field:ident = $value:expr)*) => {
+        $crate::environment::trace!(target: "quipu::point", point = $name $(, $field = $value)*)
     };
 }
 

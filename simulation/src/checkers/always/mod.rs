@@ -101,9 +101,9 @@ pub(crate) struct Observation<'a> {
     pub(crate) restarts: &'a dyn Fn(ReplicaKey) -> u64,
     /// Time at which the replica of a log was started or woken.
     pub(crate) started_at: &'a dyn Fn(ReplicaKey) -> Option<Duration>,
-    /// True if a replica's damage may be a bit that rotted earlier, in data that nothing needs. A scrub
-    /// skips such data, but a rebuild of the index reads it.
-    pub(crate) has_old_rot: &'a dyn Fn(ReplicaKey) -> bool,
+    /// True if a replica's damage is in the very frame in which a bit has rotted. A scrub
+    /// skips frames that nothing needs, but a rebuild of the index reads it.
+    pub(crate) is_rotted: &'a dyn Fn(ReplicaKey) -> bool,
     /// Entries that its journal has dropped.
     pub(crate) dropped: &'a dyn Fn(ReplicaKey) -> Dropped,
     /// Term of the newest leader that the replica has followed, according to its journal. That
@@ -142,7 +142,7 @@ impl Always {
         bounds::bounds_hold(observed, &mut violations);
         bounds::tasks_are_bounded(observed, &mut violations);
         let has_cause = |failed: &FailedReplica| {
-            observed.in_doubt || (observed.has_old_rot)(ReplicaKey { group: failed.log, replica: failed.replica })
+            observed.in_doubt || (observed.is_rotted)(ReplicaKey { group: failed.log, replica: failed.replica })
         };
         for failed in observed.failed.iter().filter(|failed| failed.damaged && !has_cause(failed)) {
             let details = format!("replica {} of log {}: {}", failed.replica, failed.log, failed.reason);

@@ -62,7 +62,7 @@ impl Group {
             },
             restarts: &|_| 0,
             started_at: &|_| None,
-            has_old_rot: &|_| false,
+            is_rotted: &|_| false,
             dropped: &|_| super::Dropped { purged: None, snapshot },
             followed: &|_| followed,
         };

@@ -1,287 +1,189 @@
 //! `quipu-simulation bugs`: shows that the simulator finds known defects.
 //!
 //! ```text
-//!   bugs/*.patch ─▶ scratch copy of the source ─▶ built ─▶ seeds until one fails
-//!                                                            │ and does not fail
-//!                                                            ▼ without the bug
-//!                                                          caught
+//!   bugs/*.toml ─▶ a copy of the source ─▶ one build ─▶ for each bug: seeds, until one fails
+//!                  with all of them                     with the bug and passes without it
 //! ```
 //!
-//! The production code has no trace of these defects: they are patches, and are applied to a copy.
+//! The product has no trace of these defects.
 
-mod patch;
+mod bug;
 mod scratch;
+mod seeding;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use clap::Args;
+use clap::{ArgGroup, Args};
 use owo_colors::OwoColorize as _;
+use quipu_simulation::bundle::BUG_VARIABLE;
+use quipu_simulation::scenario::Family;
 
-use self::patch::Patch;
-use self::scratch::Scratch;
+use self::bug::Bug;
+use self::scratch::{Files, Scratch};
 use super::outcome::Outcome;
 use super::output::{Table, counted, for_people, grouped, seconds};
 use super::place;
-use super::pool::{self, Pool, PoolArguments, Task};
-use super::run::minutes;
+use super::pool::{Pool, PoolArguments, Task};
+use super::run::{family, fresh, minutes};
 
-/// File that has the table.
+/// File that ends with the table, and the line before that.
 const DOCUMENT: &str = "simulation/bugs/README.md";
-const BEGIN: &str = "<!-- bugs -->";
-const END: &str = "<!-- /bugs -->";
+const MARKER: &str = "<!-- bugs -->\n";
 
-/// Apply known defects to a copy of the source, one at a time, and check that they are found.
+/// Seed known defects into a copy of the source, and check that they are caught.
 ///
-/// Each file of simulation/bugs is a patch with a description above it. A seed counts only if it
-/// keeps every promise without the defect, and breaks one that no seed breaks without any: a defect
-/// changes all that follows, so that an existing failure may show with another seed.
+/// Each file of simulation/bugs describes one. A bug is caught by a seed that breaks a promise with it, and
+/// keeps all of them without it. The first build takes some minutes.
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("what").required(true)))]
 pub(crate) struct BugsArguments {
-    /// Only bugs whose names begin with this [default: all].
+    /// Bugs to check, by number or by name.
+    #[arg(group = "what")]
     names: Vec<String>,
-    /// Maximum number of seeds for each bug.
-    #[arg(long, value_name = "N", default_value_t = 500)]
-    seeds: u64,
-    /// Start no run for a bug after this many minutes.
+    /// Check every bug, and write the table of simulation/bugs/README.md.
+    #[arg(long, group = "what")]
+    all: bool,
+    /// Check three bugs. The next number selects the next three.
+    #[arg(long, value_name = "N", group = "what")]
+    turn: Option<usize>,
+    /// List the bugs, and check that each edit has its place. Builds nothing.
+    #[arg(long, group = "what")]
+    list: bool,
+    /// Build this program with the bugs, and print its path. QUIPU_BUG=NAME turns one on.
+    #[arg(long, value_name = "PROGRAM", group = "what")]
+    build: Option<String>,
+    /// Run new seeds of a family [default: small], instead of the scenarios that a bug names.
+    #[arg(long, value_name = "FAMILY", num_args = 0..=1, require_equals = true, default_missing_value = "small", value_parser = family())]
+    fresh: Option<Family>,
+    /// Processor time after which a bug counts as missed.
     #[arg(long, value_name = "M", default_value_t = 10.0)]
     minutes: f64,
-    /// Number of seeds to run without a defect first, to find promises that break anyway.
-    #[arg(long, value_name = "N", default_value_t = 100)]
-    sound_seeds: u64,
-    /// Only check that every patch applies, except those that need a missing feature.
-    #[arg(long, conflicts_with_all = ["write", "list"])]
-    check: bool,
-    /// Only list the bugs.
-    #[arg(long, conflicts_with = "write")]
-    list: bool,
-    /// Update the rows of these bugs in the table of simulation/bugs/README.md.
-    #[arg(long)]
-    write: bool,
     #[command(flatten)]
     pool: PoolArguments,
 }
 
 pub(crate) fn run(arguments: &BugsArguments) -> anyhow::Result<ExitCode> {
-    let mut patches = patch::all(&place::repository().join("simulation/bugs"))?;
-    if !arguments.names.is_empty() {
-        for name in &arguments.names {
-            let known = patches.iter().any(|patch| patch.name.starts_with(name.as_str()));
-            anyhow::ensure!(known, "no bug's name begins with \"{name}\"; --list shows all bugs");
-        }
-        patches.retain(|patch| arguments.names.iter().any(|name| patch.name.starts_with(name.as_str())));
-    }
+    let all = bug::all(&place::repository().join("simulation/bugs"))?;
+    let (chosen, files) = (choose(arguments, &all)?, Files::with(&all)?);
     let mut output = for_people();
     if arguments.list {
-        let mut table = Table::new(["bug", "what it breaks", "needs"]);
-        for Patch { name, about, needs, .. } in patches {
-            table.row([&name, &about, &needs.unwrap_or_default()]);
+        let mut table = Table::new(["bug", "scenario", "what it breaks"]);
+        for Bug { name, about, scenario, .. } in chosen {
+            table.row([name, &scenario.to_string(), about]);
         }
         table.write(&mut output, "")?;
         return Ok(ExitCode::SUCCESS);
     }
-    if arguments.check {
-        return check(&Scratch::to_check()?, &patches);
+    let scratch = Scratch::of(&files)?;
+    let program = scratch.build(arguments.build.as_deref().unwrap_or("quipu-simulation"))?;
+    if arguments.build.is_some() {
+        writeln!(output, "{}", program.display())?;
+        return Ok(ExitCode::SUCCESS);
     }
-    let scratch = Scratch::new()?;
-    let mut table = Table::new(["bug", "what it breaks", "caught by seed", "promise", " seeds", " CPU"]);
-    let mut all_caught = true;
-    scratch.seed_target()?;
-    let anyway = broken_without_defect(arguments)?;
-    for promise in &anyway {
-        writeln!(output, "ignored, since it also breaks without a defect: {promise}")?;
+    let mut table = Table::new(["bug", "what it breaks", "scenario", "broken promise", " seeds", " CPU"]);
+    let mut caught = 0;
+    for bug in &chosen {
+        let search = Search::run(arguments, &program, bug)?;
+        search.print(bug, (chosen.len() == 1).then_some(&program))?;
+        caught += usize::from(search.caught.is_some());
+        let promise = search.caught.as_ref().and_then(Outcome::broken).unwrap_or("**not caught**").to_owned();
+        table.row([
+            &bug.name,
+            &bug.about,
+            &bug.scenario.to_string(),
+            &promise,
+            &grouped(search.seeds),
+            &seconds(search.cpu_ms),
+        ]);
     }
-    for patch in &patches {
-        let verdict = match &patch.needs {
-            Some(feature) => BugResult::Skipped(feature.clone()),
-            None => find_seed(arguments, &scratch, patch, &anyway)?,
-        };
-        all_caught &= !matches!(verdict, BugResult::Missed { .. } | BugResult::Broken(_));
-        verdict.print(patch)?;
-        let [seed, promise, seeds, cpu] = verdict.cells();
-        table.row([&patch.name, &patch.about, &seed, &promise, &seeds, &cpu]);
-    }
-    writeln!(output)?;
-    table.write(&mut output, "")?;
-    if arguments.write {
+    writeln!(output, "{caught} of {} caught", counted(chosen.len() as u64, "bug", "bugs"))?;
+    if arguments.all && arguments.fresh.is_none() {
         publish(&table.to_markdown())?;
     }
-    Ok(if all_caught { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if caught == chosen.len() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn check(scratch: &Scratch, patches: &[Patch]) -> anyhow::Result<ExitCode> {
-    let mut output = for_people();
-    let mut all_apply = true;
-    // Patches that need a missing feature do not apply yet.
-    let patches: Vec<&Patch> = patches.iter().filter(|patch| patch.needs.is_none()).collect();
-    for patch in &patches {
-        scratch.restore(patch.vendor.as_deref())?;
-        match scratch.applies(patch) {
-            Ok(()) => writeln!(output, "{} {}", "✓".green().bold(), patch.name)?,
-            Err(why) => {
-                all_apply = false;
-                writeln!(output, "{} {}: {why}", "✗".red().bold(), patch.name)?;
+fn choose<'a>(arguments: &BugsArguments, all: &'a [Bug]) -> anyhow::Result<Vec<&'a Bug>> {
+    let named = |name: &String| {
+        let found = all.iter().find(|bug| bug.name == *name || bug.name.starts_with(&format!("{name:0>2}-")));
+        found.with_context(|| format!("there is no bug {name}: --list shows all"))
+    };
+    match arguments.turn {
+        Some(turn) => Ok(all.iter().cycle().skip(turn % all.len().max(1) * 3).take(3).collect()),
+        None if arguments.names.is_empty() => Ok(all.iter().collect()),
+        None => arguments.names.iter().map(named).collect(),
+    }
+}
+
+/// The search for a seed that catches a bug.
+#[derive(Default)]
+struct Search {
+    seeds: u64,
+    cpu_ms: u64,
+    caught: Option<Outcome>,
+}
+
+impl Search {
+    fn run(arguments: &BugsArguments, program: &Path, bug: &Bug) -> anyhow::Result<Self> {
+        let new_pool = || Pool::new(&arguments.pool).map(|pool| pool.of_program(program.to_owned()));
+        let mut seeded = new_pool()?.with_bug(&bug.name).keeps_in(place::failures()?.join("bugs").join(&bug.name));
+        let (mut sound, mut search) = (new_pool()?, Self::default());
+        let mut seeds = arguments.fresh.map_or(bug.scenario.seeds(bug.seed), |family| family.seeds(fresh()));
+        while u128::from(search.cpu_ms) < minutes(arguments.minutes)?.as_millis() && search.caught.is_none() {
+            while !seeded.is_full()
+                && let Some(seed) = seeds.next()
+            {
+                seeded.start(Task::of_seed(seed))?;
+                // The first seed runs alone, since it mostly suffices.
+                if search.seeds == 0 {
+                    break;
+                }
+            }
+            let Some(outcome) = seeded.wait(|| {})?.map(|done| done.outcome) else { break };
+            search.seeds += 1;
+            search.cpu_ms += outcome.cpu_ms;
+            if outcome.broken().is_some() {
+                match sound.all([Task::of_seed(outcome.seed)])?.iter().find_map(|done| done.outcome.broken()) {
+                    Some(promise) => {
+                        writeln!(for_people(), "! seed {} breaks {promise} without any bug", outcome.seed)?;
+                    }
+                    None => search.caught = Some(outcome),
+                }
             }
         }
-    }
-    writeln!(output, "{}", counted(patches.len() as u64, "patch checked", "patches checked"))?;
-    Ok(if all_apply { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-/// Result for one bug.
-enum BugResult {
-    Caught {
-        seed: u64,
-        promise: String,
-        seeds: u64,
-        cpu_ms: u64,
-    },
-    Missed {
-        seeds: u64,
-        cpu_ms: u64,
-    },
-    /// The patched source does not compile.
-    Broken(String),
-    /// The bug needs a feature that does not exist yet.
-    Skipped(String),
-}
-
-impl BugResult {
-    fn cells(&self) -> [String; 4] {
-        let none = String::new;
-        match self {
-            Self::Caught { seed, promise, seeds, cpu_ms } => {
-                [seed.to_string(), promise.clone(), grouped(*seeds), seconds(*cpu_ms)]
-            }
-            Self::Missed { seeds, cpu_ms } => ["not caught".to_owned(), none(), grouped(*seeds), seconds(*cpu_ms)],
-            Self::Broken(_) => ["does not compile".to_owned(), none(), none(), none()],
-            Self::Skipped(feature) => [format!("needs {feature}"), none(), none(), none()],
-        }
+        seeded.end_all();
+        Ok(search)
     }
 
-    fn print(&self, patch: &Patch) -> anyhow::Result<()> {
+    /// With the `program` that has the bug, also says how to examine the run.
+    fn print(&self, Bug { name, .. }: &Bug, program: Option<&Path>) -> std::io::Result<()> {
         let mut output = for_people();
-        let name = &patch.name;
-        match self {
-            Self::Caught { seed, promise, seeds, cpu_ms } => {
-                let spent = format!("after {seeds} seeds and {} of processor time", seconds(*cpu_ms));
-                writeln!(output, "{} {name}: seed {seed} breaks {promise}, {spent}", "✓".green().bold())?;
-            }
-            Self::Missed { seeds, .. } => {
-                writeln!(output, "{} {name}: not caught by {seeds} seeds", "✗".red().bold())?;
-            }
-            Self::Broken(why) => writeln!(output, "{} {name}: {why}", "✗".red().bold())?,
-            Self::Skipped(feature) => writeln!(output, "- {name}: needs {feature}")?,
+        let spent = format!("{} and {} of processor time", counted(self.seeds, "seed", "seeds"), seconds(self.cpu_ms));
+        let Some(Outcome { seed, violations, bundle, .. }) = &self.caught else {
+            return writeln!(output, "{} {name}: not caught after {spent}", "✗".red().bold());
+        };
+        let (family, first) = (Family::of(*seed), &violations[0]);
+        writeln!(
+            output,
+            "{} {name}: seed {seed} ({family}) breaks {}, after {spent}",
+            "✓".green().bold(),
+            first.promise
+        )?;
+        if let (Some(program), Some(bundle)) = (program, bundle) {
+            writeln!(output, "  {}\n  bundle: {}", first.details, bundle.display())?;
+            writeln!(output, "  replay: {BUG_VARIABLE}={name} {} replay {seed}", program.display())?;
         }
         Ok(())
     }
 }
 
-/// The promises that break without any defect.
-fn broken_without_defect(arguments: &BugsArguments) -> anyhow::Result<BTreeSet<String>> {
-    let seeds = (1..=arguments.sound_seeds).map(|seed| Task { seed, ..Task::default() });
-    let done = Pool::new(&arguments.pool)?.all(seeds)?;
-    let violations = done.into_iter().flat_map(|done| done.outcome.violations);
-    Ok(violations.map(|violation| violation.promise).collect())
-}
-
-fn find_seed(
-    arguments: &BugsArguments,
-    scratch: &Scratch,
-    patch: &Patch,
-    anyway: &BTreeSet<String>,
-) -> anyhow::Result<BugResult> {
-    scratch.restore(patch.vendor.as_deref())?;
-    let built = scratch.apply(patch).and_then(|()| scratch.build());
-    let binary = match built {
-        Ok(binary) => binary,
-        Err(why) => return Ok(BugResult::Broken(format!("{why:#}"))),
-    };
-    let failures = place::failures()?.join("bugs").join(&patch.name);
-    let mut pool = Pool::new(&arguments.pool)?.of_program(binary).keeps_in(failures);
-    let mut sound = Pool::new(&arguments.pool)?;
-    let ends_at = pool::now() + minutes(arguments.minutes)?;
-    let (mut seeds, mut cpu_ms) = (0, 0);
-    let first = patch.from.unwrap_or(1);
-    let mut next = first..first.saturating_add(arguments.seeds);
-    loop {
-        if !pool.is_full()
-            && pool::now() < ends_at
-            && let Some(seed) = next.next()
-        {
-            pool.start(Task::of_seed(seed))?;
-            continue;
-        }
-        let Some(done) = pool.wait(|| {})? else { return Ok(BugResult::Missed { seeds, cpu_ms }) };
-        seeds += 1;
-        cpu_ms += done.outcome.cpu_ms;
-        let Outcome { seed, .. } = done.outcome;
-        let Some(promise) = done.outcome.broken().filter(|promise| !anyway.contains(*promise)) else { continue };
-        // A seed that also fails without the bug proves nothing.
-        let without = sound.all([Task { seed, ..Task::default() }])?;
-        if without.iter().all(|done| done.outcome.broken().is_none()) {
-            pool.end_all();
-            return Ok(BugResult::Caught { seed, promise: promise.to_owned(), seeds, cpu_ms });
-        }
-    }
-}
-
-/// Puts the table between its markers.
 fn publish(table: &str) -> anyhow::Result<()> {
-    let file: PathBuf = place::repository().join(DOCUMENT);
+    let file = place::repository().join(DOCUMENT);
     let text = fs::read_to_string(&file).with_context(|| format!("cannot read {DOCUMENT}"))?;
-    let text = with_table(&text, table).with_context(|| format!("{DOCUMENT} lacks {BEGIN} or {END}"))?;
-    fs::write(&file, text).with_context(|| format!("cannot write {DOCUMENT}"))
-}
-
-/// Puts `table` between the markers. Rows of other bugs stay, and so does the text below them.
-fn with_table(text: &str, table: &str) -> Option<String> {
-    let (before, rest) = text.split_once(BEGIN)?;
-    let (old, after) = rest.split_once(END)?;
-    let (mut rows, mut head, mut below) = (BTreeMap::new(), String::new(), String::new());
-    for line in old.trim_start().split_inclusive('\n') {
-        match bug_of(line) {
-            Some(bug) => drop(rows.insert(patch::order(bug), line)),
-            None if line.starts_with('|') => {}
-            None => below.push_str(line),
-        }
-    }
-    for line in table.split_inclusive('\n') {
-        match bug_of(line) {
-            Some(bug) => drop(rows.insert(patch::order(bug), line)),
-            None => head.push_str(line),
-        }
-    }
-    let rows: String = rows.into_values().collect();
-    Some(format!("{before}{BEGIN}\n{head}{rows}{below}{END}{after}"))
-}
-
-/// Name of the bug in a row of the table. Names begin with a number.
-fn bug_of(line: &str) -> Option<&str> {
-    line.strip_prefix("| ")?.split(' ').next().filter(|name| name.starts_with(|first: char| first.is_ascii_digit()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn new_results_replace_only_the_rows_of_their_bugs() {
-        let old = "a\n<!-- bugs -->\n| bug |\n| 01-a | old |\n| 03-c | old |\n\nnote\n<!-- /bugs -->\nb\n";
-        let table = "| bug |\n| 02-b | new |\n| 03-c | new |\n";
-        let once = with_table(old, table).expect("it has its markers");
-        assert_eq!(once, old.replace("| 03-c | old |", "| 02-b | new |\n| 03-c | new |"));
-        assert_eq!(with_table(&once, table).as_ref(), Some(&once));
-        assert_eq!(with_table("nothing", ""), None);
-    }
-
-    #[test]
-    fn document_has_markers_for_the_result_table() {
-        let text = fs::read_to_string(place::repository().join(DOCUMENT)).expect("it is there");
-        assert!(with_table(&text, "").is_some(), "{DOCUMENT} lacks {BEGIN} or {END}");
-    }
+    let (guide, _) = text.split_once(MARKER).with_context(|| format!("{DOCUMENT} lacks the line {MARKER}"))?;
+    fs::write(&file, [guide, MARKER, table].concat()).with_context(|| format!("cannot write {DOCUMENT}"))
 }

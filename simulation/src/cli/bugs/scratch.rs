@@ -1,129 +1,105 @@
-//! Copy of the tracked source, always at the same place, so that only changes are compiled from one
-//! bug to the next.
+//! Copy of the source with all bugs in it, always at the same place, so that only changes are compiled.
 //!
 //! Its target directory starts with the dependencies of the main one: the compiled files as links,
 //! since they are never written again, and cargo's records as copies, since cargo writes to them.
 //! Nothing of our own crates is taken, so that no patched build can be mistaken for a real one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, bail};
 
-use super::patch::Patch;
+use super::bug::Bug;
+use super::seeding::{Sources, seed};
 use crate::cli::place;
 
-/// Directory in the copy that is not part of the project.
-const VENDOR: &str = "vendor";
-/// Packages that are compiled for every bug.
-const OURS: [&str; 5] = ["quipu-protocol", "quipu-storage", "quipu-raft", "quipu-server", "quipu-simulation"];
-/// Directory of the RocksDB library that this program is linked with. `None`: the library that its
-/// crate compiled.
-const ROCKSDB: Option<&str> = option_env!("ROCKSDB_LIB_DIR");
-/// Number of lines at the end of a compiler's output that an error contains.
+/// Dependencies in which bugs can be seeded: they make Raft's decisions.
+const VENDORED: [&str; 2] = ["openraft", "quorum-set"];
+/// Number of lines at the end of a command's output that an error contains.
 const LAST_LINES: usize = 20;
 
 /// The copy and its target directory.
-pub(crate) struct Scratch {
+pub(super) struct Scratch {
     source: PathBuf,
     target: PathBuf,
-    /// Held while the copy is used, so that the build matches the patch.
+    /// Held while the copy is used.
     _lock: File,
 }
 
-impl Scratch {
-    /// Opens the copy for builds. Waits until no other process uses it.
-    pub(crate) fn new() -> anyhow::Result<Self> {
-        let (source, target) = place::scratch()?;
-        Self::at(source, target)
-    }
+/// The files of the copy, by their paths in it.
+pub(super) struct Files {
+    originals: BTreeMap<PathBuf, PathBuf>,
+    changed: Sources,
+}
 
-    /// Opens a second copy, in which patches are only tried.
-    pub(crate) fn to_check() -> anyhow::Result<Self> {
-        let (source, target) = place::scratch()?;
-        Self::at(source.with_extension("check"), target)
-    }
-
-    fn at(source: PathBuf, target: PathBuf) -> anyhow::Result<Self> {
-        fs::create_dir_all(&source).with_context(|| format!("cannot make {}", source.display()))?;
-        let lock = File::create(format!("{}.lock", source.display()))?;
-        lock.lock().with_context(|| format!("cannot lock {}", source.display()))?;
-        Ok(Self { source, target, _lock: lock })
-    }
-
-    /// Restores the state of the repository, with the source of a dependency in `vendor` if a patch
-    /// is for it. Unchanged files keep their times, by which cargo decides what to compile.
-    pub(crate) fn restore(&self, vendor: Option<&str>) -> anyhow::Result<()> {
+impl Files {
+    /// Fails if an edit has no place.
+    pub(super) fn with(bugs: &[Bug]) -> anyhow::Result<Self> {
         let repository = place::repository();
-        let tracked = tracked(repository)?;
-        for file in &tracked {
-            let Ok(mut content) = fs::read(repository.join(file)) else { continue };
-            if let (Some(package), true) = (vendor, file.as_path() == Path::new("Cargo.toml")) {
-                content = with_vendored(&String::from_utf8(content)?, package)?.into_bytes();
-            }
-            // Locked versions stay. cargo itself records that one of them is patched.
-            write_if_new(&self.source.join(file), &content)?;
+        let mut originals: BTreeMap<_, _> =
+            listed(repository)?.into_iter().map(|it| (it.clone(), repository.join(it))).collect();
+        originals.retain(|_, file| file.is_file());
+        if place::target()?.ancestors().any(|above| above.join("simulation/bugs").exists()) {
+            // Cargo finds this file above the copy. With two of them it would double the flags, and compile everything again.
+            originals.remove(Path::new(".cargo/config.toml"));
         }
-        for file in files_below(&self.source)? {
-            let relative = file.strip_prefix(&self.source)?;
-            if !relative.starts_with(VENDOR) && !tracked.contains(relative) {
+        for package in VENDORED {
+            let from = source_of(package)?;
+            for file in files_below(&from)? {
+                originals.insert(Path::new("vendor").join(package).join(file.strip_prefix(&from)?), file);
+            }
+        }
+        let is_source = |path: &str| path.ends_with(".rs") && path.contains("/src/") && !path.contains("test");
+        let sources = originals.iter().filter(|(path, _)| is_source(&path.to_string_lossy()));
+        let sources = sources.map(|(path, file)| Ok((path.clone(), fs::read_to_string(file)?)));
+        let mut changed = seed(&sources.collect::<anyhow::Result<_>>()?, bugs)?;
+        changed.insert("Cargo.toml".into(), with_vendored(&fs::read_to_string(repository.join("Cargo.toml"))?));
+        Ok(Self { originals, changed })
+    }
+}
+
+impl Scratch {
+    /// Writes the copy, once no other process uses it. Unchanged files keep their times, by which cargo decides
+    /// what to compile.
+    pub(super) fn of(files: &Files) -> anyhow::Result<Self> {
+        let (source, target) = place::scratch()?;
+        fs::create_dir_all(&source).with_context(|| format!("cannot make {}", source.display()))?;
+        let lock = File::create(source.with_extension("lock"))?;
+        lock.lock().with_context(|| format!("cannot lock {}", source.display()))?;
+        for (path, original) in &files.originals {
+            let content = files.changed.get(path).map_or_else(|| fs::read(original), |text| Ok(text.clone().into()))?;
+            write_if_new(&source.join(path), &content)?;
+            fs::set_permissions(source.join(path), fs::metadata(original)?.permissions())?;
+        }
+        for file in files_below(&source)? {
+            if !files.originals.contains_key(file.strip_prefix(&source)?) {
                 fs::remove_file(&file)?;
             }
         }
-        if let Some(package) = vendor {
-            let (from, to) = (source_of(package)?, self.source.join(VENDOR).join(package));
-            for file in files_below(&from)? {
-                write_if_new(&to.join(file.strip_prefix(&from)?), &fs::read(&file)?)?;
-            }
-        }
-        Ok(())
+        Ok(Self { source, target, _lock: lock })
     }
 
-    /// Checks that a patch applies to the restored copy.
-    pub(crate) fn applies(&self, patch: &Patch) -> anyhow::Result<()> {
-        self.git_apply(patch, &["--check"])
-    }
-
-    pub(crate) fn apply(&self, patch: &Patch) -> anyhow::Result<()> {
-        self.git_apply(patch, &[])
-    }
-
-    fn git_apply(&self, patch: &Patch, options: &[&str]) -> anyhow::Result<()> {
-        let mut command = Command::new("git");
-        command.arg("apply").args(options).arg(&patch.file).current_dir(&self.source);
-        // The copy may lie inside a repository, but is not part of it.
-        command.env("GIT_CEILING_DIRECTORIES", self.source.parent().expect("it lies in the target directory"));
-        run(command.env_remove("GIT_DIR"))
-    }
-
-    /// Builds the simulator from the copy. Returns the path of the binary.
-    pub(crate) fn build(&self) -> anyhow::Result<PathBuf> {
-        let mut command = cargo();
-        // Features of the whole workspace: the dependencies are then those of the main target
-        // directory.
-        command.args(["build", "--release", "--offline", "--quiet", "--workspace", "--bin", "quipu-simulation"]);
-        // A binary that runs for a minute need not be compiled for three.
-        for package in OURS {
-            command.arg("--config").arg(format!("profile.release.package.{package}.opt-level=1"));
-        }
-        // These variables would replace the flags of .cargo/config.toml.
-        command.env_remove("RUSTFLAGS").env_remove("CARGO_ENCODED_RUSTFLAGS");
-        // With another library, its crate and everything that depends on it would be compiled
-        // again.
-        match ROCKSDB {
-            Some(directory) => command.env("ROCKSDB_LIB_DIR", directory),
-            None => command.env_remove("ROCKSDB_LIB_DIR"),
-        };
-        run(command.env("CARGO_TARGET_DIR", &self.target).current_dir(&self.source))?;
-        Ok(self.target.join("release/quipu-simulation"))
+    /// Builds a program from the copy, and returns its path.
+    pub(super) fn build(&self, program: &str) -> anyhow::Result<PathBuf> {
+        self.seed_target()?;
+        let mut command = Command::new(self.source.join("scripts/cargo"));
+        command.args(["build", "--release", "--offline", "--message-format", "short", "--bin", program]);
+        command.env("CARGO_PROFILE_RELEASE_DEBUG", "false").env_remove("RUSTC_WORKSPACE_WRAPPER");
+        let status = command.env("CARGO_TARGET_DIR", &self.target).current_dir(&self.source).status()?;
+        anyhow::ensure!(
+            status.success(),
+            "the source with the bugs does not compile; it is in {}",
+            self.source.display()
+        );
+        Ok(self.target.join("release").join(program))
     }
 
     /// Copies the dependencies of the main target directory, once.
-    pub(crate) fn seed_target(&self) -> anyhow::Result<()> {
+    fn seed_target(&self) -> anyhow::Result<()> {
         let (from, to) = (place::target()?.join("release"), self.target.join("release"));
-        if to.exists() {
+        if to.exists() || !from.join("deps").exists() {
             return Ok(());
         }
         // Renamed when it is complete, so that half of it is never used.
@@ -149,19 +125,21 @@ impl Scratch {
     }
 }
 
-/// The workspace's manifest, with a dependency taken from `vendor`.
-fn with_vendored(manifest: &str, package: &str) -> anyhow::Result<String> {
-    // Not a member of the workspace: the dependencies of its own tests are missing.
+/// The workspace's manifest, with the [`VENDORED`] dependencies taken from the copy.
+fn with_vendored(manifest: &str) -> String {
+    // No members of the workspace: the dependencies of their own tests are missing.
     let excluded = manifest.replacen("[workspace]\n", "[workspace]\nexclude = [\"vendor\"]\n", 1);
-    if excluded == manifest {
-        bail!("the workspace's manifest has no line [workspace]");
-    }
-    Ok(format!("{excluded}\n[patch.crates-io]\n{package} = {{ path = \"vendor/{package}\" }}\n"))
+    let patches = VENDORED.map(|package| format!("{package} = {{ path = \"vendor/{package}\" }}\n"));
+    format!("{excluded}\n[patch.crates-io]\n{}", patches.concat())
 }
 
-/// The repository's tracked files, as they are now, by their relative paths.
-fn tracked(repository: &Path) -> anyhow::Result<BTreeSet<PathBuf>> {
-    let output = Command::new("git").arg("-C").arg(repository).args(["ls-files", "-z"]).output()?;
+/// Relative paths of the repository's files, except ignored ones.
+fn listed(repository: &Path) -> anyhow::Result<BTreeSet<PathBuf>> {
+    let output = Command::new("git")
+        .arg("-C")
+        .arg(repository)
+        .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
+        .output()?;
     if !output.status.success() {
         bail!("git cannot list the tracked files: {}", String::from_utf8_lossy(&output.stderr).trim());
     }
@@ -227,17 +205,4 @@ fn output(command: &mut Command) -> anyhow::Result<Vec<u8>> {
     let said = String::from_utf8_lossy(&output.stderr);
     let lines: Vec<&str> = said.lines().collect();
     bail!("{}", lines[lines.len().saturating_sub(LAST_LINES)..].join("\n"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::with_vendored;
-
-    #[test]
-    fn vendored_crate_replaces_the_one_from_the_registry() {
-        let manifest = with_vendored("[workspace]\nresolver = \"3\"\n", "openraft").expect("it has its line");
-        let expect = "[workspace]\nexclude = [\"vendor\"]\nresolver = \"3\"\n\n[patch.crates-io]\nopenraft = { path = \"vendor/openraft\" }\n";
-        assert_eq!(manifest, expect);
-        assert!(with_vendored("[package]\n", "openraft").is_err());
-    }
 }

@@ -10,7 +10,7 @@ use crate::environment::kv::{Access, Failing};
 use crate::event::Stop;
 use crate::run::Run;
 use crate::scenario::FaultPlan;
-use crate::{chunk_files, segments};
+use crate::{chunk_files, commits, segments};
 
 /// Time after which a replica runs again that stopped because of its key-value store: it is
 /// restarted after 1, 2 and 4 s.
@@ -87,9 +87,9 @@ impl Run<'_> {
                 let boot = self.cluster.nodes[&node].boots();
                 let disk = self.cluster.nodes[&node].disk();
                 self.copy_status = CopyStatus::InDoubt(node);
-                self.rotted.push((node, place.segment));
                 disk.flip_bit(&place.path, place.byte, place.bit);
                 let details = format!("bit {} of byte {} of {}", place.bit, place.byte, place.path);
+                self.rotted.push(place);
                 Some(Strike::on([node], details).undone_by(Undo::CheckScrubbed { node, boot, passes }))
             }
             Kind::ChunkRot => self.rot_a_chunk(draw),
@@ -175,6 +175,7 @@ impl Run<'_> {
             let known = self.cluster.nodes[&node].known_segment()?;
             let at = draw.one(known.commits.get(..known.commits.len().checked_sub(2)?)?)?;
             let written = disk.content(&known.path)?.len() as u64;
+            self.cluster.nodes[&node].medium.distrust();
             disk.corrupt(&known.path, at, &vec![0; usize::try_from(written - at).ok()?]);
             return Some(format!("{} as it was when it ended at {at}", known.path));
         }
@@ -183,12 +184,19 @@ impl Run<'_> {
         let newest = segments.last()?;
         let segment = if draw.below(2) == 0 { newest.clone() } else { draw.one(&segments)? };
         // It may be impossible to prove that the last commit was synced. Damage to it counts as a
-        // torn write, as the guarantees say.
-        let last = if segment.path == newest.path { *segment.commits.last()? } else { segment.end };
+        // torn write, as the guarantees say. And a loss of power may make the one before it the last.
+        let unproven = segments.iter().flat_map(|it| it.commits.iter().map(|at| (&it.path, *at))).rev().take(2);
+        let last = unproven.filter(|(path, _)| **path == segment.path).map(|(_, at)| at).min().unwrap_or(segment.end);
         let headers: Vec<u64> = segment.commits.iter().copied().filter(|commit| *commit < last).collect();
-        // Headers are few among many bytes, but matter the most.
+        // Most bytes of small commits are padding.
         let at = match draw.below(3) {
-            0 => draw.one(&headers)? + draw.below(segments::COMMIT_HEADER),
+            0 => draw.one(&headers)? + draw.below(commits::COMMIT_HEADER as u64),
+            1 => {
+                let frames = segment.frames(&disk).into_iter().filter(|(commit, _)| *commit < last);
+                let (commit, bytes) =
+                    draw.one(&frames.map(|(commit, it)| (commit, it.start..it.payload.end)).collect::<Vec<_>>())?;
+                commit + bytes.start as u64 + draw.below(bytes.len() as u64)
+            }
             _ => draw.below(last),
         };
         let path = &segment.path;

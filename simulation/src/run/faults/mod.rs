@@ -11,6 +11,7 @@
 
 mod candidates;
 mod certificates;
+mod chain;
 mod copy_status;
 mod disks;
 mod messages;
@@ -29,6 +30,7 @@ use crate::links::LinkFault;
 use crate::run::Run;
 use crate::scenario::FaultPlan;
 
+pub(crate) use chain::Chain;
 pub(crate) use copy_status::CopyStatus;
 pub(crate) use replacements::Original;
 
@@ -164,7 +166,13 @@ impl Run<'_> {
             .or_else(|| self.strike_candidates(plan, &mut draw))
             .or_else(|| self.strike_certificates(plan, &mut draw))
             .or_else(|| self.strike_processes(plan, &mut draw));
-        let Some(strike) = struck.or_else(|| self.strike_disks(plan, &mut draw)) else { return };
+        if let Some(strike) = struck.or_else(|| self.strike_disks(plan, &mut draw)) {
+            self.begin(plan, strike);
+        }
+    }
+
+    /// Records a fault that has struck.
+    fn begin(&mut self, plan: &FaultPlan, strike: Strike) {
         if plan.kind.may_stop() {
             self.may_stop.extend(&strike.nodes);
         }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use quipu_raft::Role;
+
 use super::{Draw, Kind, Strike, Undo};
 use crate::hosts::{host_name, is_client};
 use crate::links::LinkFault;
@@ -44,6 +46,15 @@ impl Run<'_> {
                 let others: Vec<u64> = nodes.into_iter().filter(|node| *node != leader).collect();
                 let fault = LinkFault::between(&hosts(&[leader]), &hosts(&others));
                 Some(self.cut(vec![leader], format!("node {leader}, which leads"), fault))
+            }
+            Kind::DeposedLeader => {
+                let (_, replicas) = self.always.groups().nth(1)?;
+                let leader = replicas.values().max_by_key(|it| (it.status.role == Role::Leader, it.status.term))?.node;
+                Some(self.cut(
+                    vec![leader],
+                    format!("node {leader}"),
+                    LinkFault::hold(&host_name(leader), &hosts(&nodes)),
+                ))
             }
             Kind::CutOffClients => {
                 let node = draw.one(&nodes)?;

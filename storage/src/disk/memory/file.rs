@@ -72,7 +72,11 @@ impl File {
 
     /// Appends zeros until the file has at least `length` bytes.
     pub(super) fn extend(&mut self, length: usize) {
-        if length > self.live.len() {
+        if length / 4 > self.live.len() {
+            // Zeroed memory from the allocator costs nothing until it is used.
+            let old = std::mem::replace(&mut self.live, vec![0; length]);
+            self.live[..old.len()].copy_from_slice(&old);
+        } else if length > self.live.len() {
             self.live.resize(length, 0);
         }
     }

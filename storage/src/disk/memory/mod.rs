@@ -116,7 +116,8 @@ impl MemoryDisk {
     #[must_use]
     pub fn restore(&self, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let image = self.end().after_power_cut(&mut rng);
+        self.end();
+        let image = self.state.lock().image.after_power_cut(&mut rng);
         Self::of(image, rng.random())
     }
 
@@ -125,9 +126,8 @@ impl MemoryDisk {
     /// carry over.
     #[must_use]
     pub fn kill(&self, seed: u64) -> Self {
-        let mut image = self.end();
-        image.drop_unnamed(&BTreeSet::new());
-        Self::of(image, seed)
+        self.end();
+        self.copy(seed)
     }
 
     /// A copy of the disk in its current state, unsynced data included. This disk stays
@@ -141,14 +141,12 @@ impl MemoryDisk {
 
     /// Makes every later operation fail, and drops queued ones without a completion: the
     /// process that waits for them is gone.
-    fn end(&self) -> Image {
+    fn end(&self) {
         let mut state = self.state.lock();
         state.powered = false;
         let dropped: Vec<_> = state.waiting.values_mut().map(std::mem::take).collect();
-        let image = state.image.clone();
         drop(state);
         drop(dropped);
-        image
     }
 
     /// Makes the next sync of a file fail. No later sync makes its data durable. Reads
@@ -226,9 +224,14 @@ impl MemoryDisk {
 
     /// Content of a file, as reads return it; `None` if there is no such file.
     pub fn content(&self, path: &str) -> Option<Vec<u8>> {
+        self.with_content(path, <[u8]>::to_vec)
+    }
+
+    /// Looks at the [`content`](Self::content) without a copy. `look` must not use the disk.
+    pub fn with_content<T>(&self, path: &str, look: impl FnOnce(&[u8]) -> T) -> Option<T> {
         let state = self.state.lock();
         let inode = state.image.find(path).ok()?;
-        Some(state.image.file(inode).bytes().to_vec())
+        Some(look(state.image.file(inode).bytes()))
     }
 
     /// Refuses `O_DIRECT`: files opened from now on are buffered.

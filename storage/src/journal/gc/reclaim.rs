@@ -69,6 +69,12 @@ impl Shared {
     pub(in crate::journal) fn reclaim(self: &Arc<Self>, old: Segment) -> io::Result<()> {
         self.make_space_for_manifest();
         let mut background = self.background();
+        assert_eq!(
+            background.manifest.segments.first().map(|it| it.id),
+            Some(old.id),
+            "segments are reclaimed in order"
+        );
+        assert!(!self.lock().writable.contains_key(&old.id), "segment {} is still written to", old.id);
         let mut shortened = background.manifest.clone();
         shortened.segments.retain(|segment| segment.id != old.id);
         shortened.write(self.disk.as_ref())?;

@@ -233,7 +233,7 @@ impl FileReplica {
         let is_left = |frame: &&FrameRef| relocated.iter().all(|later| later.first != frame.first);
         let here = self.frames.iter().filter(|frame| frame.place.segment == id);
         let frames = here.filter(is_left).cloned().collect();
-        debug_assert!(relocated.iter().all(|frame| frame.place.segment == id), "{key}: sealed one after another");
+        assert!(relocated.iter().all(|frame| frame.place.segment == id), "{key}: sealed one after another");
         let state = Self { frames: VecDeque::new(), relocated: Vec::new(), truncated: None, ..*self };
         SealedReplica { key, state, truncated: self.truncated.take(), frames, relocated }
     }

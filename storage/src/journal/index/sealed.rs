@@ -87,6 +87,7 @@ impl SealedReplica {
             self.purge(kv, live_bytes, rows, purged)?;
         }
         for frame in self.frames.iter().chain(&self.relocated) {
+            assert!(frame.count > 0, "{key}: a row has entries");
             let row_key = keys::frame(key, frame.first.get());
             // A row exists if the frame was relocated, or if this is repeated.
             match kv.get(Space::Index, &row_key)?.and_then(|row| rows::read_frame(&row_key, &row)) {

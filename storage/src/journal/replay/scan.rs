@@ -121,7 +121,7 @@ impl<'a> Scanner<'a> {
         let mut at = from;
         while at < to {
             let length = SECTOR.min(to - at);
-            if self.bytes(at, length)?.iter().any(|byte| *byte != 0) {
+            if self.bytes(at, length)?.iter().fold(0, |bits, byte| bits | byte) != 0 {
                 return Ok(false);
             }
             at += length;

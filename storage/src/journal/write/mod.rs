@@ -130,6 +130,8 @@ impl Shared {
         let file = state.writable.get(&commit.place.segment).cloned().expect("a segment that is written to is open");
         drop(state);
         let (mut buffer, places) = encode(buffer, &commit, &items, file.segment.nonce);
+        assert!(commit.place.byte + buffer.len() as u64 <= file.segment.bytes, "a commit lies within its segment");
+        assert!(commit.mark <= commit.place, "a commit overwrites nothing that is synced");
         let mut state = self.lock();
         state.placed(commit.place.segment, &items, &places);
         state.in_flight = items;

@@ -122,6 +122,7 @@ impl TailCache {
 
     /// Appends entries that were staged with `ticket`.
     pub(in crate::journal) fn append(&mut self, key: ReplicaKey, tail: &mut Tail, entries: &[Entry], ticket: Ticket) {
+        assert!(self.appends.back().is_none_or(|(_, last)| *last < ticket), "{key}: tickets ascend");
         self.used += APPEND_COST;
         self.appends.push_back((key, ticket));
         for entry in entries {

@@ -17,6 +17,7 @@ impl JournalState {
     /// Takes the frames of a commit; their changes are applied by
     /// [`placed`](Self::placed).
     pub(in crate::journal) fn take(&mut self, commit: &Commit) -> Vec<StagedFrame> {
+        assert!(self.in_flight.is_empty(), "one commit is in flight at a time");
         let mut items: Vec<StagedFrame> = self.staged.drain(..commit.frames).collect();
         self.renew_reports(&mut items);
         for item in items.iter_mut().filter(|item| item.hint) {
@@ -52,6 +53,7 @@ impl JournalState {
 
     /// Applies a commit's frames in file order, each with its byte and length.
     pub(in crate::journal) fn placed(&mut self, segment: u64, items: &[StagedFrame], places: &[(u64, u32)]) {
+        assert_eq!(items.len(), places.len(), "each frame has a place");
         for (item, (byte, length)) in items.iter().zip(places) {
             let frame = &item.frame;
             self.touched.insert(item.key);
@@ -82,6 +84,7 @@ impl JournalState {
     pub(in crate::journal) fn completed(&mut self) -> Vec<Done> {
         let items = std::mem::take(&mut self.in_flight);
         if let Some(last) = items.last() {
+            assert!(self.synced < last.ticket, "frames become durable in the order of their staging");
             self.synced = last.ticket;
         }
         for item in &items {
@@ -92,6 +95,7 @@ impl JournalState {
             }
         }
         while let Some((key, append)) = self.cache.next_to_evict(self.synced) {
+            assert!(append <= self.synced, "{key}: only the cache has entries that are not durable");
             if let Some(replica) = self.replicas.get_mut(&key) {
                 self.cache.evict(&mut replica.tail, append);
             }
@@ -110,6 +114,7 @@ impl JournalState {
     /// Returns the changes for the index from segment `id`, all of whose frames were
     /// placed, and the size of its frames with entries.
     pub(in crate::journal) fn seal(&mut self, id: u64) -> (Vec<SealedReplica>, u64) {
+        assert!(self.in_flight.is_empty(), "segment {id} is sealed after its last sync");
         self.writable.remove(&id);
         let touched = std::mem::take(&mut self.touched).into_iter();
         let replicas = touched.filter_map(|key| Some(self.replicas.get_mut(&key)?.file.seal(key, id))).collect();

@@ -474,7 +474,8 @@ impl JournalState {
 
     /// Removes a read that is done.
     pub(in crate::journal) fn read_ended(&mut self, read: u64) {
-        self.reads.remove(&read);
+        let was_running = self.reads.remove(&read);
+        assert!(was_running, "read {read} ends once");
     }
 
     /// Returns whether a read with a number below `barrier` is running.

@@ -1,0 +1,140 @@
+//! Decodes a commit of the journal, without the code under test.
+
+use prost::Message as _;
+use quipu_formats::stored::{self, entry::Payload, log_command::Command};
+use quipu_protocol::batch::BatchHeader;
+use quipu_protocol::{Index, LogId, ReplicaId, Term};
+use quipu_storage::journal::{EntryId, ReplicaKey, Vote};
+use twox_hash::XxHash3_64;
+
+/// Lengths in bytes: a commit's header, a frame's item in the directory after it, a frame's header, and the
+/// descriptor of each entry after that.
+pub(crate) const COMMIT_HEADER: usize = 64;
+const DIRECTORY_ITEM: usize = 24;
+const FRAME_HEADER: usize = 88;
+const DESCRIPTOR: usize = 16;
+/// Longer entries are only hashed. No membership is that long.
+const DECODED_BYTES: usize = 2_048;
+
+pub(crate) struct Commit {
+    pub(crate) sequence: u64,
+    /// In bytes, without the padding.
+    pub(crate) length: usize,
+    pub(crate) frames: Vec<Frame>,
+}
+
+pub(crate) struct Frame {
+    pub(crate) key: ReplicaKey,
+    /// Positions from the start of the commit.
+    pub(crate) start: usize,
+    pub(crate) payload: std::ops::Range<usize>,
+    pub(crate) change: Change,
+}
+
+/// Effect of a frame on its replica.
+pub(crate) enum Change {
+    Entries(Vec<Entry>),
+    Relocated(Vec<Entry>),
+    Vote(Vote),
+    /// Deletes all entries after this one.
+    Truncate(Option<EntryId>),
+    Purge(EntryId),
+    Committed(EntryId),
+    Snapshot(EntryId),
+    Retire,
+    Other,
+}
+
+#[derive(Default)]
+pub(crate) struct Entry {
+    pub(crate) id: EntryId,
+    pub(crate) hash: u64,
+    /// The sets of voters, if it is a membership.
+    pub(crate) voters: Option<Vec<Vec<u64>>>,
+    /// Hashes of its batches without a producer.
+    pub(crate) unnumbered: Vec<u64>,
+}
+
+/// The little-endian number of `length` bytes at `at`.
+pub(crate) fn number(bytes: &[u8], at: usize, length: usize) -> Option<u64> {
+    Some(bytes.get(at..at + length)?.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte)))
+}
+
+fn size(bytes: &[u8], at: usize) -> Option<usize> {
+    number(bytes, at, 4)?.try_into().ok()
+}
+
+/// The header and the directory of the commit at the start of `bytes`.
+pub(crate) fn header(bytes: &[u8]) -> Option<&[u8]> {
+    bytes.get(..COMMIT_HEADER + size(bytes, 56)? * DIRECTORY_ITEM).filter(|header| header.starts_with(b"QCMT"))
+}
+
+impl Commit {
+    /// The commit at the start of `bytes`. Verifies no checksum.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let header = header(bytes)?;
+        let (mut start, mut frames) = (header.len(), Vec::new());
+        for item in header[COMMIT_HEADER..].chunks(DIRECTORY_ITEM) {
+            frames.push(Frame::decode(bytes.get(start..start + size(item, 16)?)?, start)?);
+            start += size(item, 16)?;
+        }
+        // The reports about other nodes' disks belong to no group.
+        frames.retain(|frame| frame.key.group != LogId::new(u64::MAX));
+        Some(Self { sequence: number(bytes, 16, 8)?, length: start, frames })
+    }
+}
+
+impl Frame {
+    fn decode(bytes: &[u8], start: usize) -> Option<Self> {
+        let [group, replica, index, term] = [24, 32, 40, 48].map(|at| number(bytes, at, 8));
+        let id = |term, index| EntryId { term: Term::new(term), index: Index::new(index) };
+        let (term, index, flags) = (term?, index?, number(bytes, 17, 1)?);
+        let (first, is_present) = (FRAME_HEADER + size(bytes, 20)? * DESCRIPTOR, flags & 1 != 0);
+        let (mut at, mut entries) = (first, Vec::new());
+        for (descriptor, index) in bytes.get(FRAME_HEADER..first)?.chunks(DESCRIPTOR).zip(index..=u64::MAX) {
+            let payload = bytes.get(at..at + size(descriptor, 8)?)?;
+            entries.push(Entry::decode(id(number(descriptor, 0, 8)?, index), payload));
+            at += payload.len();
+        }
+        let change = match bytes[16] {
+            1 => Change::Entries(entries),
+            2 => Change::Vote(Vote {
+                term: Term::new(term),
+                voted_for: is_present.then_some(ReplicaId::new(index)),
+                committed: flags & 2 != 0,
+            }),
+            3 => Change::Truncate(index.checked_sub(1).filter(|_| is_present).map(|last| id(term, last))),
+            4 => Change::Purge(id(term, index)),
+            5 => Change::Committed(id(term, index)),
+            6 => Change::Snapshot(id(term, index)),
+            7 => Change::Retire,
+            8 => Change::Relocated(entries),
+            _ => Change::Other,
+        };
+        let key = ReplicaKey { group: LogId::new(group?), replica: ReplicaId::new(replica?) };
+        Some(Self { key, start, payload: start + first..start + at, change })
+    }
+}
+
+impl Entry {
+    fn decode(id: EntryId, payload: &[u8]) -> Self {
+        let mut entry = Self { id, hash: XxHash3_64::oneshot(payload), ..Self::default() };
+        match Some(payload)
+            .filter(|it| it.len() <= DECODED_BYTES)
+            .and_then(|it| stored::Entry::decode(it).ok()?.payload)
+        {
+            Some(Payload::Membership(it)) => {
+                entry.voters = Some(it.configs.into_iter().map(|set| set.replicas).collect());
+            }
+            Some(Payload::Command(command)) => {
+                if let Ok(Some(Command::Append(append))) = stored::LogCommand::decode(command).map(|it| it.command) {
+                    let batches =
+                        append.batches.iter().filter(|it| BatchHeader::parse(it).is_ok_and(|it| it.producer.is_none()));
+                    entry.unnumbered = batches.map(|batch| XxHash3_64::oneshot(batch)).collect();
+                }
+            }
+            _ => {}
+        }
+        entry
+    }
+}

@@ -1,0 +1,285 @@
+//! Small scenarios: one log, three or five nodes, two clients, and a second or two of faults.
+//!
+//! Each has a random subset of the kinds of faults (swarm testing, by Groce and others), and one focus. That adds
+//! what one feature needs: jobs, faults, or more time.
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::chain::{self, RAFT_POINTS, STORAGE_POINTS};
+use super::{ClientPlan, FaultPlan, Job, Judgement, LogPlan, Scenario, Timing, faults_of_messages, pick, plan};
+use crate::fault_kind::Kind;
+
+/// Separates the random numbers for the focus from all others.
+const OF_FOCUS: u64 = 0xf0c5 << 48;
+
+/// The feature at which a small scenario aims.
+pub(super) struct Focus {
+    pub(super) name: &'static str,
+    /// Its share of the seeds.
+    weight: usize,
+    /// Length of the phase with faults, in milliseconds.
+    chaos_ms: u64,
+    add: fn(Scenario, &mut StdRng) -> Scenario,
+}
+
+const fn focus(name: &'static str, weight: usize, chaos_ms: u64, add: fn(Scenario, &mut StdRng) -> Scenario) -> Focus {
+    Focus { name, weight, chaos_ms, add }
+}
+
+pub(super) const FOCUSES: &[Focus] = &[
+    focus("swarm", 40, 1_000, |it, _| it),
+    focus("elections", 40, 1_500, |it, chance| it.calm().chained(chance, RAFT_POINTS)),
+    focus("crashes", 10, 1_000, |it, chance| {
+        it.calm().busy(chance, 3_000).chained(chance, &["journal-written", "state-saved"])
+    }),
+    focus("deposed-leaders", 4, 2_500, |it, chance| it.calm().busy(chance, 16).deposing(chance)),
+    focus("truncations", 4, 3_000, |it, chance| it.calm().filling(chance).deposing(chance)),
+    focus("relocations", 2, 3_500, |it, chance| it.calm().collecting_alone(chance)),
+    focus("metadata", 3, 2_500, |it, chance| it.calm().losing_metadata(chance)),
+    focus("resyncs", 3, 2_500, |it, chance| {
+        it.calm().with(Scenario::with_primaries).with(Scenario::with_late_appends).trimming().deposing(chance)
+    }),
+    focus("reads", 2, 600, |it, chance| it.with_many_readers().often(chance, &[Kind::SlowDisk])),
+    focus("memberships", 3, 5_000, |it, chance| {
+        it.calm().with(Scenario::with_an_operator).chained(chance, &["membership-step"]).deposing(chance)
+    }),
+    focus("segments", 5, 2_500, |it, chance| it.filling(chance).chained(chance, STORAGE_POINTS)),
+    focus("full-disk", 2, 4_000, |it, chance| it.calm().filling(chance).without_space(chance)),
+    focus("damage", 6, 1_200, |it, chance| {
+        it.often(chance, &[Kind::BitFlip, Kind::BitFlip, Kind::BadSector, Kind::EmptyDisk])
+    }),
+    focus("clocks", 2, 1_200, |it, chance| {
+        it.often(chance, &[Kind::ClockJump, Kind::Suspend]).with(Scenario::with_barriers)
+    }),
+    focus("snapshots", 3, 2_000, |it, _| it.with(Scenario::with_branches)),
+    focus("trims", 3, 1_500, |it, _| it.with(Scenario::with_trims).with(Scenario::with_holds)),
+    focus("barriers", 3, 1_500, |it, chance| {
+        it.with(Scenario::with_barriers).often(chance, &[Kind::Pause, Kind::IsolatedLeader])
+    }),
+    focus("writers", 3, 1_500, |it, _| it.with(Scenario::with_primaries).with(Scenario::with_late_appends)),
+    focus("cursors", 2, 2_000, |it, _| it.with(Scenario::with_cursors)),
+    focus("deletions", 2, 2_000, |it, _| it.with(Scenario::with_recreated_logs)),
+    focus("sleep", 2, 2_500, |it, _| it.with(Scenario::with_sleep).with_few_logs()),
+    focus("checkpoints", 2, 3_000, |it, chance| {
+        it.calm()
+            .often(chance, &[Kind::EmptyDisk, Kind::SlowDisk])
+            .with(Scenario::with_trims)
+            .with(Scenario::with_checkpoints)
+    }),
+    focus("groups", 1, 3_000, |it, _| it.with(Scenario::with_reader_groups)),
+    focus("leaderships", 1, 5_000, |it, _| it.calm().with(Scenario::with_replicas)),
+    focus("access", 1, 5_000, |it, chance| it.calm().with_leaders_cut_off(chance, 3_000).with(Scenario::with_security)),
+    focus("wal", 1, 3_000, |it, _| it.with(Scenario::with_wal)),
+    focus("moves", 1, 3_000, |it, _| it.with(Scenario::with_an_operator)),
+    focus("impostors", 1, 6_000, |it, _| it.calm().with(Scenario::with_a_lone_fault)),
+    focus("other-clusters", 1, 2_000, |it, _| {
+        it.calm().with(Scenario::with_addresses_that_pass).with(Scenario::with_a_recovered_copy)
+    }),
+    focus("topics", 1, 2_000, |it, _| it.with_sleep().with_few_logs().with(Scenario::with_kafka)),
+    focus("stability", 1, 300, |it, _| it.patient()),
+];
+
+pub(super) fn focus_of(seed: u64) -> &'static Focus {
+    let mut lots = FOCUSES.iter().flat_map(|focus| std::iter::repeat_n(focus, focus.weight));
+    let lot = StdRng::seed_from_u64(seed ^ OF_FOCUS).random_range(0..lots.clone().count());
+    lots.nth(lot).expect("it was drawn below their number")
+}
+
+impl Scenario {
+    pub(super) fn small(seed: u64) -> Self {
+        let (chance, focus) = (&mut StdRng::seed_from_u64(seed), focus_of(seed));
+        let nodes = pick(chance, &[3, 3, 3, 3, 3, 3, 3, 5]);
+        let timing = Timing {
+            tick_ms: 5,
+            latency_ms: pick(chance, &[2, 5, 10, 20]),
+            disk_us: pick(chance, &[(50, 1_000), (500, 5_000), (1_000, 15_000)]),
+            chaos_ms: focus.chaos_ms,
+        };
+        let heartbeat_ms = chance.random_range(65..=80);
+        let settings = [
+            ("raft.heartbeat_ms", heartbeat_ms),
+            ("raft.election_timeout_min_ms", 3 * heartbeat_ms),
+            ("raft.election_timeout_max_ms", 5 * heartbeat_ms),
+            ("raft.save_state_bytes", 1 << pick(chance, &[10, 12, 20])),
+            ("raft.replication_bytes", 1 << pick(chance, &[10, 20])),
+            ("journal.segment_bytes", 1 << 20),
+            ("journal.tail_cache_bytes", 1 << pick(chance, &[10, 14, 20])),
+            ("storage.low_space_bytes", 0),
+            ("server.shutdown_grace_ms", 200),
+        ];
+        let settings = settings.map(|(key, value)| (key.to_owned(), value)).into();
+        let faults = if chance.random() {
+            faults_of_messages(seed, timing.chaos_ms, nodes.into(), 0, &settings)
+        } else {
+            Vec::new()
+        };
+        let is_on = |kind: &Kind| !kind.is_drawn_apart() && *kind != Kind::DiskFull && chance.random_ratio(1, 8);
+        let kinds: Vec<Kind> = Kind::ALL.iter().copied().filter(is_on).collect();
+        let scenario = Self {
+            seed,
+            nodes: nodes.into(),
+            logs: vec![LogPlan::without_retention("log-0".to_owned(), nodes)],
+            settings,
+            timing,
+            clients: vec![client(chance), client(chance)],
+            faults,
+            judgement: Judgement::Brief,
+            ..Self::default()
+        };
+        (focus.add)(scenario.often(chance, &kinds), chance).with_copies_to_spare()
+    }
+
+    /// Adds a part that only some seeds get, as the first of the following seeds gets it. Adds nothing if the
+    /// scenario does not suit it.
+    fn with(self, part: fn(Self) -> Self) -> Self {
+        let drawn = (0..100).find_map(|later| {
+            let plain = Self { seed: self.seed.wrapping_mul(100).wrapping_add(later), ..self.clone() };
+            Some(part(plain.clone())).filter(|drawn| (&drawn.clients, &drawn.faults) != (&plain.clients, &plain.faults))
+        });
+        Self { seed: self.seed, ..drawn.unwrap_or(self) }
+    }
+
+    fn calm(self) -> Self {
+        Self { faults: Vec::new(), ..self }
+    }
+
+    /// Adds about four faults of these kinds.
+    fn often(mut self, chance: &mut StdRng, kinds: &[Kind]) -> Self {
+        for fault in plan(chance, kinds, self.timing.chaos_ms, &[self.timing.chaos_ms / 2], &self.settings) {
+            self.faults.push(FaultPlan { number: self.next_fault(), ..fault });
+        }
+        self.faults.sort_by_key(|fault| fault.at_ms);
+        self
+    }
+
+    fn chained(self, chance: &mut StdRng, points: &[&str]) -> Self {
+        Self { chain: chain::draw(chance, points), ..self }
+    }
+
+    /// Lets the log fill several segments, beside a quiet one whose entries have to be relocated.
+    fn filling(mut self, chance: &mut StdRng) -> Self {
+        self.logs.push(LogPlan::without_retention("quiet".to_owned(), 3));
+        self.settings.extend([("log.floor_step_bytes".to_owned(), 1), ("storage.low_space_bytes".to_owned(), 2 << 20)]);
+        self.clients[0].jobs = vec![append(chance, 0, 100_000, 40), append(chance, 1, 2_000, 200)];
+        self.clients[1].jobs.extend(chance.random_ratio(2, 3).then_some(Job::Trim { log: 0, keep: 5, pause_ms: 300 }));
+        Self { judgement: Judgement::Journals, ..self }
+    }
+
+    /// Lets appends overlap.
+    fn busy(mut self, chance: &mut StdRng, value_bytes: usize) -> Self {
+        self.clients[0].jobs[0] = append(chance, 0, value_bytes, 20);
+        self
+    }
+
+    /// Cuts off one leader after the other. Each returns while clients still wait for its answers.
+    fn deposing(mut self, chance: &mut StdRng) -> Self {
+        for at_ms in (100..self.timing.chaos_ms - 800).step_by(900) {
+            self = self.and(
+                Kind::DeposedLeader,
+                at_ms + chance.random_range(0..200),
+                chance.random_range(400..900),
+                chance.random(),
+            );
+        }
+        for job in self.clients.iter_mut().flat_map(|client| &mut client.jobs) {
+            if let Job::Append { delivery_timeout_ms, .. } = job {
+                *delivery_timeout_ms = 3_000;
+            }
+        }
+        self
+    }
+
+    /// Fills a disk for most of the run, with or without a reserve. Trims that free nothing use up the prepared segments.
+    fn without_space(mut self, chance: &mut StdRng) -> Self {
+        self.settings.insert("storage.low_space_bytes".to_owned(), pick(chance, &[0, 0, 2 << 20]));
+        if chance.random() {
+            self.clients[1].jobs = vec![Job::Trim { log: 1, keep: 1 << 20, pause_ms: 5 }; 6];
+            self.timing = Timing { latency_ms: 2, disk_us: (50, 1_000), ..self.timing };
+        }
+        self = self.often(chance, &[Kind::DiskFull]);
+        self.faults.truncate(pick(chance, &[1, 3]));
+        self.faults.iter_mut().for_each(|fault| (fault.at_ms, fault.lasts_ms) = (fault.at_ms / 4, 3_500));
+        self
+    }
+
+    /// Lets a deposed leader collect garbage meanwhile, because its node has the only replica of a busy log.
+    fn collecting_alone(mut self, chance: &mut StdRng) -> Self {
+        self = self.filling(chance);
+        self.logs[1] = LogPlan::without_retention("alone".to_owned(), 1);
+        self.clients[0].jobs = vec![append(chance, 1, 200_000, 20), Job::Trim { log: 1, keep: 0, pause_ms: 50 }];
+        self.clients[1].jobs = vec![append(chance, 0, 16, 100)];
+        self.timing.disk_us = (1_000, 15_000);
+        let (at_ms, lasts_ms) = (chance.random_range(300..600), chance.random_range(1_000..2_500));
+        self.and(Kind::DeposedLeader, at_ms, lasts_ms, chance.random())
+    }
+
+    /// Lets a key-value store fail, and later restarts its node from what that has saved since.
+    fn losing_metadata(mut self, chance: &mut StdRng) -> Self {
+        self.settings.insert("raft.save_state_bytes".to_owned(), 1 << 10);
+        // The same draw strikes the same node.
+        let draw = chance.random();
+        self.and(Kind::FailingMetadata, chance.random_range(200..800), 200, draw).and(Kind::Restart, 2_200, 0, draw)
+    }
+
+    /// Trims the newest log, so that a replica which falls behind gets a snapshot.
+    fn trimming(mut self) -> Self {
+        self.clients[0].jobs = vec![Job::Trim { log: self.logs.len() - 1, keep: 0, pause_ms: 100 }];
+        self
+    }
+
+    /// Adds a fault after all others.
+    fn and(mut self, kind: Kind, at_ms: u64, lasts_ms: u64, draw: u64) -> Self {
+        self.faults.push(FaultPlan { number: self.next_fault(), at_ms, lasts_ms, kind, draw });
+        self
+    }
+
+    fn with_many_readers(mut self) -> Self {
+        self.settings.insert("journal.tail_cache_bytes".to_owned(), 1 << 10);
+        self.clients[1].jobs.extend(vec![Job::Read { log: 0, max_records: 10, local: false, pause_ms: 50 }; 8]);
+        self
+    }
+
+    fn with_few_logs(mut self) -> Self {
+        for job in &mut self.clients[0].jobs {
+            if let Job::Visit { logs, .. } = job {
+                *logs = 2;
+            }
+        }
+        self
+    }
+
+    /// Ends with the checks that wait for timeouts. These need a fast network.
+    fn patient(self) -> Self {
+        Self {
+            timing: Timing { latency_ms: 2, disk_us: (50, 1_000), ..self.timing },
+            judgement: Judgement::Full,
+            ..self
+        }
+    }
+}
+
+fn client(chance: &mut StdRng) -> ClientPlan {
+    let (log, local, pause_ms) = (0, chance.random(), 200);
+    let other = [
+        Job::Read { log, max_records: 10, local, pause_ms },
+        Job::Tail { log, local },
+        Job::End { log, pause_ms },
+        Job::Repeat { log, pause_ms },
+    ];
+    let (value_bytes, pause_ms) = (pick(chance, &[16, 600]), pick(chance, &[40, 100, 200]));
+    ClientPlan { jobs: vec![append(chance, log, value_bytes, pause_ms), pick(chance, &other)] }
+}
+
+fn append(chance: &mut StdRng, log: usize, value_bytes: usize, pause_ms: u64) -> Job {
+    Job::Append {
+        log,
+        batch_records: 2,
+        value_bytes,
+        in_flight: pick(chance, &[2, 4, 8]),
+        pause_ms,
+        delivery_timeout_ms: pick(chance, &[300, 1_000]),
+        idempotent: chance.random_ratio(2, 3),
+        compression: 0,
+    }
+}
