@@ -28,7 +28,11 @@ const fn focus(name: &'static str, weight: usize, chaos_ms: u64, add: fn(Scenari
 }
 
 pub(super) const FOCUSES: &[Focus] = &[
-    focus("swarm", 40, 1_000, |it, _| it),
+    focus("swarm", 37, 1_000, |it, _| it),
+    focus("laggards", 3, 1_800, |it, chance| {
+        let behind = it.calm().busy(chance, 600).and(Kind::Kill, chance.random_range(200..500), 1_100, chance.random());
+        behind.and(Kind::LeaderTransferAll, 1_200, 0, 0)
+    }),
     focus("elections", 40, 1_500, |it, chance| it.calm().chained(chance, RAFT_POINTS)),
     focus("crashes", 10, 1_000, |it, chance| {
         it.calm().busy(chance, 3_000).chained(chance, &["journal-written", "state-saved"])
@@ -195,11 +199,18 @@ impl Scenario {
         self.settings.insert("storage.low_space_bytes".to_owned(), pick(chance, &[0, 0, 2 << 20]));
         if chance.random() {
             self.clients[1].jobs = vec![Job::Trim { log: 1, keep: 1 << 20, pause_ms: 5 }; 6];
+            self.timing.chaos_ms *= 2;
+            // A node without peers writes them fastest.
+            self.nodes = 1;
+            self.logs.iter_mut().for_each(|log| log.replicas = 1);
+            self.settings.remove("log.floor_step_bytes");
             self.timing = Timing { latency_ms: 2, disk_us: (50, 1_000), ..self.timing };
         }
         self = self.often(chance, &[Kind::DiskFull]);
         self.faults.truncate(pick(chance, &[1, 3]));
-        self.faults.iter_mut().for_each(|fault| (fault.at_ms, fault.lasts_ms) = (fault.at_ms / 4, 3_500));
+        self.faults
+            .iter_mut()
+            .for_each(|fault| (fault.at_ms, fault.lasts_ms) = (fault.at_ms / 8, self.timing.chaos_ms - 500));
         self
     }
 
