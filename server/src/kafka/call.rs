@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use quipu_kafka::{ErrorCode, RequestHeader, Uuid};
@@ -19,6 +20,9 @@ const CONCURRENT_PARTITIONS: usize = 4_096;
 
 /// Number of topics or groups in a request whose answers are much larger than their names.
 const MAX_RESOURCES: usize = 10_000;
+
+/// Longest wait for the newest catalog. After it, known topics are described as they were.
+pub(super) const REFRESH_WAIT: Duration = Duration::from_millis(500);
 
 /// A request's sender, and its access to the node.
 pub(super) struct Call {

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_kafka::{
@@ -13,15 +12,12 @@ use quipu_protocol::access::Action;
 use quipu_protocol::{LogId, NodeId};
 use quipu_raft::{Broker, Locations, Topic};
 
-use super::call::{Call, TopicKey, int};
+use super::call::{Call, REFRESH_WAIT, TopicKey, int};
 use super::configs::Defaults;
 use super::failure::{Close, Failure};
 use super::produce::NO_TRANSACTIONS;
 use super::topics;
 use crate::services::GroupHandle;
-
-/// Longest wait for the newest catalog. After it, known topics are described as they were.
-pub(super) const REFRESH_WAIT: Duration = Duration::from_millis(500);
 
 /// Kafka's operations on a topic, each as the number of its bit, and the action that allows it.
 const OPERATIONS: [(u8, Action); 8] = [

@@ -6,9 +6,8 @@ use quipu_protocol::{LogConfig, TopicName, v1};
 
 use super::{Changes, Described, SET_AT_START, SET_ON_ALL_BROKERS, STRING, described};
 use crate::config::Settings;
-use crate::kafka::call::Call;
+use crate::kafka::call::{Call, REFRESH_WAIT};
 use crate::kafka::failure::Failure;
-use crate::kafka::metadata::REFRESH_WAIT;
 
 /// Kafka's default limit of a batch is 1 MiB after its offset and its length.
 const BATCH_OVERHEAD_BYTES: u64 = 12;
