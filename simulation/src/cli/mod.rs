@@ -3,6 +3,7 @@
 //! Only this module uses wall clocks, processes and files. Simulated runs do not.
 
 mod bugs;
+mod memory;
 mod one;
 mod outcome;
 mod output;

@@ -178,8 +178,7 @@ impl Pool {
             command.arg("--commit").arg(commit);
         }
         command.envs(self.bug.iter().map(|bug| (BUG_VARIABLE, bug)));
-        // Huge pages save a run most of its page faults.
-        command.env("MIMALLOC_ALLOW_THP", "1").env("MIMALLOC_ALLOW_LARGE_OS_PAGES", "1");
+        super::memory::use_huge_pages(&mut command);
         let words = File::create(self.file(number, "words"))?;
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(words);
         let child = command.spawn().with_context(|| format!("cannot start {}", self.program.display()))?;
