@@ -40,6 +40,8 @@ pub(super) struct SessionTimers {
 struct Timer {
     /// Time of the running clock.
     deadline: Duration,
+    /// Time of the monotonic clock until which the client may rely on its session.
+    promised: Duration,
     /// True if it was restarted without a heartbeat.
     is_extended: bool,
 }
@@ -88,7 +90,7 @@ impl SessionTimers {
         let is_accepted = !self.expired.contains(&number);
         if is_accepted {
             let deadline = self.clock.read(now) + timeout;
-            self.start(number, Timer { deadline, is_extended: false });
+            self.start(number, Timer { deadline, promised: now + timeout, is_extended: false });
         }
         is_accepted
     }
@@ -98,7 +100,8 @@ impl SessionTimers {
         let running = self.clock.read(now);
         for (number, session) in sessions.after(self.newest) {
             self.newest = number;
-            self.start(number, Timer { deadline: running + session.timeout(), is_extended: false });
+            let timeout = session.timeout();
+            self.start(number, Timer { deadline: running + timeout, promised: now + timeout, is_extended: false });
         }
         self.expired.retain(|number| sessions.get(*number).is_some());
         if !self.expired.is_empty() {
@@ -125,8 +128,9 @@ impl SessionTimers {
         while let Some(&(_, number)) = self.deadlines.first().filter(|(deadline, _)| *deadline <= running) {
             let (Some(timer), Some(session)) = (self.stop(number), sessions.get(number)) else { continue };
             if confirmation == Confirmation::Failed || (confirmation == Confirmation::Slow && !timer.is_extended) {
-                self.start(number, Timer { deadline: running + session.timeout(), is_extended: true });
+                self.start(number, Timer { deadline: running + session.timeout(), is_extended: true, ..timer });
             } else {
+                assert!(timer.promised <= self.clock.read_at, "session {number} expires before its timeout");
                 self.expired.insert(number);
             }
         }

@@ -144,6 +144,8 @@ impl LogMachine {
             stored::OnHolds::Stop => to = in_the_way.iter().map(|hold| hold.offset).fold(to, Offset::min),
             stored::OnHolds::Refuse | stored::OnHolds::End => {}
         }
+        let passes_hold = in_the_way.iter().any(|hold| hold.offset < to);
+        assert!(!passes_hold || trim.on_holds() == stored::OnHolds::End, "only a forced trim passes a hold");
         let passes_checkpoint = holds.iter().any(|hold| hold.is_checkpoint && hold.offset < to);
         assert!(!passes_checkpoint || trim.on_holds() == stored::OnHolds::End, "only a forced trim ends a checkpoint");
         self.start = self.start.max(to);
