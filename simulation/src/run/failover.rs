@@ -21,6 +21,8 @@ const STEPS: u64 = 8;
 const SEEDS_PER_HUNG_DISK: u64 = 4;
 /// Time for two appends and their delivery while a disk hangs, with several timeouts of calls.
 const HUNG_DISK_LIMIT: Duration = Duration::from_secs(60);
+/// Longest pause of a node between two attempts to connect to a peer.
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 impl Run<'_> {
     pub(super) fn check_hung_disk(&mut self) {
@@ -53,8 +55,8 @@ impl Run<'_> {
             // On so slow a network or disk, a failover may take as long as a timeout.
             return;
         }
-        // Connections were reset just before, and the next heartbeats open them again.
-        self.until(lease, |_| false);
+        // Links were cut and reset just before. A follower notices the kill only if its leader has connected again.
+        self.until(MAX_BACKOFF + lease, |_| false);
         let Some(node) = self.leaders().into_iter().next().filter(|_| self.is_whole()) else { return };
         let mut leaderless = self.groups_led_by(|leader| leader == node);
         if !self.scenario.keeps_logs_awake() {
