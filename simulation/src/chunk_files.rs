@@ -22,6 +22,11 @@ pub(crate) fn all(disk: &MemoryDisk) -> BTreeSet<(LogId, Digest)> {
     disk.list_files().into_iter().filter_map(parse).collect()
 }
 
+/// Those of [`all`] that survive a loss of power.
+pub(crate) fn durable(disk: &MemoryDisk) -> BTreeSet<(LogId, Digest)> {
+    all(disk).into_iter().filter(|(log, hash)| disk.has_durable_name(&path(*log, *hash))).collect()
+}
+
 /// The data of a chunk, if its file is intact.
 pub(crate) fn intact(disk: &MemoryDisk, log: LogId, hash: Digest) -> Option<Vec<u8>> {
     let content = disk.content(&path(log, hash))?;

@@ -40,7 +40,7 @@ pub(crate) enum Change {
     Truncate(Option<EntryId>),
     Purge(EntryId),
     Committed(EntryId),
-    Snapshot(EntryId),
+    Snapshot(State),
     Retire,
     Other,
 }
@@ -53,6 +53,25 @@ pub(crate) struct Entry {
     pub(crate) voters: Option<Vec<Vec<u64>>>,
     /// Hashes of its batches without a producer.
     pub(crate) unnumbered: Vec<u64>,
+}
+
+/// The state of a replica after an entry: a snapshot, or a saved state.
+#[derive(Default)]
+pub(crate) struct State {
+    pub(crate) applied: EntryId,
+    /// The id of its membership, and the sets of voters.
+    pub(crate) membership: (EntryId, Vec<Vec<u64>>),
+    pub(crate) hash: u64,
+}
+
+impl State {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let state = stored::MachineState::decode(bytes).ok()?;
+        let id = |id: stored::EntryId| EntryId { term: Term::new(id.term), index: Index::new(id.index) };
+        let voters = state.membership?.configs.into_iter().map(|set| set.replicas).collect();
+        let membership = (id(state.membership_set_at.unwrap_or_default()), voters);
+        Some(Self { applied: id(state.applied?), membership, hash: XxHash3_64::oneshot(&state.snapshot) })
+    }
 }
 
 /// The little-endian number of `length` bytes at `at`.
@@ -106,7 +125,10 @@ impl Frame {
             3 => Change::Truncate(index.checked_sub(1).filter(|_| is_present).map(|last| id(term, last))),
             4 => Change::Purge(id(term, index)),
             5 => Change::Committed(id(term, index)),
-            6 => Change::Snapshot(id(term, index)),
+            6 => Change::Snapshot(State {
+                applied: id(term, index),
+                ..State::decode(bytes.get(first..first + size(bytes, 64)?)?).unwrap_or_default()
+            }),
             7 => Change::Retire,
             8 => Change::Relocated(entries),
             _ => Change::Other,

@@ -68,6 +68,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("kafka-offset-set-after-an-eviction", "an operator committed while the last member of a group was removed"),
     ("kafka-outcome-unknown", "a batch was answered with REQUEST_TIMED_OUT"),
     ("leader-elected", "a replica saved that it was elected"),
+    ("session-renewed", "a coordinator confirmed the heartbeat of a writer session"),
     ("membership-step-failed", "a change of a membership failed"),
     ("producer-resumed", "a log accepted a Kafka producer that it had forgotten"),
     ("range-confirmed-asleep", "a majority confirmed the range of a sleeping replica"),

@@ -29,7 +29,7 @@ pub(crate) struct Point {
     /// Term of a vote, or of a leader.
     pub(crate) term: Option<Term>,
     pub(crate) candidate: ReplicaId,
-    /// A duration, in milliseconds.
+    /// A duration, or a time of the monotonic clock, in milliseconds.
     pub(crate) ms: u64,
 }
 

@@ -15,6 +15,14 @@ pub const ALL: &[(&str, &str)] = &[
     ("logs-match", "Entries with the same term and index are equal, and so are all before them."),
     ("commits-are-of-the-own-term", "A leader commits only through an entry of its own term."),
     ("only-committed-entries-take-effect", "A replica applies only committed entries, also after a restart."),
+    (
+        "stored-states-follow-the-entries",
+        "Snapshots and saved states as of one entry are equal, and have the membership that the entries have set.",
+    ),
+    (
+        "deposed-leaders-renew-nothing",
+        "No session is renewed by a leader whose successor had committed an entry before the request came.",
+    ),
     ("saved-state-is-backed", "A saved state reflects only entries on the replica's own stable storage."),
     (
         "purged-entries-have-a-snapshot",

@@ -32,6 +32,13 @@ pub(crate) struct Place {
     pub(crate) bit: u8,
 }
 
+impl Place {
+    /// Returns true if `damage` is in the frame of this bit.
+    pub(crate) fn explains(&self, damage: quipu_storage::journal::Damage) -> bool {
+        damage.segment == self.segment && (self.frame..=self.byte).contains(&damage.byte)
+    }
+}
+
 impl Segment {
     /// Its frames, each with the position of its commit.
     pub(crate) fn frames(&self, disk: &MemoryDisk) -> Vec<(u64, Frame)> {

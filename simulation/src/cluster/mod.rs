@@ -177,12 +177,9 @@ impl Node {
         state.known_segment = None;
     }
 
-    /// A copy of its key-value store. No process may be running.
-    pub(crate) fn copy_metadata(&self) -> MemoryKv {
-        let mut state = self.state.lock();
-        let [kept, copy] = [0, 0].map(|seed| state.kv.lose_unflushed(seed));
-        state.kv = Arc::new(kept);
-        copy
+    /// A copy of its key-value store, as a crash could leave it.
+    pub(crate) fn copy_metadata(&self, seed: u64) -> MemoryKv {
+        self.state.lock().kv.copy(seed)
     }
 
     /// Removes its key-value store. No process may be running.

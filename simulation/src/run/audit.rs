@@ -4,25 +4,67 @@
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 
-use quipu_protocol::{ClusterId, Incarnation, NodeId};
+use quipu_protocol::{ClusterId, Incarnation, LogId, NodeId, ReplicaId};
 use quipu_storage::journal::{Journal, JournalConfig, Owner, ReplicaKey, ReplicaState};
-use quipu_storage::{MemoryDisk, MemoryKv};
+use quipu_storage::{Kv as _, MemoryDisk, MemoryKv, Space};
 use twox_hash::XxHash3_64;
 
 use super::Run;
-use crate::commits::number;
+use crate::commits::{State, number};
 use crate::environment::random::SeededRandom;
 use crate::scenario::Judgement;
 
+/// Points after which a recovery would find entries in other places.
+pub(super) const RESHAPES: &[&str] = &[
+    "index-written",
+    "segment-reclaimed",
+    "emergency-gc-reclaimed",
+    "frame-repaired",
+    "entries-truncated",
+    "snapshot-installed",
+];
+
 impl Run<'_> {
-    /// Recovers the journal of a node without a process twice: with its index, and without.
-    pub(super) fn audit_journal(&self, number: u64) {
-        if self.scenario.judgement != Judgement::Journals || self.copy_status.node() == Some(number) {
-            return;
+    /// Audits running nodes whose files have changed their shape, as if they crashed now.
+    pub(super) fn audit_reshaped(&self) {
+        for number in self.reshaped.take() {
+            if self.scenario.judgement == Judgement::Journals && !self.audit_journal(number) {
+                self.reshaped.borrow_mut().insert(number);
+            }
         }
+    }
+
+    /// Checks everything that a node would restart with.
+    pub(super) fn audit(&self, number: u64) {
+        let kv = self.cluster.nodes[&number].copy_metadata(self.audit_seed());
+        for (key, value) in kv.scan(Space::State, &[], &[u8::MAX], usize::MAX).expect("a copy has no faults") {
+            let (&[group, replica], Some(state)) = (key.as_chunks().0, State::decode(&value)) else { continue };
+            let key = ReplicaKey {
+                group: LogId::new(u64::from_be_bytes(group)),
+                replica: ReplicaId::new(u64::from_be_bytes(replica)),
+            };
+            if let Err(violation) = self.cluster.rules.lock().on_saved(key, &state) {
+                self.recorder.violated(self.now(), violation, Some(number));
+            }
+        }
+        if self.scenario.judgement == Judgement::Journals {
+            self.audit_journal(number);
+        }
+    }
+
+    /// Not drawn, so that an audit changes nothing in the run.
+    fn audit_seed(&self) -> u64 {
+        self.scenario.seed ^ u64::from(self.now().subsec_millis())
+    }
+
+    /// Recovers a journal twice: with its index, and without. Returns false if its content is not certain now.
+    fn audit_journal(&self, number: u64) -> bool {
         let node = &self.cluster.nodes[&number];
-        let Some(replicas) = node.medium.replicas(&node.disk()).filter(|it| !it.is_empty()) else { return };
-        for (kv, index) in [(node.copy_metadata(), "its index"), (MemoryKv::new(), "a new index")] {
+        let is_good = self.copy_status.node() != Some(number);
+        let Some(replicas) = node.medium.replicas(&node.disk()).filter(|it| is_good && !it.is_empty()) else {
+            return false;
+        };
+        for (kv, index) in [(node.copy_metadata(self.audit_seed()), "its index"), (MemoryKv::new(), "a new index")] {
             let audited = self.recover(node.disk().copy(0), kv).and_then(|journal| {
                 replicas.iter().try_for_each(|key| self.compare(&journal, *key).map_err(|why| format!("{key}: {why}")))
             });
@@ -30,6 +72,7 @@ impl Run<'_> {
                 self.violated("recovery-finds-what-was-synced", format!("node {number}, with {index}: {why}"));
             }
         }
+        true
     }
 
     fn recover(&self, disk: MemoryDisk, kv: MemoryKv) -> Result<Journal, String> {
@@ -49,7 +92,9 @@ impl Run<'_> {
     fn compare(&self, journal: &Journal, key: ReplicaKey) -> Result<(), String> {
         let (synced, entries) = self.cluster.rules.lock().stable(key);
         let found = ReplicaState { durable: None, ..journal.replica(key).unwrap_or_default() };
-        if found != synced || journal.damage(key).is_some() {
+        // A new index finds the rotten frame again, although it was repaired or purged.
+        let is_old_rot = |damage| self.rotted.iter().any(|rot| rot.key == key && rot.explains(damage));
+        if found != synced || !journal.damage(key).is_none_or(is_old_rot) {
             return Err(format!("{found:?} with the damage {:?}; synced was {synced:?}", journal.damage(key)));
         }
         for (id, hash) in entries {

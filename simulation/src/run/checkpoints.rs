@@ -43,7 +43,7 @@ impl Run<'_> {
         let Some((_, kept)) = newest.filter(|(applied, _)| Some(applied.get()) >= committed) else { return };
         let needed = plan.replicas as usize / 2 + 1 - usize::from(self.copy_status.node().is_some());
         let disks = self.disks();
-        let stored: Vec<_> = disks.iter().map(|disk| chunk_files::all(disk)).collect();
+        let stored: Vec<_> = disks.iter().map(|disk| chunk_files::durable(disk)).collect();
         let copies = |hash: &Digest| stored.iter().filter(|stored| stored.contains(&(log, *hash))).count();
         for checkpoint in kept {
             let fewest =
@@ -83,7 +83,7 @@ impl Run<'_> {
                 .iter()
                 .filter(|it| earlier.contains(it))
                 .filter_map(|it| chunk_files::named_by(&self.disks(), log, it));
-            let stored = chunk_files::all(&node.disk());
+            let stored = chunk_files::durable(&node.disk());
             if let Some(hash) = named.flatten().find(|hash| is_there && !stored.contains(&(log, *hash))) {
                 self.violated(
                     "new-voters-have-the-chunks",

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Run;
+use super::audit::RESHAPES;
 use crate::cluster::Process;
 use crate::environment::clock;
 use crate::event::Stop;
@@ -54,6 +55,7 @@ impl Run<'_> {
         let (armed, crashed, recorder) = (Rc::clone(&self.armed), Rc::clone(&self.crashed), self.recorder.clone());
         let (rules, suspensions) = (Arc::clone(&self.cluster.rules), Arc::clone(&self.cluster.suspensions));
         let (chain, has_changed) = (Rc::clone(&self.chain), Rc::clone(&self.has_changed));
+        let reshaped = Rc::clone(&self.reshaped);
         points::listen(move |origin, reached| {
             let (now, point) = (clock::now(), reached.name.as_str());
             recorder.mark(now, point);
@@ -67,6 +69,7 @@ impl Run<'_> {
             }
             has_changed.set(has_changed.get() || CHANGES.contains(&point));
             let Some(node) = node.filter(|node| node.is_up()) else { return };
+            reshaped.borrow_mut().extend(RESHAPES.contains(&point).then_some(node.number));
             let mut armed = armed.borrow_mut();
             armed.extend(chain.borrow_mut().on_point(node.number, point));
             let waits = |it: &ArmedCrash| it.node == node.number && it.point == point && it.reached.is_none();
@@ -89,7 +92,7 @@ impl Run<'_> {
     pub(crate) fn stop_node(&mut self, node: u64, how: Stop) {
         self.observe_nodes();
         self.cluster.stop(node, how);
-        self.audit_journal(node);
+        self.audit(node);
         self.replace_spoiled_tail(node);
     }
 
@@ -98,7 +101,7 @@ impl Run<'_> {
         for (node, how) in crashed {
             self.always.ended_unseen(node);
             self.cluster.take_down(node, how);
-            self.audit_journal(node);
+            self.audit(node);
             self.replace_spoiled_tail(node);
         }
     }

@@ -151,6 +151,8 @@ pub(crate) struct Run<'a> {
     observed_at: Duration,
     /// True if a point since then has asked for an observation.
     has_changed: Rc<Cell<bool>>,
+    /// Nodes whose journals are due for an audit.
+    reshaped: Rc<RefCell<BTreeSet<u64>>>,
     /// The voters of the log with checkpoints, and its checkpoints, as they were last observed.
     chunk_voters: (BTreeSet<quipu_protocol::ReplicaId>, Vec<quipu_protocol::Checkpoint>),
     chunks_at: Duration,
@@ -248,6 +250,7 @@ impl<'a> Run<'a> {
             observe_every: OBSERVE_EVERY,
             observed_at: Duration::ZERO,
             has_changed: Rc::default(),
+            reshaped: Rc::default(),
             chunk_voters: Default::default(),
             chunks_at: Duration::ZERO,
         };
@@ -418,10 +421,10 @@ impl<'a> Run<'a> {
         self.judge_recovered_copy(&copies);
         self.check_final_chunks();
         self.check_budgets();
+        (1..=self.scenario.nodes).for_each(|node| self.audit(node));
         match self.scenario.judgement {
             Judgement::Full => self.judge_with_patience(),
-            Judgement::Brief => {}
-            Judgement::Journals => (1..=self.scenario.nodes).for_each(|node| self.stop_node(node, Stop::PowerLost)),
+            Judgement::Brief | Judgement::Journals => self.check_full_disks(),
         }
         self.check_forgotten_producer();
     }
@@ -518,6 +521,7 @@ impl<'a> Run<'a> {
             self.observed_at = now;
             self.has_changed.set(false);
             self.observe_nodes();
+            self.audit_reshaped();
             for violation in self.always.committed_is_durable(self.copy_status.node()) {
                 self.recorder.violated(now, violation, None);
             }

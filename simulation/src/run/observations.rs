@@ -14,7 +14,6 @@ use crate::checkers::always::{Dropped, Observation, Replica, Tasks, tasks_end};
 use crate::cluster::Node;
 use crate::event::{self, EventKind};
 use crate::run::faults::CopyStatus;
-use crate::segments::Place;
 use crate::violation::Violation;
 
 /// Number of calls of a candidate that are in no history, and that a node may not count as requests.
@@ -47,10 +46,7 @@ impl Run<'_> {
                 is_rotted: &|key| {
                     // The journal forgets the damage before the replica runs again.
                     let damage = raft.journal().damage(key);
-                    let is_found = |rot: &Place| {
-                        damage.is_none_or(|it| it.segment == rot.segment && (rot.frame..=rot.byte).contains(&it.byte))
-                    };
-                    self.rotted.iter().any(|rot| rot.key == key && is_found(rot))
+                    self.rotted.iter().any(|rot| rot.key == key && damage.is_none_or(|it| rot.explains(it)))
                 },
                 restarts: &|key| raft.restarts(key),
                 entries: &|key, index| raft.journal().entry_id(key, index),

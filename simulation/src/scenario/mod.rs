@@ -86,7 +86,8 @@ pub enum Judgement {
     Full,
     /// No others.
     Brief,
-    /// Also recovers a copy of each journal, and compares it with what was synced. So does each crash.
+    /// Also recovers a copy of each journal, and compares it with what was synced. So does each crash, and each
+    /// change in the shape of a journal.
     Journals,
 }
 

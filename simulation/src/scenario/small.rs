@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::chain::{self, RAFT_POINTS, STORAGE_POINTS};
-use super::{ClientPlan, FaultPlan, Job, Judgement, LogPlan, Scenario, Timing, faults_of_messages, pick, plan};
+use super::{Breaks, ClientPlan, FaultPlan, Job, Judgement, LogPlan, Scenario, Timing, faults_of_messages, pick, plan};
 use crate::fault_kind::Kind;
 
 /// Separates the random numbers for the focus from all others.
@@ -28,7 +28,41 @@ const fn focus(name: &'static str, weight: usize, chaos_ms: u64, add: fn(Scenari
 }
 
 pub(super) const FOCUSES: &[Focus] = &[
-    focus("swarm", 37, 1_000, |it, _| it),
+    focus("swarm", 24, 1_000, |it, _| it),
+    focus("replacements", 3, 4_000, |it, chance| {
+        let replaced = it.calm().trimming().and(Kind::EmptyDisk, chance.random_range(400..900), 100, chance.random());
+        replaced.and(pick(chance, &[Kind::EmptyDisk, Kind::LostMetadata]), 3_700, 100, chance.random())
+    }),
+    focus("indexes", 2, 2_000, |it, chance| {
+        it.calm()
+            .filling(chance)
+            .often(chance, &[Kind::FailingMetadata, Kind::FailingMetadata, Kind::SlowDisk, Kind::Restart])
+    }),
+    focus("repairs", 1, 5_000, |it, chance| it.calm().filling(chance).rotting(chance)),
+    focus("emergencies", 1, 500, |it, _| Scenario {
+        judgement: Judgement::Journals,
+        ..it.calm().patient().with(Scenario::with_full_disks)
+    }),
+    focus("coordinators", 2, 4_000, |it, chance| {
+        let clients = pick(chance, &[Scenario::with_replicas, Scenario::with_replicas, Scenario::with_reader_groups]);
+        it.with(clients).calm().with_leaders_cut_off(chance, 1_500)
+    }),
+    focus("restarts", 4, 1_500, |it, chance| {
+        let clients = pick(
+            chance,
+            &[
+                Scenario::with_primaries,
+                Scenario::with_late_appends,
+                Scenario::with_cursors,
+                Scenario::with_holds,
+                Scenario::with_recreated_logs,
+                Scenario::with_retention,
+            ],
+        );
+        it.calm()
+            .with(clients)
+            .often(chance, &[Kind::Restart, Kind::LostMetadata, Kind::PowerLossMany, Kind::EmptyDisk])
+    }),
     focus("laggards", 3, 1_800, |it, chance| {
         let behind = it.calm().busy(chance, 600).and(Kind::Kill, chance.random_range(200..500), 1_100, chance.random());
         behind.and(Kind::LeaderTransferAll, 1_200, 0, 0)
@@ -57,7 +91,9 @@ pub(super) const FOCUSES: &[Focus] = &[
         it.often(chance, &[Kind::ClockJump, Kind::Suspend]).with(Scenario::with_barriers)
     }),
     focus("snapshots", 3, 2_000, |it, _| it.with(Scenario::with_branches)),
-    focus("trims", 3, 1_500, |it, _| it.with(Scenario::with_trims).with(Scenario::with_holds)),
+    focus("trims", 3, 1_500, |it, chance| {
+        it.with(pick(chance, &[Scenario::with_trims, Scenario::with_retention])).with(Scenario::with_holds)
+    }),
     focus("barriers", 3, 1_500, |it, chance| {
         it.with(Scenario::with_barriers).often(chance, &[Kind::Pause, Kind::IsolatedLeader])
     }),
@@ -75,12 +111,15 @@ pub(super) const FOCUSES: &[Focus] = &[
     focus("leaderships", 1, 5_000, |it, _| it.calm().with(Scenario::with_replicas)),
     focus("access", 1, 5_000, |it, chance| it.calm().with_leaders_cut_off(chance, 3_000).with(Scenario::with_security)),
     focus("wal", 1, 3_000, |it, _| it.with(Scenario::with_wal)),
-    focus("moves", 1, 3_000, |it, _| it.with(Scenario::with_an_operator)),
+    focus("moves", 1, 3_000, |it, _| it.trimming().with(Scenario::with_an_operator)),
     focus("impostors", 1, 6_000, |it, _| it.calm().with(Scenario::with_a_lone_fault)),
     focus("other-clusters", 1, 2_000, |it, _| {
         it.calm().with(Scenario::with_addresses_that_pass).with(Scenario::with_a_recovered_copy)
     }),
     focus("topics", 1, 2_000, |it, _| it.with_sleep().with_few_logs().with(Scenario::with_kafka)),
+    focus("idle-topics", 1, 4_000, |it, chance| {
+        it.calm().drowsy().with_leaders_cut_off(chance, 500).with(Scenario::with_kafka)
+    }),
     focus("stability", 1, 300, |it, _| it.patient()),
 ];
 
@@ -139,7 +178,9 @@ impl Scenario {
     fn with(self, part: fn(Self) -> Self) -> Self {
         let drawn = (0..100).find_map(|later| {
             let plain = Self { seed: self.seed.wrapping_mul(100).wrapping_add(later), ..self.clone() };
-            Some(part(plain.clone())).filter(|drawn| (&drawn.clients, &drawn.faults) != (&plain.clients, &plain.faults))
+            Some(part(plain.clone())).filter(|drawn| {
+                (&drawn.clients, &drawn.faults, &drawn.full_disks) != (&plain.clients, &plain.faults, &plain.full_disks)
+            })
         });
         Self { seed: self.seed, ..drawn.unwrap_or(self) }
     }
@@ -235,14 +276,31 @@ impl Scenario {
 
     /// Trims the newest log, so that a replica which falls behind gets a snapshot.
     fn trimming(mut self) -> Self {
+        self.settings.insert("log.floor_step_bytes".to_owned(), 1);
         self.clients[0].jobs = vec![Job::Trim { log: self.logs.len() - 1, keep: 0, pause_ms: 100 }];
         self
+    }
+
+    /// Lets a bit of a sealed segment rot, early enough for its repair.
+    fn rotting(mut self, chance: &mut StdRng) -> Self {
+        self.settings.insert("storage.scrub_bytes_per_second".to_owned(), 1 << 27);
+        self.settings.insert("storage.scrub_interval_ms".to_owned(), 1_000);
+        // The repaired frame stays in the open segment.
+        self.breaks = Some(Breaks { work_ms: 2_000, break_ms: 5_000 });
+        self.and(Kind::Rot, chance.random_range(1_200..1_800), 3_000, chance.random())
     }
 
     /// Adds a fault after all others.
     fn and(mut self, kind: Kind, at_ms: u64, lasts_ms: u64, draw: u64) -> Self {
         self.faults.push(FaultPlan { number: self.next_fault(), at_ms, lasts_ms, kind, draw });
         self
+    }
+
+    /// Lets logs fall asleep between any two requests.
+    fn drowsy(mut self) -> Self {
+        self.settings.insert("raft.sleep_after_ms".to_owned(), self.settings["raft.heartbeat_ms"]);
+        self.clients.truncate(1);
+        Self { breaks: Some(Breaks { work_ms: 1_000, break_ms: 500 }), ..self }
     }
 
     fn with_many_readers(mut self) -> Self {

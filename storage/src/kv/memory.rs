@@ -99,9 +99,15 @@ impl MemoryKv {
     /// Closes this one; may be called again with another seed.
     #[must_use]
     pub fn lose_unflushed(&self, seed: u64) -> Self {
+        self.state.lock().closed = true;
+        self.copy(seed)
+    }
+
+    /// Like [`lose_unflushed`](Self::lose_unflushed), but this store stays usable.
+    #[must_use]
+    pub fn copy(&self, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let mut state = self.state.lock();
-        state.closed = true;
+        let state = self.state.lock();
         if state.failure == Some(Failure::Spoiled) {
             return Self::new();
         }

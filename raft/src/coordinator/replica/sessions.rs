@@ -52,7 +52,7 @@ impl CoordinatorReplica {
     /// Receives a heartbeat of a writer session. Returns the session; `None` if it has ended.
     pub async fn renew_session(&self, number: u64) -> Result<Option<WriterSession>, CoordinatorError> {
         let shared = &self.inner.shared;
-        let term = shared.leads()?;
+        let (term, began) = (shared.leads()?, shared.environment.clock.monotonic());
         let renew = |timers: &mut SessionTimers, sessions: &WriterSessions, now| match sessions.get(number) {
             Some(session) if !timers.on_heartbeat(number, session.timeout(), now) => {
                 Err(CoordinatorError::Unavailable {
@@ -64,6 +64,12 @@ impl CoordinatorReplica {
         // The session must not expire while a slow majority confirms.
         shared.timers(term, renew)??;
         shared.barrier().await?;
+        quipu_protocol::point!(
+            "session-renewed",
+            group = shared.group.key().group.get(),
+            term = term.get(),
+            ms = u64::try_from(began.as_millis()).unwrap_or(u64::MAX)
+        );
         shared.timers(term, renew)?
     }
 

@@ -23,7 +23,19 @@ impl Rules {
                 self.followed_at.insert(replica, now);
                 return self.check_durable(key, last, "acknowledges");
             }
-            ("commit-advanced", Some(id)) => group.on_committed(replica, id, point.term),
+            ("commit-advanced", Some(id)) => {
+                group.established_at.entry(id.term).or_insert(now);
+                group.on_committed(replica, id, point.term)
+            }
+            ("session-renewed", _) => {
+                let successor = group
+                    .established_at
+                    .iter()
+                    .find(|(term, at)| Some(**term) > point.term && **at + self.tick < duration);
+                require("deposed-leaders-renew-nothing", successor.is_none(), || {
+                    format!("renews a session in {:?} for a request of {duration:?}, after {successor:?}", point.term)
+                })
+            }
             ("entry-applied", Some(id)) => group.check_committed(id, "applies"),
             ("state-saved", Some(id)) => require("saved-state-is-backed", group.has_stored(replica, id), || {
                 format!("saves its state as of {id}")

@@ -20,7 +20,7 @@ use std::time::Duration;
 use quipu_protocol::{LogId, ReplicaId, Term};
 use quipu_storage::journal::{EntryId, ReplicaKey, ReplicaState, Vote};
 
-use crate::commits::{Change, Entry};
+use crate::commits::{Change, Entry, State};
 use crate::violation::Violation;
 
 /// Everything that the replicas of a cluster have stored and claimed.
@@ -46,6 +46,8 @@ struct Group {
     committed: Option<EntryId>,
     /// Last entry that the leader of each term has committed.
     committed_in: BTreeMap<Term, EntryId>,
+    /// Time of the first commit in each term.
+    established_at: BTreeMap<Term, Duration>,
     replicas: BTreeMap<ReplicaId, Replica>,
     /// Times at which changes of the membership have failed.
     failed_steps: Vec<Duration>,
@@ -60,6 +62,8 @@ struct Stored {
     /// Those that stored it before they knew of a later term.
     holders_in_term: Vec<ReplicaId>,
     is_committed: bool,
+    /// Hash of the state after it, once a replica has stored that.
+    state: Option<u64>,
 }
 
 #[derive(Default)]
@@ -89,6 +93,11 @@ impl Rules {
     pub(crate) fn on_stored(&mut self, key: ReplicaKey, change: Change) -> Result<(), Violation> {
         let group = self.groups.entry(key.group).or_default();
         group.store(key.replica, change, self.has_blind_retries).map_err(about(key))
+    }
+
+    /// Checks a state that a replica could restart with.
+    pub(crate) fn on_saved(&mut self, key: ReplicaKey, state: &State) -> Result<(), Violation> {
+        self.groups.entry(key.group).or_default().check_state(state).map_err(about(key))
     }
 
     /// The stable state of a replica, and the ids and hashes of its entries, the last one first.
@@ -123,9 +132,9 @@ impl Group {
                     format!("purges {id}; {state:?}")
                 })?;
             }
-            Change::Snapshot(id) => {
-                state.snapshot = state.snapshot.max(Some(id));
-                self.check_committed(id, "has a snapshot of")?;
+            Change::Snapshot(snapshot) => {
+                state.snapshot = state.snapshot.max(Some(snapshot.applied));
+                self.check_state(&snapshot)?;
             }
             Change::Committed(id) => {
                 state.committed = state.committed.max(Some(id));
@@ -147,6 +156,7 @@ impl Group {
             holders: Vec::new(),
             holders_in_term: Vec::new(),
             is_committed: false,
+            state: None,
         });
         stored.holders.push(replica);
         stored.holders_in_term.extend((term == id.term).then_some(replica));
@@ -168,6 +178,17 @@ impl Group {
     fn check_content(&self, Entry { id, hash, .. }: &Entry) -> Result<(), Violation> {
         require("logs-match", self.entries.get(id).is_some_and(|it| it.hash == *hash), || {
             format!("{id} differs from its first copy")
+        })
+    }
+
+    fn check_state(&mut self, State { applied, membership, hash }: &State) -> Result<(), Violation> {
+        self.check_committed(*applied, "stores a state as of")?;
+        let entry = self.entries.get_mut(applied).expect("it is committed");
+        require("stored-states-follow-the-entries", *entry.membership == *membership, || {
+            format!("stores the membership {membership:?} as of {applied}, and not {:?}", entry.membership)
+        })?;
+        require("stored-states-follow-the-entries", entry.state.get_or_insert(*hash) == hash, || {
+            format!("its state as of {applied} differs from the first one that was stored")
         })
     }
 

@@ -88,5 +88,22 @@ fn disks_do_not_contradict_each_other() {
     assert_eq!(Story::new().stores(2, entry(id(1, 1), 9)).1, ["logs-match"]);
     assert_eq!(Story::new().stores(2, vote(1, 2, true)).1, ["one-leader-a-term"]);
     assert_eq!(Story::new().stores(1, Change::Purge(id(1, 1))).1, ["purged-entries-have-a-snapshot"]);
-    assert_eq!(Story::new().stores(1, Change::Snapshot(id(1, 1))).1, ["only-committed-entries-take-effect"]);
+    assert_eq!(
+        Story::new().stores(1, Change::Snapshot(State { applied: id(1, 1), ..State::default() })).1,
+        ["only-committed-entries-take-effect"]
+    );
+}
+
+#[test]
+fn snapshots_of_one_entry_are_equal_and_have_its_membership() {
+    let snapshot = |voters: &[u64], hash| {
+        Change::Snapshot(State { applied: id(1, 1), membership: (id(0, 0), vec![voters.to_vec()]), hash })
+    };
+    let second = |other| {
+        let committed = Story::new().stores(2, entry(id(1, 1), 0)).reaches(1, "commit-advanced", id(1, 1), 1);
+        committed.stores(1, snapshot(&[1, 2, 3], 7)).stores(2, other).1
+    };
+    assert_eq!(second(snapshot(&[1, 2, 3], 7)), [""; 0]);
+    assert_eq!(second(snapshot(&[1, 2, 3], 8)), ["stored-states-follow-the-entries"]);
+    assert_eq!(second(snapshot(&[1, 2], 7)), ["stored-states-follow-the-entries"]);
 }

@@ -130,7 +130,9 @@ impl Run<'_> {
                 if !of_running {
                     self.stop_node(node, Stop::Killed);
                 }
-                let copy = OldCopy { node, disk: self.copies.len(), commit, of_running };
+                let peers = self.cluster.nodes.values().filter(|peer| peer.number != node && peer.serves());
+                let peers = peers.map(|peer| (peer.number, peer.boots())).collect();
+                let copy = OldCopy { node, disk: self.copies.len(), commit, peers };
                 self.copies.push(self.cluster.nodes[&node].disk().copy(draw.next()));
                 if !of_running {
                     self.cluster.start(node);
@@ -277,9 +279,8 @@ impl Run<'_> {
         }
     }
 
-    /// Starts a node on the earlier copy of its disk. Returns the peers, each with its boot number,
-    /// that remember a commit which the copy lacks.
-    pub(super) fn start_old_copy(&mut self, copy: &OldCopy) -> Vec<(u64, u64)> {
+    /// The peers, each with its boot number, that remember a commit which the copy lacks.
+    pub(super) fn witnesses(&self, copy: &OldCopy) -> Vec<(u64, u64)> {
         let node = copy.node;
         let remembers = |peer: &crate::cluster::Node| {
             let reported = peer.server()?.node().reported_commit(NodeId::new(node))?;
@@ -287,7 +288,23 @@ impl Run<'_> {
             (peer.is_up() && reported > copy.commit + UNSYNCED_COMMITS).then(|| (peer.number, peer.boots()))
         };
         let others = self.cluster.nodes.values().filter(|peer| peer.number != node);
-        let witnesses = others.filter_map(|peer| remembers(peer)).collect();
+        others.filter_map(|peer| remembers(peer)).collect()
+    }
+
+    /// Returns true if the node will meet a peer that knows of the time after the copy. One that was down does not,
+    /// and one that has crashed may have forgotten it.
+    pub(super) fn can_be_noticed(&self, copy: &OldCopy) -> bool {
+        let witnesses = self.witnesses(copy).len();
+        if self.is_calm_around(copy.node) {
+            witnesses > 0 || copy.peers.iter().any(|(peer, boot)| self.cluster.nodes[peer].boots() == *boot)
+        } else {
+            witnesses == self.cluster.nodes.len() - 1
+        }
+    }
+
+    /// Starts a node on the earlier copy of its disk.
+    pub(super) fn start_old_copy(&mut self, copy: &OldCopy) {
+        let node = copy.node;
         if self.cluster.nodes[&node].is_up() {
             self.stop_node(node, Stop::Killed);
         }
@@ -298,7 +315,6 @@ impl Run<'_> {
         target.lose_metadata();
         self.cluster.start(node);
         self.on_old_copy = Some(node);
-        witnesses
     }
 
     /// Returns true if every peer of `node` can report which commits it has lost.

@@ -131,9 +131,8 @@ pub(crate) struct OldCopy {
     pub(crate) disk: usize,
     /// Last commit of the node's journal before the copy was made.
     pub(crate) commit: u64,
-    /// True if it was made while the node ran. Only the peers can distinguish it from the disk of a
-    /// restarted node.
-    pub(crate) of_running: bool,
+    /// The peers that served then, each with its boot number.
+    pub(crate) peers: Vec<(u64, u64)>,
 }
 
 /// Effect of a fault when it began.
@@ -235,16 +234,14 @@ impl Run<'_> {
             }
             Undo::ReplaceDisk(node) => self.replace_disk(node),
             // Without its peers the node cannot notice it, as the guarantees say.
-            Undo::StartOldCopy { copy, .. } if copy.of_running && (healing || !self.is_calm_around(copy.node)) => {
+            Undo::StartOldCopy { copy, .. } if healing || !self.can_be_noticed(&copy) => {
                 self.replace_disk(copy.node);
             }
             Undo::StartOldCopy { copy, then_ms } => {
-                let calm = !healing && self.is_calm_around(copy.node);
-                let witnesses = self.start_old_copy(&copy);
-                let witnesses = if calm { witnesses } else { Vec::new() };
+                let witnesses = if self.is_calm_around(copy.node) { self.witnesses(&copy) } else { Vec::new() };
+                self.start_old_copy(&copy);
                 // The node refuses the old disk; then the operator replaces it.
-                let wait = if healing { Duration::ZERO } else { Duration::from_millis(then_ms) };
-                let ends_at = self.now() + wait;
+                let ends_at = self.now() + Duration::from_millis(then_ms);
                 let undo = vec![Undo::CheckOldCopy { node: copy.node, witnesses }, Undo::ReplaceDisk(copy.node)];
                 self.active.push(ActiveFault { number, kind, ends_at, undo });
             }

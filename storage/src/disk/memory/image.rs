@@ -54,6 +54,12 @@ impl Image {
         self.directory(directory)?.live.get(name).copied().ok_or_else(|| ErrorKind::NotFound.into())
     }
 
+    /// Returns true if the medium has a file of this name.
+    pub(super) fn is_durable(&self, path: &str) -> bool {
+        let (directory, name) = request::split(path);
+        self.directory(directory).is_ok_and(|directory| directory.durable.contains_key(name))
+    }
+
     pub(super) fn file(&self, inode: Inode) -> &File {
         self.files.get(&inode).expect("a file with a name or a handle is kept")
     }

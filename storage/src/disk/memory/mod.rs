@@ -217,6 +217,11 @@ impl MemoryDisk {
         self.state.lock().image.list_files()
     }
 
+    /// Returns true if `path` existed when its directory was last synced.
+    pub fn has_durable_name(&self, path: &str) -> bool {
+        self.state.lock().image.is_durable(path)
+    }
+
     /// Total size of all files, in bytes.
     pub fn size(&self) -> u64 {
         self.state.lock().image.size() as u64

@@ -203,7 +203,14 @@ impl Shared {
     /// space](crate::journal::Journal::check_space).
     pub(in crate::journal) fn index_segments(self: &Arc<Self>) {
         loop {
-            let next = self.lock().unindexed.pop_front();
+            let next = {
+                let unindexed = &mut self.lock().unindexed;
+                assert!(
+                    unindexed.iter().is_sorted_by_key(|it| it.indexed.segment),
+                    "segments are indexed in their order"
+                );
+                unindexed.pop_front()
+            };
             let Some(sealed) = next else { return };
             let segment = sealed.indexed.segment;
             match self.index_segment(&sealed) {
