@@ -48,8 +48,8 @@ pub struct JournalConfig {
     /// Number of reclaimed segment files that are kept for reuse, beyond
     /// [`spare_segments`](Self::spare_segments), at most 16. Others are removed.
     pub recycled_segments: usize,
-    /// The oldest segment is rewritten once at least this much of it is dead,
-    /// in percent of its length, 1 to 99.
+    /// The oldest segment is rewritten once at least this much of it is dead, or of all full
+    /// segments together, in percent of their length, 1 to 99.
     pub mostly_dead_percent: u64,
     /// Maximum share of dead entries in sealed segments, in percent, 1 to 99, not
     /// counting one segment's worth. Above it, the oldest segments are rewritten.

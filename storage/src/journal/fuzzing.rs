@@ -26,7 +26,7 @@ pub fn open(
     config: JournalConfig,
     owner: Owner,
 ) -> Result<(Journal, ReplayReport), OpenError> {
-    Journal::open_checked(disk, kv, random, config, owner, 0)
+    Journal::open_with_any_config(disk, kv, random, config, owner, 0)
 }
 
 /// Decodes a manifest, and checks that it can be encoded and decoded again.

@@ -53,10 +53,12 @@ impl Journal {
         remembered: u64,
     ) -> Result<(Self, ReplayReport), OpenError> {
         config.check()?;
-        Self::open_checked(disk, kv, random, config, owner, remembered)
+        Self::open_with_any_config(disk, kv, random, config, owner, remembered)
     }
 
-    pub(super) fn open_checked(
+    /// [`reopen`](Self::reopen) without a check of `config`, for tests and simulations with tiny segments.
+    #[doc(hidden)]
+    pub fn open_with_any_config(
         disk: Arc<dyn Disk>,
         kv: Arc<dyn Kv>,
         random: Arc<dyn Random>,
@@ -71,6 +73,8 @@ impl Journal {
         if found < remembered {
             return Err(OpenError::Older { found, remembered });
         }
+        // The last process may have been killed between its rename of the manifest and the sync.
+        disk.sync_directory(DIRECTORY).map_err(|source| OpenError::disk("sync", DIRECTORY, source))?;
         // The journal can be opened: only from here on may its files change.
         for path in unused.into_iter().map(segment::path) {
             disk.remove(&path).map_err(|source| OpenError::disk("remove", &path, source))?;

@@ -36,6 +36,7 @@ use crate::journal::index::{self, FrameRef, LiveBytes, StateBytes};
 use crate::journal::manifest::{Manifest, Segment};
 use crate::journal::segment::path;
 use crate::journal::write::space::Need;
+use crate::journal::write::state::JournalState;
 use crate::journal::{Done, Shared};
 
 /// Number of index rows, or of replicas, that are processed at once.
@@ -99,8 +100,8 @@ enum Step {
     Nothing,
     /// The pass is complete.
     Finished,
-    /// The journal has not accepted the portion.
-    Refused,
+    /// The journal has not accepted the portion. More segments help only if no frame is longer than one.
+    Refused { fits_segments: bool },
     /// The pass cannot continue now.
     Aborted,
 }
@@ -162,13 +163,18 @@ impl GcState {
     fn next(&self, manifest: &Manifest, config: &crate::journal::JournalConfig) -> Option<Segment> {
         let left = || manifest.segments.iter().filter(|it| it.id > self.relocated_through && it.id <= self.indexed);
         let oldest = *left().next()?;
-        let usage = self.live_bytes.usage(oldest.id);
-        let live_bytes = usage.live_bytes + self.state_bytes.in_segment(oldest.id);
-        let mostly_dead = live_bytes * 100 <= oldest.sealed.unwrap_or(0) * (100 - config.mostly_dead_percent);
+        let is_mostly_dead = |count| {
+            let live = |it: &Segment| self.live_bytes.usage(it.id).live_bytes + self.state_bytes.in_segment(it.id);
+            let written: u64 = left().take(count).map(|it| it.sealed.unwrap_or(it.bytes)).sum();
+            left().take(count).map(live).sum::<u64>() * 100 <= written * (100 - config.mostly_dead_percent)
+        };
+        // A live segment must not hold up any number of later ones that are full of padding and old votes.
+        let mostly_dead = is_mostly_dead(1) || is_mostly_dead(usize::MAX);
         let usages = left().map(|segment| self.live_bytes.usage(segment.id));
         let (entry_bytes, live_bytes) =
             usages.fold((0, 0), |(entries, live), it| (entries + it.entry_bytes, live + it.live_bytes));
         let allowed = entry_bytes * config.max_dead_percent / 100 + config.segment_bytes;
+        tracing::debug!(oldest = oldest.id, mostly_dead, entry_bytes, live_bytes, "next segment to collect");
         (mostly_dead || entry_bytes.saturating_sub(live_bytes) > allowed).then_some(oldest)
     }
 }
@@ -216,7 +222,8 @@ impl Shared {
                 }
                 Stage::Entries { at } => self.relocate_entries(&mut pass, at),
             };
-            let may_grow = matches!(step, Step::Refused) && pass.is_emergency && self.lock().is_writing();
+            let may_grow =
+                matches!(step, Step::Refused { fits_segments: true }) && pass.is_emergency && self.lock().is_writing();
             if may_grow && self.prepare_for(if pass.is_first { Need::Promised } else { Need::Now }) {
                 continue;
             }
@@ -228,8 +235,8 @@ impl Shared {
             match step {
                 Step::Staged | Step::Nothing => background.gc.pass = Some(pass),
                 Step::Finished => background.gc.pass = None,
-                Step::Refused if pass.is_emergency => background.gc.pass = None,
-                Step::Refused | Step::Aborted => background.gc.abort_pass(),
+                Step::Refused { .. } if pass.is_emergency => background.gc.pass = None,
+                Step::Refused { .. } | Step::Aborted => background.gc.abort_pass(),
             }
             if matches!(step, Step::Finished) && !pass.skipped {
                 background.gc.relocated_through = pass.segment.id;
@@ -242,8 +249,8 @@ impl Shared {
                 Step::Finished if pass.is_emergency || pass.skipped => return,
                 Step::Finished if self.begin_pass() => {}
                 // The segments before this one return the room that their copies took.
-                Step::Refused if pass.is_emergency => return self.end_writing(),
-                Step::Finished | Step::Refused | Step::Aborted => return,
+                Step::Refused { .. } if pass.is_emergency => return self.end_writing(),
+                Step::Finished | Step::Refused { .. } | Step::Aborted => return,
             }
         }
     }
@@ -302,8 +309,9 @@ impl Shared {
         if frames.is_empty() {
             return Step::Nothing;
         }
+        let refused = self.refusal(&state, &frames);
         let is_staged = state.try_stage(frames, pass.kept_bytes, self.next_portion(Vec::new()));
-        if is_staged { Step::Staged } else { Step::Refused }
+        if is_staged { Step::Staged } else { refused }
     }
 
     /// The next replicas after `after` with hard state or a snapshot in a segment through
@@ -391,12 +399,18 @@ impl Shared {
         if frames.is_empty() {
             return Step::Nothing;
         }
+        let refused = self.refusal(&state, &frames);
         if !state.try_stage(frames, pass.kept_bytes, self.next_portion(moved)) {
-            return Step::Refused;
+            return refused;
         }
         state.counters.relocated_bytes += bytes;
         point!("entry-relocated");
         Step::Staged
+    }
+
+    fn refusal(&self, state: &JournalState, frames: &[(ReplicaKey, Frame)]) -> Step {
+        let needed = state.committer.segment_for_all(frames.iter().map(|(_, frame)| frame.length()));
+        Step::Refused { fits_segments: needed <= self.config.segment_bytes }
     }
 
     /// The next live frames of a segment, about `portion_bytes` of them.
@@ -442,8 +456,8 @@ impl Shared {
         }
     }
 
-    /// Handles a frame that cannot be read. Damage is recorded for its replica. If a
-    /// damage hook is set, a frame with a damaged payload stays: its header is needed to
+    /// Handles a frame that cannot be read. Damage is recorded for its replica. A
+    /// frame with a damaged payload stays: its header is needed to
     /// verify a peer's copy. Otherwise its row is dropped, and only the damage record is
     /// relocated. After a disk error the next pass tries again.
     fn unreadable(self: &Arc<Self>, pass: &Pass, key: ReplicaKey, frame: Option<&FrameRef>, error: &ReadError) -> Step {
@@ -453,8 +467,7 @@ impl Shared {
             return Step::Aborted;
         };
         self.record_damage(key, *damage);
-        let waits = self.hooks.damage.get().is_some();
-        let Some(frame) = frame.filter(|_| !waits || damage.part != DamagedPart::Payload) else {
+        let Some(frame) = frame.filter(|_| damage.part != DamagedPart::Payload) else {
             return Step::Aborted;
         };
         let mut background = self.background();

@@ -40,7 +40,7 @@ mod rows;
 mod sealed;
 mod state_bytes;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use quipu_protocol::Index;
@@ -228,9 +228,11 @@ impl FileReplica {
     /// Returns the changes that the index must take over when segment `id` is sealed.
     /// Called after all of its frames, and none of the next segment's, were applied.
     pub(super) fn seal(&mut self, key: ReplicaKey, id: u64) -> SealedReplica {
-        let relocated = std::mem::take(&mut self.relocated);
-        // A frame that was repaired within the segment counts once.
-        let is_left = |frame: &&FrameRef| relocated.iter().all(|later| later.first != frame.first);
+        // A frame that was repaired or copied again within the segment counts once.
+        let (mut relocated, mut firsts) = (std::mem::take(&mut self.relocated), BTreeSet::new());
+        relocated.reverse();
+        relocated.retain(|frame| firsts.insert(frame.first));
+        let is_left = |frame: &&FrameRef| !firsts.contains(&frame.first);
         let here = self.frames.iter().filter(|frame| frame.place.segment == id);
         let frames = here.filter(is_left).cloned().collect();
         assert!(relocated.iter().all(|frame| frame.place.segment == id), "{key}: sealed one after another");
@@ -414,4 +416,22 @@ pub(super) fn remove_segments(kv: &dyn Kv, live_bytes: &mut LiveBytes, id: u64) 
         batch.delete_range(Space::Index, keys::segment(tag, 0), keys::segment(tag, id + 1));
     }
     kv.write(batch)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::journal::Entry;
+    use crate::journal::frame::Frame;
+
+    #[test]
+    fn frame_that_was_copied_twice_into_a_segment_gets_one_row() {
+        let copy = Frame::Relocated(vec![Entry { id: EntryId::default(), payload: Bytes::new() }]);
+        let mut replica = FileReplica::default();
+        for byte in [4_096, 8_192] {
+            assert!(replica.apply(copy.change(), Position { segment: 1, byte }, 104));
+        }
+        let rows = replica.seal(keys::FIRST, 1).relocated;
+        assert_eq!(rows.iter().map(|it| it.place.byte).collect::<Vec<_>>(), [8_192]);
+    }
 }

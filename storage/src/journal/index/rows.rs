@@ -104,6 +104,8 @@ pub(super) fn replica(replica: &FileReplica) -> Vec<u8> {
     for home in [vote, purged, committed, damage] {
         row.put_u64_le(home);
     }
+    // A replay that was interrupted goes on from this row.
+    row.put_slice(&[replica.anchored, replica.has_unrepairable].map(u8::from));
     row
 }
 
@@ -142,7 +144,7 @@ pub(super) fn read_replica(row: &[u8]) -> Option<FileReplica> {
     })?;
     let hard_state_segments =
         HardStateSegments { vote: row.u64()?, purged: row.u64()?, committed: row.u64()?, damage: row.u64()? };
-    let anchored = true;
+    let (anchored, has_unrepairable) = (row.u8()? != 0, row.u8()? != 0);
     Some(FileReplica {
         vote,
         purged,
@@ -152,6 +154,7 @@ pub(super) fn read_replica(row: &[u8]) -> Option<FileReplica> {
         snapshot,
         hard_state_segments,
         anchored,
+        has_unrepairable,
         ..FileReplica::default()
     })
 }

@@ -138,10 +138,12 @@ impl Shared {
             return Ok(());
         }
         let losses = self.store.losses();
-        // Segments that are not indexed yet are added later, in order.
-        let until = self.lock().unindexed.front().map(|sealed| sealed.indexed.segment);
-        let mut manifest = self.background().manifest.clone();
-        manifest.segments.retain(|segment| segment.sealed.is_some());
+        // Segments that are not indexed yet are added later, in order. The manifest cannot tell which are full: its
+        // write may have failed before the last start.
+        let state = self.lock();
+        let until = state.unindexed.iter().map(|it| it.indexed.segment).chain(state.writable.keys().copied()).next();
+        drop(state);
+        let manifest = self.background().manifest.clone();
         let goes_on = || {
             self.prepare_if_waiting();
             !self.lock().is_closing()

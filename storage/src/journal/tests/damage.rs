@@ -238,7 +238,8 @@ fn frames_from_an_earlier_use_of_a_file_are_ignored() {
     let config = tiny(SEGMENT_BYTES);
     let open = |memory: &Memory| {
         let random = super::rig::Seeded::new(4711);
-        crate::journal::Journal::open_checked(memory.disk.clone(), memory.kv.clone(), random, config, OWNER, 0).unwrap()
+        crate::journal::Journal::open_with_any_config(memory.disk.clone(), memory.kv.clone(), random, config, OWNER, 0)
+            .unwrap()
     };
     drop(open(&memory));
     let memory = memory.kill(1);
@@ -278,8 +279,14 @@ fn missing_truncated_or_foreign_segment_is_refused() {
     let random = super::rig::Seeded::new(1);
     let config = tiny(SEGMENT_BYTES);
     let foreign = memory.kill(6);
-    let opened =
-        crate::journal::Journal::open_checked(foreign.disk.clone(), foreign.kv.clone(), random, config, other, 0);
+    let opened = crate::journal::Journal::open_with_any_config(
+        foreign.disk.clone(),
+        foreign.kv.clone(),
+        random,
+        config,
+        other,
+        0,
+    );
     assert!(matches!(opened.err(), Some(OpenError::Foreign { .. })));
 }
 

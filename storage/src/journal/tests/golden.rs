@@ -25,8 +25,14 @@ fn dump(bytes: &[u8]) -> String {
 #[test]
 fn journal_format_has_not_changed() {
     let memory = Memory::new(1);
-    let opened =
-        Journal::open_checked(memory.disk.clone(), memory.kv.clone(), Seeded::new(7), tiny(32 * 1024), OWNER, 0);
+    let opened = Journal::open_with_any_config(
+        memory.disk.clone(),
+        memory.kv.clone(),
+        Seeded::new(7),
+        tiny(32 * 1024),
+        OWNER,
+        0,
+    );
     let (journal, _) = opened.unwrap();
     memory.disk.hold();
     journal.save_vote(key(1), vote(2, 11), Box::new(|_| ()));

@@ -391,12 +391,13 @@ fn damaged_snapshot_is_found_by_a_scrub_and_cannot_be_repaired() {
 }
 
 #[test]
-fn damage_found_by_gc_is_recorded_and_does_not_pin_its_segment() {
+fn damaged_header_found_by_gc_is_recorded_and_does_not_pin_its_segment() {
     let memory = Memory::new(1);
     let (journal, _) = memory.open(tiny(SEGMENT_BYTES));
-    journal.append(key(1), vec![entry(1, 0, 3000)]).wait().unwrap();
-    let byte = byte_of(&memory.disk, FIRST, &entry(1, 0, 3000)).unwrap();
-    memory.disk.flip_bit(FIRST, byte, 3);
+    let lost = entry(1, 0, 3000);
+    journal.append(key(1), vec![lost.clone()]).wait().unwrap();
+    let payload = memory.disk.content(FIRST).unwrap().windows(3000).position(|it| it == lost.payload).unwrap();
+    memory.disk.flip_bit(FIRST, payload as u64 - 40, 3);
     let mut next = 0;
     while journal.0.counters().recycled_segments < 4 {
         assert!(next < 400, "the segment with the corrupt frame is never reclaimed");
@@ -411,10 +412,9 @@ fn damage_found_by_gc_is_recorded_and_does_not_pin_its_segment() {
 }
 
 #[test]
-fn damage_found_by_gc_pins_its_segment_until_it_is_repaired_if_repairs_are_enabled() {
+fn damage_found_by_gc_pins_its_segment_until_it_is_repaired() {
     let memory = Memory::new(1);
     let (journal, _) = memory.open(tiny(SEGMENT_BYTES));
-    journal.0.set_damage_hook(Box::new(|| {}));
     journal.append(key(1), vec![entry(1, 0, 3000)]).wait().unwrap();
     let byte = byte_of(&memory.disk, FIRST, &entry(1, 0, 3000)).unwrap();
     memory.disk.flip_bit(FIRST, byte, 3);
@@ -567,7 +567,6 @@ fn damaged_header_takes_precedence_over_repairable_payloads() {
 fn last_entry_with_a_header_lost_before_gc_is_reported_as_missing() {
     let memory = Memory::new(1);
     let (journal, _) = memory.open(tiny(SEGMENT_BYTES));
-    journal.0.set_damage_hook(Box::new(|| {}));
     journal.append(key(1), vec![entry(1, 0, 3000)]).wait().unwrap();
     let content = memory.disk.content(FIRST).unwrap();
     let payload = entry(1, 0, 3000).payload;

@@ -109,7 +109,7 @@ impl TestJournal {
         // A new seed each time: a nonce is never used twice.
         static OPENED: AtomicU64 = AtomicU64::new(0);
         let seed = Seeded::new(config.segment_bytes + OPENED.fetch_add(1, Ordering::Relaxed));
-        Journal::open_checked(disk, kv, seed, config, OWNER, 0).map(|(journal, report)| (Self(journal), report))
+        Journal::open_with_any_config(disk, kv, seed, config, OWNER, 0).map(|(journal, report)| (Self(journal), report))
     }
 
     pub(super) fn append(&self, key: ReplicaKey, entries: Vec<Entry>) -> Promise<Result<(), JournalError>> {

@@ -293,6 +293,11 @@ impl Committer {
         segment_for(self.waiting.front().map_or(0, |waiting| waiting.length))
     }
 
+    /// Length of a segment that can hold any waiting frame, and any of these lengths, in bytes.
+    pub(in crate::journal) fn segment_for_all(&self, more: impl Iterator<Item = u64>) -> u64 {
+        segment_for(self.waiting.iter().map(|waiting| waiting.length).chain(more).max().unwrap_or(0))
+    }
+
     /// Prepared segments that are of no use because the next frame needs a longer
     /// one. They stay unused until [`drop_spares`](Self::drop_spares).
     pub(in crate::journal) fn short_spares(&self) -> Vec<u64> {

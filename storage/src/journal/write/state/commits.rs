@@ -22,7 +22,8 @@ impl JournalState {
         self.renew_reports(&mut items);
         for item in items.iter_mut().filter(|item| item.hint) {
             let Frame::Committed(staged) = item.frame else { continue };
-            let Some(replica) = self.replicas.get_mut(&item.key) else { continue };
+            // A frame after its retirement would bring a replica back.
+            let Some(replica) = self.replicas.get_mut(&item.key).filter(|it| !it.retired) else { continue };
             let (Some(limit), Some(newest)) = (replica.hinted.take(), replica.committed) else { continue };
             if newest.index <= limit {
                 item.frame = Frame::Committed(newest);
