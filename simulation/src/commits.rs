@@ -45,6 +45,23 @@ pub(crate) enum Change {
     Other,
 }
 
+impl std::fmt::Display for Change {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let indexes = |entries: &[Entry]| entries.iter().map(|it| it.id.index.get()).collect::<Vec<_>>();
+        match self {
+            Self::Entries(entries) => write!(f, "entries {:?}", indexes(entries)),
+            Self::Relocated(entries) => write!(f, "relocated {:?}", indexes(entries)),
+            Self::Vote(vote) => write!(f, "vote in term {}", vote.term),
+            Self::Truncate(last) => write!(f, "truncated after {:?}", last.map(|it| it.index.get())),
+            Self::Purge(id) => write!(f, "purged through {id}"),
+            Self::Committed(id) => write!(f, "committed {id}"),
+            Self::Snapshot(state) => write!(f, "snapshot at {}", state.applied),
+            Self::Retire => f.write_str("retired"),
+            Self::Other => f.write_str("damaged, or repaired"),
+        }
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Entry {
     pub(crate) id: EntryId,

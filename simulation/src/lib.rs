@@ -26,6 +26,7 @@ pub mod checkers;
 mod chunk_files;
 mod cluster;
 mod commits;
+mod components;
 mod environment;
 pub mod event;
 pub mod fault_kind;

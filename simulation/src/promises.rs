@@ -121,7 +121,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("full-disks-heal", "Whichever disks are full, a trim or a deletion frees them, and all replicas catch up."),
     (
         "snapshots-restore-their-state",
-        "A log or a catalog that installs a snapshot has the state of which it was made.",
+        "A replica that installs a snapshot has the state of which it was made, field by field.",
     ),
     ("budgets-are-returned", "A node without requests holds no permit, and has nothing queued."),
     ("equal-states", "Replicas that have applied the same entries have the same state, byte for byte."),
@@ -224,6 +224,13 @@ pub const ALL: &[(&str, &str)] = &[
         "One order of all calls to the hold of a cursor explains every answer and agrees with real time.",
     ),
     ("linearizable-undecided", "The search for such an order ends within its bounds."),
+    // Of components that run alone.
+    ("journal-follows-its-model", "A running journal returns what was staged, and calls only synced entries durable."),
+    ("journal-answers-in-order", "A journal completes writes in their order, and without faults all calls."),
+    ("damage-is-noticed", "After any damage to a journal's files, a replica is unchanged or reported as damaged."),
+    ("damage-is-repaired", "Damaged entries are found, and intact copies repair them."),
+    ("garbage-is-collected", "A journal without live entries shrinks to a few segments."),
+    ("confirmed-chunks-stay", "A synced chunk is intact and durable while an upload or a checkpoint needs it."),
     // Of access control.
     (
         "access-needs-a-permission",

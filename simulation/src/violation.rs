@@ -29,3 +29,8 @@ impl Violation {
         Self { operations: operations.into_iter().collect(), ..self }
     }
 }
+
+/// Fails with `promise` unless it `holds`.
+pub(crate) fn require(promise: &str, holds: bool, details: impl FnOnce() -> String) -> Result<(), Violation> {
+    if holds { Ok(()) } else { Err(Violation::new(promise, details())) }
+}

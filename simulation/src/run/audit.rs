@@ -36,6 +36,7 @@ impl Run<'_> {
 
     /// Checks everything that a node would restart with.
     pub(super) fn audit(&self, number: u64) {
+        self.check_snapshots(number);
         let kv = self.cluster.nodes[&number].copy_metadata(self.audit_seed());
         for (key, value) in kv.scan(Space::State, &[], &[u8::MAX], usize::MAX).expect("a copy has no faults") {
             let (&[group, replica], Some(state)) = (key.as_chunks().0, State::decode(&value)) else { continue };
@@ -49,6 +50,13 @@ impl Run<'_> {
         }
         if self.scenario.judgement == Judgement::Journals {
             self.audit_journal(number);
+        }
+    }
+
+    /// Checks that snapshots of a node's current states would lose nothing.
+    pub(super) fn check_snapshots(&self, number: u64) {
+        if let Some(loss) = self.cluster.nodes[&number].server().and_then(|it| it.node().lossy_snapshot()) {
+            self.violated("snapshots-restore-their-state", format!("node {number}: {loss}"));
         }
     }
 

@@ -88,11 +88,11 @@ const CALM_LIMIT: Duration = Duration::from_secs(10);
 const OBSERVE_EVERY: Duration = Duration::from_millis(5);
 /// The same at other times. Votes, appends and commits are checked one by one anyway.
 const OBSERVE_QUIET_EVERY: Duration = Duration::from_millis(50);
-/// Interval at which the chunks of checkpoints are counted.
+/// Interval at which the chunks of checkpoints are counted, and small scenarios try out snapshots.
 const CHUNKS_EVERY: Duration = Duration::from_millis(100);
 
 /// Result of a run.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Finished {
     /// Everything that was recorded.
     pub record: Record,
@@ -172,6 +172,10 @@ pub fn run(scenario: &Scenario) -> Finished {
 /// # Panics
 /// Panics if the scenario cannot be configured, or the code under test panics.
 pub fn run_into(scenario: &Scenario, recorder: &Recorder, history: &History) -> Finished {
+    if let Some(component) = scenario.component {
+        crate::components::run(component, scenario, recorder);
+        return Finished { record: recorder.record(), ..Finished::default() };
+    }
     let mut run = Run::new(scenario, recorder.clone(), history.clone());
     run.run_phases();
     points::stop_listening();
@@ -529,6 +533,9 @@ impl<'a> Run<'a> {
         if now.saturating_sub(self.chunks_at) >= CHUNKS_EVERY {
             self.chunks_at = now;
             self.check_chunks_on_a_majority();
+            if self.scenario.judgement != Judgement::Full {
+                self.check_snapshots(1 + now.as_secs() % self.scenario.nodes);
+            }
         }
     }
 

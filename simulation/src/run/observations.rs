@@ -2,11 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quipu_protocol::LogId;
 use quipu_raft::Role;
-use quipu_raft::catalog::Catalog;
-use quipu_raft::log::LogMachine;
-use quipu_raft::machine::Machine;
 use quipu_storage::journal::ReplicaKey;
 
 use super::{CALM_LIMIT, Run, readiness};
@@ -220,16 +216,6 @@ impl Run<'_> {
         }
         for ((group, applied), snapshots) in states {
             let (first, snapshot) = &snapshots[0];
-            let is_log =
-                self.cluster.nodes[first].server().is_some_and(|it| it.node().applied_checkpoints(group).is_some());
-            let survives = match group {
-                LogId::CATALOG => survives_install(Catalog::default(), snapshot),
-                _ => !is_log || survives_install(LogMachine::new(), snapshot),
-            };
-            if !survives {
-                self.violated("snapshots-restore-their-state", format!("group {group} as of {applied}"));
-            }
-
             for (node, other) in &snapshots[1..] {
                 if other != snapshot {
                     let details = format!("group {group} as of {applied}: nodes {first} and {node} differ");
@@ -238,10 +224,6 @@ impl Run<'_> {
             }
         }
     }
-}
-
-fn survives_install(mut blank: impl Machine, snapshot: &bytes::Bytes) -> bool {
-    blank.install(snapshot).is_ok() && blank.snapshot() == snapshot
 }
 
 fn role(role: Role) -> event::Role {

@@ -76,6 +76,18 @@ pub struct Scenario {
     /// Checks at the end of the run.
     #[serde(default)]
     pub judgement: Judgement,
+    /// The part of a node that runs in place of a cluster. Only the seed and the length of the chaos count then.
+    #[serde(default)]
+    pub component: Option<Component>,
+}
+
+/// A part of a node that can run alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Component {
+    /// The journal, with its index.
+    Journal,
+    /// The store of the chunks of checkpoints.
+    Chunks,
 }
 
 /// Checks at the end of a run. Histories and copies are always judged.

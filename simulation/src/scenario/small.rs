@@ -7,7 +7,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::chain::{self, RAFT_POINTS, STORAGE_POINTS};
-use super::{Breaks, ClientPlan, FaultPlan, Job, Judgement, LogPlan, Scenario, Timing, faults_of_messages, pick, plan};
+use super::{
+    Breaks, ClientPlan, Component, FaultPlan, Job, Judgement, LogPlan, Scenario, Timing, faults_of_messages, pick, plan,
+};
 use crate::fault_kind::Kind;
 
 /// Separates the random numbers for the focus from all others.
@@ -28,7 +30,10 @@ const fn focus(name: &'static str, weight: usize, chaos_ms: u64, add: fn(Scenari
 }
 
 pub(super) const FOCUSES: &[Focus] = &[
-    focus("swarm", 24, 1_000, |it, _| it),
+    focus("swarm", 12, 1_000, |it, _| it),
+    focus("minorities", 2, 2_500, |it, chance| it.with(Scenario::with_barriers).calm().splitting_five(chance)),
+    focus("lone-journal", 9, 15_000, |it, _| it.only(Component::Journal)),
+    focus("lone-chunks", 1, 4_000, |it, _| it.only(Component::Chunks)),
     focus("replacements", 3, 4_000, |it, chance| {
         let replaced = it.calm().trimming().and(Kind::EmptyDisk, chance.random_range(400..900), 100, chance.random());
         replaced.and(pick(chance, &[Kind::EmptyDisk, Kind::LostMetadata]), 3_700, 100, chance.random())
@@ -185,6 +190,10 @@ impl Scenario {
         Self { seed: self.seed, ..drawn.unwrap_or(self) }
     }
 
+    fn only(self, component: Component) -> Self {
+        Self { component: Some(component), nodes: 1, logs: Vec::new(), clients: Vec::new(), ..self.calm() }
+    }
+
     fn calm(self) -> Self {
         Self { faults: Vec::new(), ..self }
     }
@@ -209,6 +218,13 @@ impl Scenario {
         self.clients[0].jobs = vec![append(chance, 0, 100_000, 40), append(chance, 1, 2_000, 200)];
         self.clients[1].jobs.extend(chance.random_ratio(2, 3).then_some(Job::Trim { log: 0, keep: 5, pause_ms: 300 }));
         Self { judgement: Judgement::Journals, ..self }
+    }
+
+    /// Splits five replicas for most of the run, so that a deposed leader may keep a follower.
+    fn splitting_five(mut self, chance: &mut StdRng) -> Self {
+        (self.nodes, self.logs[0].replicas) = (5, 5);
+        self.clients[0].jobs.extend([Job::Repeat { log: 0, pause_ms: 100 }, Job::Barrier { log: 0, pause_ms: 20 }]);
+        self.and(Kind::Partition, 300, 2_200, chance.random())
     }
 
     /// Lets appends overlap.

@@ -72,6 +72,31 @@ pub struct LogMachine {
     since_compaction: u64,
 }
 
+/// Compares the state, which is equal on all replicas.
+impl PartialEq for LogMachine {
+    fn eq(&self, other: &Self) -> bool {
+        let Self {
+            start,
+            end,
+            time,
+            producers,
+            writer,
+            cursors,
+            checkpoints,
+            numbered_after,
+            exclusive,
+            bytes,
+            times,
+            rows: _,
+            local_start: _,
+            since_compaction: _,
+        } = self;
+        (start, end, time, bytes, times) == (&other.start, &other.end, &other.time, &other.bytes, &other.times)
+            && (producers, writer, cursors) == (&other.producers, &other.writer, &other.cursors)
+            && (checkpoints, numbered_after, exclusive) == (&other.checkpoints, &other.numbered_after, &other.exclusive)
+    }
+}
+
 /// Start of a replica's copy of the log.
 #[derive(Clone, Copy, Debug, Default)]
 struct LocalStart {

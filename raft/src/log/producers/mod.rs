@@ -86,7 +86,7 @@ pub enum Newcomers {
 }
 
 /// The producers of one log.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(crate) struct Producers {
     known: BTreeMap<ProducerId, Known>,
     /// The same producers by the log time of their last append.
@@ -99,6 +99,13 @@ pub(crate) struct Producers {
     /// First id that the catalog cannot have issued when the current entry was proposed,
     /// if the entry says so. Not part of the state.
     unissued: Option<ProducerId>,
+}
+
+impl PartialEq for Producers {
+    fn eq(&self, other: &Self) -> bool {
+        let Self { known, by_time, forgotten, next, unissued: _ } = self;
+        (known, by_time, forgotten, next) == (&other.known, &other.by_time, &other.forgotten, &other.next)
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]

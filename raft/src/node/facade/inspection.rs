@@ -154,6 +154,17 @@ impl RaftNode {
         catalog.into_iter().chain(logs).map(|(log, (applied, snapshot))| (log, applied, snapshot)).collect()
     }
 
+    /// Describes a state of a replica here that its own snapshot does not restore, if there is one.
+    pub fn lossy_snapshot(&self) -> Option<String> {
+        let logs = self.parts.table.lock().active().clone();
+        let of_logs = logs.into_values().find_map(|here| match here.state {
+            LogState::Running(replica) => replica.group().view(snapshot_loss),
+            LogState::Coordinator(replica) => replica.group().view(snapshot_loss),
+            _ => None,
+        });
+        of_logs.or_else(|| self.parts.catalog.view(snapshot_loss)?)
+    }
+
     /// Numbers and names of all logs and coordinators that this node knows.
     pub fn log_names(&self) -> Vec<(u64, String)> {
         let names = |catalog: &Catalog| {
@@ -186,4 +197,12 @@ fn state_of<M: Machine>(group: &Group<M>) -> Option<(EntryId, Bytes)> {
     let snapshot = group.view(Machine::snapshot);
     let after = *group.applied().borrow();
     before.filter(|_| before == after).map(|applied| (applied, snapshot))
+}
+
+fn snapshot_loss<M: Machine + PartialEq + std::fmt::Debug>(state: &M) -> Option<String> {
+    let mut restored = state.blank();
+    match restored.install(&state.snapshot()) {
+        Ok(()) => (restored != *state).then(|| format!("{state:?} is restored as {restored:?}")),
+        Err(error) => Some(error.to_string()),
+    }
 }

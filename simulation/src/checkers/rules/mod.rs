@@ -21,7 +21,7 @@ use quipu_protocol::{LogId, ReplicaId, Term};
 use quipu_storage::journal::{EntryId, ReplicaKey, ReplicaState, Vote};
 
 use crate::commits::{Change, Entry, State};
-use crate::violation::Violation;
+use crate::violation::{Violation, require};
 
 /// Everything that the replicas of a cluster have stored and claimed.
 #[derive(Default)]
@@ -75,11 +75,6 @@ struct Replica {
     granted: BTreeMap<Term, ReplicaId>,
 }
 
-/// Fails with `promise` unless it `holds`.
-fn require(promise: &str, holds: bool, details: impl FnOnce() -> String) -> Result<(), Violation> {
-    if holds { Ok(()) } else { Err(Violation::new(promise, details())) }
-}
-
 fn about(key: ReplicaKey) -> impl FnOnce(Violation) -> Violation {
     move |violation| Violation { details: format!("{key}: {}", violation.details), ..violation }
 }
@@ -116,7 +111,11 @@ impl Group {
             Change::Entries(entries) => {
                 entries.into_iter().try_for_each(|entry| self.append(replica, entry, may_repeat))?;
             }
-            Change::Relocated(entries) => entries.iter().try_for_each(|entry| self.check_content(entry))?,
+            Change::Relocated(mut entries) => {
+                // A repair leaves the purged entries of its frame empty.
+                entries.retain(|entry| state.purged.is_none_or(|purged| purged.index < entry.id.index));
+                entries.iter().try_for_each(|entry| self.check_content(entry))?;
+            }
             Change::Vote(vote) => self.store_vote(replica, vote)?,
             Change::Truncate(last) => {
                 state.last = last.or(state.purged);
