@@ -50,15 +50,20 @@ pub fn name(seed: u64, violations: &[Violation]) -> String {
 /// Command that repeats a run whose bundle is in `directory`. A scenario that differs from the one
 /// of its seed needs its file.
 pub fn replay_command(scenario: &Scenario, directory: &Path) -> String {
-    let program = "scripts/cargo run --release --bin quipu-simulation --";
-    let command = match std::env::var(BUG_VARIABLE) {
-        Ok(bug) => format!("{BUG_VARIABLE}={bug} $({program} bugs --build quipu-simulation) replay {}", scenario.seed),
-        Err(_) => format!("{program} replay {}", scenario.seed),
-    };
+    let command = format!("{} replay {}", program(), scenario.seed);
     if Scenario::draw(scenario.seed) == *scenario {
         return command;
     }
     format!("{command} --scenario {}", quoted(&directory.join("scenario.json")))
+}
+
+/// Command that runs this program, with the seeded bug that is on.
+fn program() -> String {
+    let plain = "scripts/cargo run --release --bin quipu-simulation --";
+    match std::env::var(BUG_VARIABLE) {
+        Ok(bug) => format!("{BUG_VARIABLE}={bug} $({plain} bugs --build quipu-simulation)"),
+        Err(_) => plain.to_owned(),
+    }
 }
 
 /// Path, quoted for a shell if necessary.
@@ -111,15 +116,15 @@ impl Bundle<'_> {
             }
         }
         let scenario = quoted(&directory.join("scenario.json"));
-        let seed = self.scenario.seed;
+        let (program, seed) = (program(), self.scenario.seed);
         text += &format!(
             "\nRepeat the run on that commit:\n  {replay}\n\
              \nRepeat it on a commit where the seed gives another scenario:\n  \
-             scripts/cargo run --release --bin quipu-simulation -- replay {seed} --scenario {scenario}\n\
+             {program} replay {seed} --scenario {scenario}\n\
              \nPrint events as they happen, for a run that hangs or dies:\n  {replay} --trace\n\
              \nPrint the log messages of the nodes:\n  {replay} --log quipu=debug\n\
              \nFind the smallest scenario that still fails:\n  \
-             scripts/cargo run --release --bin quipu-simulation -- shrink {seed} --scenario {scenario}\n"
+             {program} shrink {seed} --scenario {scenario}\n"
         );
         text
     }

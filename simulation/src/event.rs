@@ -21,6 +21,8 @@ pub struct Event {
 /// and operations their numbers in the run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventKind {
+    /// A component that runs alone takes a step.
+    Step(String),
     /// A part of the run begins.
     Phase {
         /// The part.

@@ -60,7 +60,9 @@ enum Command {
 /// Runs the command that the process was started with.
 pub(crate) fn run() -> ExitCode {
     // A usage error ends the process here, with exit code 2.
-    let done = match Arguments::parse().command {
+    let command = Arguments::parse().command;
+    let checked = if matches!(command, Command::Bugs(_) | Command::One(_)) { Ok(()) } else { bugs::check_variable() };
+    let done = checked.and_then(|()| match command {
         Command::Run(arguments) => run::run(&arguments),
         Command::Replay(arguments) => replay::run(*arguments),
         Command::Shrink(arguments) => shrink::run(arguments),
@@ -68,7 +70,7 @@ pub(crate) fn run() -> ExitCode {
         Command::Report(arguments) => report::run(&arguments),
         Command::Bugs(arguments) => bugs::run(&arguments),
         Command::One(arguments) => one::run(arguments),
-    };
+    });
     done.unwrap_or_else(|error| {
         // A reader that closes the pipe early, as `head` does, is no failure.
         let closed = error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe);

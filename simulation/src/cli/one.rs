@@ -85,6 +85,7 @@ pub(crate) fn load(seed: Option<u64>, file: Option<&Path>) -> anyhow::Result<Sce
     let text = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
     let scenario: Scenario =
         serde_json::from_str(&text).with_context(|| format!("{} is not a scenario", file.display()))?;
+    anyhow::ensure!(scenario.nodes > 0, "{} has 0 nodes: a scenario needs at least 1", file.display());
     if let Some(seed) = seed.filter(|seed| *seed != scenario.seed) {
         anyhow::bail!("{} is a scenario of seed {}, not of seed {seed}", file.display(), scenario.seed);
     }

@@ -39,10 +39,10 @@ const OUTPUT_TAIL_BYTES: usize = 2_000;
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PoolArguments {
     /// Number of runs at a time [default: number of cores].
-    #[arg(long, short, value_name = "J")]
+    #[arg(long, short, value_name = "J", value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..))]
     jobs: Option<usize>,
     /// Processor time after which a run counts as hanging and is ended.
-    #[arg(long, value_name = "SECONDS", default_value_t = 600)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = clap::value_parser!(u64).range(1..))]
     cpu_limit: u64,
 }
 
@@ -107,7 +107,7 @@ impl Pool {
         let itself = PathBuf::from("/proc/self/exe");
         let program = if itself.exists() { itself } else { std::env::current_exe()? };
         Ok(Self {
-            jobs: arguments.jobs.unwrap_or(cores).max(1),
+            jobs: arguments.jobs.unwrap_or(cores),
             cpu_limit: arguments.cpu_limit.max(1),
             program,
             bug: None,

@@ -44,6 +44,7 @@ pub(crate) fn run(arguments: &ReportArguments) -> anyhow::Result<ExitCode> {
         sum.merge(&sweep);
         all.merge(&sweep);
     }
+    anyhow::ensure!(all.seeds > 0, "no sweep of that commit is recorded: without --commit, all are listed");
     let heading = ["commit", " sweeps", " seeds", " failures", " simulated", " CPU", " s per CPU s", " faults"];
     let mut table = Table::new(heading);
     for (commit, sweeps, sum) in commits {
@@ -60,6 +61,7 @@ pub(crate) fn run(arguments: &ReportArguments) -> anyhow::Result<ExitCode> {
     }
     let mut output = for_people();
     table.write(&mut output, "")?;
+    all.print_tables(&mut output)?;
     all.print(&mut output)?;
     writeln!(output)?;
     Ok(ExitCode::SUCCESS)

@@ -80,8 +80,13 @@ pub(crate) fn run(arguments: &RunArguments) -> anyhow::Result<ExitCode> {
     let progress = Progress::new(count);
     run_tasks(&mut pool, tasks, &ends, &mut sweep, &progress)?;
     progress.bar.finish_and_clear();
-    if sweep.seeds > 0 {
+    anyhow::ensure!(sweep.seeds > 0, "no seed has run: --seeds and --minutes have to be above 0");
+    if std::env::var_os(bundle::BUG_VARIABLE).is_none() {
         sweep.keep()?;
+    }
+    // The tables would push a single failure off the screen.
+    if sweep.failures.is_empty() || arguments.keep_going {
+        sweep.print_tables(&mut output)?;
     }
     sweep.print(&mut output)?;
     Ok(if sweep.is_good() { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -139,9 +139,12 @@ impl Sweep {
         sweeps.write_all(line.as_bytes()).with_context(|| format!("cannot write {}", file.display()))
     }
 
-    pub(crate) fn print(&self, output: &mut impl Write) -> io::Result<()> {
+    pub(crate) fn print_tables(&self, output: &mut impl Write) -> io::Result<()> {
         self.print_faults(output)?;
-        self.print_marks(output)?;
+        self.print_marks(output)
+    }
+
+    pub(crate) fn print(&self, output: &mut impl Write) -> io::Result<()> {
         let simulated = format!("{} simulated in {}", seconds(self.simulated_ms), seconds(self.cpu_ms));
         let speed = format!("{:.1} simulated seconds for each CPU second", per(self.simulated_ms, self.cpu_ms));
         let calls = counted(self.operations, "call", "calls");

@@ -20,7 +20,7 @@ pub(crate) struct TwiceArguments {
     #[arg(required_unless_present = "count", value_name = "SEED")]
     seeds: Vec<u64>,
     /// Number of further seeds, beginning with `--from`.
-    #[arg(long = "seeds", value_name = "N", id = "count")]
+    #[arg(long = "seeds", value_name = "N", id = "count", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// First of these seeds.
     #[arg(long, value_name = "SEED", default_value_t = 1)]

@@ -73,8 +73,7 @@ impl Script {
         self.noise.slice(start..=end)
     }
 
-    fn trace(&self, call: impl Into<String>) {
-        let event = EventKind::Invoked { operation: self.step, client: 1, log: String::new(), call: call.into() };
-        self.recorder.event(Duration::from_millis(self.step), event);
+    fn trace(&self, text: impl Into<String>) {
+        self.recorder.event(Duration::from_millis(self.step), EventKind::Step(text.into()));
     }
 }

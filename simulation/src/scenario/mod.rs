@@ -294,6 +294,9 @@ impl Scenario {
 
     /// Settings as names and values, for a person.
     pub fn summary(&self) -> Vec<(String, String)> {
+        if let Some(component) = self.component {
+            return vec![("alone".to_owned(), format!("{component:?}, for {} steps", self.timing.chaos_ms))];
+        }
         let mut lines = vec![
             ("family".to_owned(), Family::of(self.seed).to_string()),
             ("nodes".to_owned(), self.nodes.to_string()),
@@ -302,7 +305,10 @@ impl Scenario {
                 self.logs.iter().map(|log| format!("{} ×{}", log.name, log.replicas)).collect::<Vec<_>>().join(", "),
             ),
             ("clients".to_owned(), format!("{} with {} jobs", self.clients.len(), self.jobs())),
-            ("chaos".to_owned(), format!("{} ms, {} faults", self.timing.chaos_ms, self.faults.len())),
+            (
+                "chaos".to_owned(),
+                format!("{} ms, {} planned faults", self.timing.chaos_ms, self.faults.len() + self.chain.len()),
+            ),
             ("tick".to_owned(), format!("{} ms", self.timing.tick_ms)),
             ("latency".to_owned(), format!("up to {} ms", self.timing.latency_ms)),
             ("disk".to_owned(), format!("{} to {} µs an operation", self.timing.disk_us.0, self.timing.disk_us.1)),

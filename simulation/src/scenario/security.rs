@@ -63,6 +63,14 @@ impl Scenario {
         self
     }
 
+    /// Lets the permissions of several users change all the time, with a short limit for the age of rules.
+    pub(super) fn with_busy_administrators(mut self) -> Self {
+        self.settings.insert(MAX_RULES_AGE.to_owned(), 500);
+        self.clients.truncate(1);
+        self.clients.extend(vec![ClientPlan { jobs: vec![Job::Access { log: 0, pause_ms: 200 }] }; 2]);
+        Self { secured: true, ..self }
+    }
+
     /// Adds rotations. They close connections at any later time, which the checks of second processes
     /// and of old disks do not expect.
     fn with_rotations(mut self, chance: &mut StdRng) -> Self {

@@ -72,7 +72,18 @@ pub(super) const FOCUSES: &[Focus] = &[
         let behind = it.calm().busy(chance, 600).and(Kind::Kill, chance.random_range(200..500), 1_100, chance.random());
         behind.and(Kind::LeaderTransferAll, 1_200, 0, 0)
     }),
-    focus("elections", 40, 1_500, |it, chance| it.calm().chained(chance, RAFT_POINTS)),
+    focus("elections", 34, 1_500, |it, chance| it.calm().chained(chance, RAFT_POINTS)),
+    focus("old-disks", 3, 4_500, |it, chance| {
+        it.calm().and(Kind::OldDisk, 200, chance.random_range(600..1_200), chance.random())
+    }),
+    focus("revocations", 3, 4_000, |it, chance| {
+        it.calm().with_busy_administrators().and(
+            Kind::Partition,
+            chance.random_range(500..1_000),
+            3_500,
+            chance.random(),
+        )
+    }),
     focus("crashes", 10, 1_000, |it, chance| {
         it.calm().busy(chance, 3_000).chained(chance, &["journal-written", "state-saved"])
     }),

@@ -118,6 +118,7 @@ fn happened(event: &Event, names: &Names) -> Value {
                 "text": format!("#{operation} {answer}: {details}"),
             })
         }
+        EventKind::Step(text) => json!({ "topic": "mark", "mark": "step", "text": text }),
         EventKind::Mark { mark } => json!({ "topic": "mark", "mark": mark, "text": mark }),
         EventKind::Violated { promise, details, node } => json!({
             "topic": "violation", "promise": promise, "node": node.map(|node| node.to_string()),

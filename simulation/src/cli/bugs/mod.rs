@@ -66,6 +66,18 @@ pub(crate) struct BugsArguments {
     pool: PoolArguments,
 }
 
+/// Fails if the environment asks for a bug that this program does not have.
+pub(crate) fn check_variable() -> anyhow::Result<()> {
+    let Ok(name) = std::env::var(BUG_VARIABLE) else { return Ok(()) };
+    anyhow::ensure!(
+        option_env!("QUIPU_HAS_BUGS").is_some(),
+        "QUIPU_BUG is set, and this program has no seeded bugs: `bugs --build quipu-simulation` builds one"
+    );
+    let exists = place::repository().join(format!("simulation/bugs/{name}.toml")).exists();
+    anyhow::ensure!(exists, "QUIPU_BUG is {name:?}: give the whole name of a bug, as `bugs --list` prints it");
+    Ok(())
+}
+
 pub(crate) fn run(arguments: &BugsArguments) -> anyhow::Result<ExitCode> {
     let all = bug::all(&place::repository().join("simulation/bugs"))?;
     let (chosen, files) = (choose(arguments, &all)?, Files::with(&all)?);

@@ -261,11 +261,11 @@ impl<'a> Run<'a> {
         let read = |key| Ok((key, Replica::read(&self.journal, key).map_err(not_recovered)?));
         let found: Model = self.journal.replicas().into_iter().map(read).collect::<Checked<_>>()?;
         let mut expected = self.acknowledged.clone();
-        while !model::explains(&expected, &found) {
-            let Some((_, key, change)) = self.pending.pop_front() else {
-                return Err(not_recovered(format_args!("found {found:?}; acknowledged was {:?}", self.acknowledged)));
-            };
+        let mut fewest = model::differences(&expected, &found);
+        while !fewest.is_empty() {
+            let (_, key, change) = self.pending.pop_front().ok_or_else(|| not_recovered(&fewest))?;
             change.apply(&mut expected, key);
+            fewest = std::cmp::min_by_key(fewest, model::differences(&expected, &found), Vec::len);
         }
         self.pending.clear();
         // A retirement may have been lost.

@@ -91,13 +91,15 @@ impl Replica {
     }
 }
 
-/// An empty replica is as good as none.
-pub(super) fn explains(expected: &Model, found: &Model) -> bool {
+/// Describes each replica that is not as expected. An empty one is as good as none.
+pub(super) fn differences(expected: &Model, found: &Model) -> Vec<String> {
     let none = Replica::default();
-    expected
-        .keys()
-        .chain(found.keys())
-        .all(|key| expected.get(key).unwrap_or(&none).explains(found.get(key).unwrap_or(&none)))
+    let keys = expected.keys().chain(found.keys().filter(|key| !expected.contains_key(key)));
+    keys.filter_map(|key| {
+        let [expected, found] = [expected, found].map(|model| model.get(key).unwrap_or(&none));
+        (!expected.explains(found)).then(|| format!("{key} is {found:?}, and not {expected:?}"))
+    })
+    .collect()
 }
 
 pub(super) fn after(id: Option<EntryId>) -> Index {
