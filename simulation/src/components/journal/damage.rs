@@ -108,9 +108,9 @@ impl Run<'_> {
         let mut kv = Arc::new(if self.script.one_in(2) { MemoryKv::new() } else { self.kv.copy(byte) });
         for start in 1..=2 {
             let Ok(journal) = open(&disk, &kv, self.config, self.script.draw()) else { break };
-            // Damage without an owner also stands for replicas of which nothing is left.
-            let is_general = journal.damaged().iter().any(|(_, it)| it.part == DamagedPart::Unattributed)
-                || journal.replicas().is_empty();
+            // Damage without an owner condemns all replicas, and also stands for those of which nothing is left.
+            let is_condemned = |key| journal.damage(key).is_some_and(|it| it.part != DamagedPart::Payload);
+            let is_general = journal.replicas().into_iter().all(is_condemned);
             let is_reported = |key| journal.damage(key).is_some() || (is_general && journal.replica(key).is_none());
             for (key, expected) in self.acknowledged.iter().filter(|(key, _)| !is_reported(**key)) {
                 let found = Replica::read(&journal, *key);
