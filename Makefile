@@ -51,8 +51,8 @@ install: optimized ## install an optimized quipu and quipu-postgres, man pages a
 
 .PHONY: simulate
 simulate: set-up ## run new seeds in the simulator for MINUTES (default: 60)
-	@echo "The first optimized build of the simulator takes about 12 minutes on two cores."
-	$(CARGO) run --profile dist --bin quipu-simulation -- run --fresh --minutes $(MINUTES) --keep-going
+	@echo "The first optimized build of the simulator takes about 40 minutes on two cores."
+	simulator=$$(scripts/profile-guided) && "$$simulator" run --fresh --minutes $(MINUTES) --keep-going
 
 .PHONY: check-history
 check-history: set-up ## let Porcupine judge real nodes under kills, pauses, partitions and power loss, in ROUNDS (default: 10)
