@@ -75,7 +75,12 @@ pub(super) fn run(
         }
     }
     let mut replay = Replay::start(disk, kv, manifest)?;
+    // A segment is indexed even if the manifest could not record its end.
+    if let Some(indexed) = replay.indexed {
+        manifest.seal(indexed.segment, indexed.end);
+    }
     let segments = manifest.segments.clone();
+    let last_full = segments.iter().rposition(|it| it.sealed.is_some());
     let first = replay.indexed.map_or(0, |indexed| segments.partition_point(|it| it.id <= indexed.segment));
     let mut resume = None;
     for (ordinal, segment) in segments.iter().enumerate().skip(first) {
@@ -87,11 +92,12 @@ pub(super) fn run(
                 replay.index(segment, byte)?;
                 manifest.seal(segment.id, byte);
             }
-            Ended::Here { byte } => {
+            Ended::Here { byte } if last_full < Some(ordinal) => {
                 resume = Some(replay.resume(*segment, byte)?);
                 break;
             }
-            Ended::InNext { end } => {
+            // The next segment may have stayed empty, because an entry needed a longer one.
+            Ended::Here { byte: end } | Ended::InNext { end } => {
                 replay.index(segment, end)?;
                 manifest.seal(segment.id, end);
             }
