@@ -78,6 +78,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("resync-interrupted", "a session was dropped before it had caught up"),
     ("resync-planned-again", "the records or the checkpoint of a session were deleted meanwhile"),
     ("silent-leader-challenged", "a follower began a pre-vote in its turn, because its leader was silent"),
+    ("transfer-repeated", "a leader asked its successor again, because nobody had taken over"),
     ("election-postponed", "more logs needed an election than a node lets campaign at a time"),
     ("emergency-gc-reclaimed", "below the low-space mark, a segment was released before any other was sealed"),
     ("emergency-gc-round", "below the low-space mark, live entries of old segments were relocated to free space"),

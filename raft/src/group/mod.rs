@@ -35,6 +35,7 @@ mod space_gate;
 mod staleness;
 mod status;
 mod succession;
+mod transfer;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -108,6 +109,7 @@ struct Inner<M: Machine> {
     server_metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     acks: Arc<AckTracker>,
     leader_wait: Mutex<leader_wait::LeaderWait>,
+    transfer: Mutex<Option<transfer::Transfer>>,
     /// Longest wait for a majority.
     quorum_timeout: Duration,
     _supervisor: Task,
@@ -187,6 +189,7 @@ impl<M: Machine> Group<M> {
             beats_until_election: options.beats_until_election(),
             acks,
             leader_wait: Mutex::default(),
+            transfer: Mutex::default(),
             quorum_timeout: options.election_max,
             _supervisor: supervisor,
             compaction: Mutex::new(Some(compaction)),

@@ -117,7 +117,11 @@ impl<M: Machine> Group<M> {
             return Standing::Overdue { leader: followed, missed };
         }
         self.inner.raft.runtime_config().tick(false);
-        if leads { Standing::Leading } else { Standing::Following { leader: followed, missed } }
+        if !leads {
+            return Standing::Following { leader: followed, missed };
+        }
+        self.continue_transfer();
+        Standing::Leading
     }
 
     /// True if this replica leads, and `replica` is a member without a vote.

@@ -263,12 +263,8 @@ impl<M: Machine> Endpoint for Group<M> {
     }
 
     fn hand_over(&self, to: ReplicaId) -> ReplyFuture<()> {
-        let raft = self.raft().clone();
-        Box::pin(
-            self.scope(
-                async move { raft.trigger().transfer_leader(to.get()).await.map_err(|error| error.to_string()) },
-            ),
-        )
+        let group = self.clone();
+        Box::pin(async move { group.begin_transfer(to).await.map_err(|reason| reason.to_string()) })
     }
 }
 

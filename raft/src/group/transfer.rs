@@ -1,0 +1,41 @@
+//! Transfers a leadership, and repeats the request until another replica leads.
+//!
+//! From the request on, openraft's leader accepts no commands and sends no heartbeats. If the request is lost,
+//! unused followers fall asleep. Nothing but its repetition would wake them.
+
+use futures_util::FutureExt as _;
+use openraft::async_runtime::watch::WatchReceiver;
+use quipu_protocol::{ReplicaId, point};
+use tokio::task::coop::unconstrained;
+
+use super::{Group, StopReason, stop_reason};
+use crate::machine::Machine;
+
+/// The last transfer that a replica has begun.
+pub(super) struct Transfer {
+    term: u64,
+    to: ReplicaId,
+    /// Beats since then.
+    beats: u64,
+}
+
+impl<M: Machine> Group<M> {
+    /// Begins to transfer the leadership to `to`. It cannot be taken back.
+    pub(crate) async fn begin_transfer(&self, to: ReplicaId) -> Result<(), StopReason> {
+        let term = self.inner.server_metrics.borrow_watched().vote.leader_id.term;
+        *self.inner.transfer.lock() = Some(Transfer { term, to, beats: 0 });
+        self.scope(self.inner.raft.trigger().transfer_leader(to.get())).await.map_err(|fatal| stop_reason(&fatal))
+    }
+
+    /// Counts a beat of a leader, and repeats its transfer once in each election timeout.
+    pub(super) fn continue_transfer(&self) {
+        let mut transfer = self.inner.transfer.lock();
+        transfer.take_if(|it| it.term != self.inner.server_metrics.borrow_watched().vote.leader_id.term);
+        let Some(Transfer { to, beats, .. }) = transfer.as_mut() else { return };
+        *beats += 1;
+        if beats.is_multiple_of(self.inner.beats_until_election) {
+            point!("transfer-repeated");
+            let _ = unconstrained(self.inner.raft.trigger().transfer_leader(to.get())).now_or_never();
+        }
+    }
+}
