@@ -154,6 +154,18 @@ impl ChunkStore {
         Ok(())
     }
 
+    /// Chunks that this replica may have confirmed for `upload`, apart from damaged ones: all of `log`, if pins are lost.
+    pub fn of_upload(&mut self, log: LogId, upload: CheckpointId) -> io::Result<Vec<Digest>> {
+        let LogChunks { forgotten, pins, .. } = self.load(log)?;
+        let mut hashes = match pins.get(&upload) {
+            Some(pins) if pins.is_complete => pins.chunks.keys().copied().collect(),
+            None if upload > *forgotten => Vec::new(),
+            _ => self.list(log)?,
+        };
+        hashes.retain(|hash| !self.damaged.contains(&(log, *hash)));
+        Ok(hashes)
+    }
+
     /// Lists whose entries are all pinned for `upload`. The caller adds them.
     pub fn pinned_lists(&mut self, log: LogId, upload: CheckpointId) -> io::Result<&mut BTreeSet<ChunkRef>> {
         Ok(&mut self.pins(log, upload)?.lists)

@@ -19,7 +19,8 @@
 //!
 //! Invariants:
 //! - A checkpoint is proposed only after a majority of the voters has fsynced all its chunks. A learner becomes a voter
-//!   only after it has them too, and no checkpoint is committed between that check and the change.
+//!   only after it has them too, and no checkpoint is committed between that check and the change. The same holds for
+//!   the confirmed chunks of running uploads.
 //! - A chunk is removed only if the replica's own applied state knows every upload for which it has confirmed chunks,
 //!   and no checkpoint or pin names it.
 

@@ -5,9 +5,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quipu_formats::peer::secure_chunks_request::{Chunks, Part, Whole};
+use quipu_formats::peer::secure_chunks_request::{Chunks, Part, Shared, Whole};
 use quipu_protocol::chunk_list::{ChunkList, ChunkRef, Level, MAX_CHUNKS_PER_CALL};
-use quipu_protocol::{CheckpointId, Digest, NodeId};
+use quipu_protocol::{CheckpointId, Digest, NodeId, ReplicaId};
 use quipu_storage::journal::ReplicaKey;
 
 use super::fetch::Fetcher;
@@ -38,6 +38,7 @@ impl Checkpoints {
         let is_complete = match chunks {
             Chunks::Part(part) => work(part.upload).pin_part(part).await?,
             Chunks::Whole(whole) => work(whole.upload).pin_whole(whole).await?,
+            Chunks::Shared(shared) => return self.share(key, *shared).await,
             Chunks::Kept(kept) => {
                 state.log().into_iter().for_each(|replica| self.chunks.follow(replica));
                 return Ok(self.chunks.has_checked(log, &kept.checkpoints));
@@ -47,6 +48,22 @@ impl Checkpoints {
             self.chunks.on_disk(move |store| store.sync(log)).await?;
         }
         Ok(is_complete)
+    }
+
+    /// Makes a future voter secure the chunks that the replica `key` has of an upload.
+    async fn share(&self, key: ReplicaKey, Shared { upload, node, replica }: Shared) -> Result<bool, CheckpointError> {
+        let (node, to) = (NodeId::new(node), ReplicaKey { replica: ReplicaId::new(replica), ..key });
+        if to == key {
+            return Ok(true);
+        }
+        let hashes = self.chunks.on_disk(move |store| store.of_upload(key.group, CheckpointId::new(upload))).await?;
+        for hashes in hashes.chunks(MAX_CHUNKS_PER_CALL) {
+            let part = Chunks::Part(Part { upload, hashes: hashes.iter().map(|hash| hash.to_bytes()).collect() });
+            if self.context.peers().secure_chunks(node, to, part, 2 * WORK_TIME).await != Ok(Ok(true)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }
 

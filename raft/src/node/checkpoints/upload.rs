@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use quipu_formats::peer::secure_chunks_request::{Chunks, Kept, Part, Whole};
+use quipu_formats::peer::secure_chunks_request::{Chunks, Kept, Part, Shared, Whole};
 use quipu_formats::stored;
 use quipu_formats::stored::checkpoint_command::Action;
 use quipu_protocol::v1::LowSpace;
@@ -69,8 +69,17 @@ impl Checkpoints {
         }
         let is_empty = hashes.is_empty();
         let part = Chunks::Part(Part { upload: upload.get(), hashes });
-        if is_empty || self.secure_upload(log, upload, &log.group().status().membership, part).await? {
+        if is_empty {
             return Ok(missing);
+        }
+        let _same_voters = log.voters_lock().read_owned().await;
+        let before = log.group().status();
+        if self.secure_upload(log, upload, &before.membership, part).await? {
+            // Another leader may have admitted voters without these chunks.
+            log.linearizable_range().await?;
+            if log.group().status().term == before.term {
+                return Ok(missing);
+            }
         }
         Err(CheckpointError::Unavailable("a majority of the replicas has not stored the chunks yet".to_owned()))
     }
@@ -213,8 +222,8 @@ impl Checkpoints {
         answered.await.unwrap_or_else(|_| Err("this node is shutting down".to_owned()))
     }
 
-    /// Checks that the voters which `step` adds to `group` have the chunks of all its checkpoints. No
-    /// checkpoint is committed while the caller has the result.
+    /// Checks that the voters which `step` adds to `group` have the chunks of all its checkpoints and
+    /// running uploads. No chunks are confirmed while the caller has the result.
     pub(crate) async fn admit_voters(
         &self,
         group: LogId,
@@ -240,8 +249,18 @@ impl Checkpoints {
             .map(drop)
             .map_err(|_| NotReady)?;
         let checkpoints: Vec<u64> = log.local_checkpoints().kept().iter().map(|it| it.id.get()).collect();
-        for replica in added.into_iter().filter(|_| !checkpoints.is_empty()) {
+        for replica in added {
             let node = *status.membership.replicas.get(&replica).ok_or(NotReady)?;
+            // Each confirmed chunk is on a majority, but not always on this replica.
+            for upload in log.local_checkpoints().running() {
+                let shared = Chunks::Shared(Shared { upload: upload.get(), node: node.get(), replica: replica.get() });
+                if !self.secure_on_majority(log, &status.membership, shared).await.unwrap_or(false) {
+                    return Err(NotReady);
+                }
+            }
+            if checkpoints.is_empty() {
+                continue;
+            }
             let kept = Chunks::Kept(Kept { checkpoints: checkpoints.clone() });
             if self.context.peers().secure_chunks(node, ReplicaKey { group, replica }, kept, MAJORITY_TIMEOUT).await
                 != Ok(Ok(true))

@@ -559,7 +559,7 @@ pub struct SecureChunksRequest {
     /// The replica that has to be on the node.
     #[prost(uint64, tag = "4")]
     pub replica: u64,
-    #[prost(oneof = "secure_chunks_request::Chunks", tags = "5, 6, 7")]
+    #[prost(oneof = "secure_chunks_request::Chunks", tags = "5, 6, 7, 8")]
     pub chunks: ::core::option::Option<secure_chunks_request::Chunks>,
 }
 /// Nested message and enum types in `SecureChunksRequest`.
@@ -580,6 +580,16 @@ pub mod secure_chunks_request {
         #[prost(uint64, tag = "3")]
         pub bytes: u64,
     }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Shared {
+        #[prost(uint64, tag = "1")]
+        pub upload: u64,
+        /// The future voter.
+        #[prost(uint64, tag = "2")]
+        pub node: u64,
+        #[prost(uint64, tag = "3")]
+        pub replica: u64,
+    }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Kept {
         #[prost(uint64, repeated, tag = "1")]
@@ -596,6 +606,9 @@ pub mod secure_chunks_request {
         /// All chunks of these checkpoints. The replica fetches them in the background.
         #[prost(message, tag = "7")]
         Kept(Kept),
+        /// The chunks that the replica has of an upload. It makes a future voter pin them.
+        #[prost(message, tag = "8")]
+        Shared(Shared),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
