@@ -296,3 +296,17 @@ async fn replaced_replica_is_removed_even_if_its_node_crashes_before() {
     assert_eq!(cluster.node(follower).journal().damaged(), [], "what rotted keeps nothing any more");
     assert_eq!(own_copy(&cluster, follower).await, all);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_does_not_run_if_damage_may_have_taken_all_frames_of_a_replica() {
+    let mut cluster = Cluster::new(3).with_segments_of(8 << 20);
+    filled(&mut cluster).await;
+    cluster.kill(3);
+    let (disk, _) = cluster.image(3);
+    let (path, at) = place(&disk, VALUES / 2);
+    // All but the header of the segment. The catalog has written nothing later.
+    disk.corrupt(&path, 4096, &vec![0; usize::try_from(at).expect("it fits into memory")]);
+    cluster.start(3).await;
+    let fatal = cluster.within("the node ends", cluster.node(3).failed()).await;
+    assert!(fatal.to_string().contains("data of an unknown replica"), "{fatal}");
+}

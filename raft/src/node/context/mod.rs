@@ -13,7 +13,7 @@ use quipu_formats::stored;
 use quipu_protocol::environment::{Clock, Environment, Task};
 use quipu_protocol::{ClusterId, Incarnation, NodeAddress, NodeId};
 use quipu_storage::identity::{self, FORMAT_VERSION, IdentityError};
-use quipu_storage::journal::{EntryId, Journal, OpenError, Owner, ReplicaKey};
+use quipu_storage::journal::{Damage, DamagedPart, EntryId, Journal, OpenError, Owner, ReplicaKey};
 use quipu_storage::{Disk, Kv, KvError};
 use tokio::sync::oneshot;
 
@@ -36,6 +36,7 @@ pub(crate) struct NodeContext {
     disk: Arc<dyn Disk>,
     kv: Arc<dyn Kv>,
     journal: Journal,
+    unattributed_damage: Option<Damage>,
     activity: Arc<JournalActivity>,
     peers: Arc<Peers>,
     identity: Mutex<stored::Identity>,
@@ -114,6 +115,11 @@ impl NodeContext {
         peers.restore(journal.peer_commits());
         Ok(Arc::new(Self {
             progress: Progress::new(config.node),
+            unattributed_damage: recovered
+                .damage
+                .iter()
+                .map(|(_, it)| *it)
+                .find(|it| it.part == DamagedPart::Unattributed),
             activity: Arc::new(JournalActivity::new(Arc::clone(&environment.clock))),
             config,
             environment,
@@ -156,6 +162,11 @@ impl NodeContext {
 
     pub(crate) fn journal(&self) -> &Journal {
         &self.journal
+    }
+
+    /// Damage of the journal that may have taken votes or entries of any replica, even all frames of one.
+    pub(crate) fn unattributed_damage(&self) -> Option<Damage> {
+        self.unattributed_damage
     }
 
     pub(crate) fn kv(&self) -> &Arc<dyn Kv> {

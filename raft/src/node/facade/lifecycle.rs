@@ -97,6 +97,10 @@ impl Components {
 
     async fn start_catalog(self: &Arc<Self>) -> Result<(), Fatal> {
         let fatal = |error: &StartError| Fatal::Catalog { reason: errors::chain(error) };
+        // A replica without frames would start empty, under an id that has voted.
+        if let Some(damage) = self.context.unattributed_damage() {
+            return Err(fatal(&StartError::Damaged(damage)));
+        }
         let identity = self.context.identity();
         let replica = ReplicaId::new(identity.catalog_replica);
         let key = ReplicaKey { group: LogId::CATALOG, replica };
