@@ -15,7 +15,7 @@ use crate::violation::require;
 
 const LOG: LogId = LogId::new(1);
 
-/// What a log knows of its uploads.
+/// State of the uploads of one log.
 #[derive(Clone, Default)]
 struct Uploads {
     last: CheckpointId,

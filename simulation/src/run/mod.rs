@@ -133,7 +133,7 @@ pub(crate) struct Run<'a> {
     /// Nodes that ended by themselves, and the times of their restarts.
     restarts: BTreeMap<u64, Duration>,
     stage: watch::Sender<Stage>,
-    finished: Arc<Mutex<BTreeSet<u64>>>,
+    finished: Arc<Mutex<BTreeSet<(u64, usize)>>>,
     recreated: Arc<Mutex<RecreatedLogs>>,
     groups: Arc<Mutex<Groups>>,
     access: Arc<Mutex<AccessHistory>>,
@@ -262,6 +262,23 @@ impl<'a> Run<'a> {
         run
     }
 
+    fn check_jobs_end(&mut self) {
+        let jobs: usize = self.scenario.clients.iter().map(|client| client.jobs.len()).sum();
+        if self.until(FINISHING_LIMIT, |run| run.finished.lock().len() == jobs && run.history.pending() == 0) {
+            return;
+        }
+        let mut details =
+            format!("after {FINISHING_LIMIT:?}, {} recorded calls have no answer", self.history.pending());
+        for (number, client) in (1..).zip(&self.scenario.clients) {
+            for (position, job) in client.jobs.iter().enumerate() {
+                if !self.finished.lock().contains(&(number, position)) {
+                    details = format!("{details}; client {number} still runs {job:?}");
+                }
+            }
+        }
+        self.violated("calls-end", details);
+    }
+
     fn run_phases(&mut self) {
         self.phase(Phase::Founding);
         if !self.form_cluster() {
@@ -282,15 +299,7 @@ impl<'a> Run<'a> {
         self.check_candidates();
         self.check_receivers();
         self.stage.send_replace(Stage::Finish);
-        let clients = self.scenario.clients.len();
-        let finished = self.until(FINISHING_LIMIT, |run| {
-            let finished = run.finished.lock().len();
-            finished == clients && run.history.pending() == 0
-        });
-        if !finished {
-            let pending = self.history.pending();
-            self.violated("calls-end", format!("{pending} calls were not answered within {FINISHING_LIMIT:?}"));
-        }
+        self.check_jobs_end();
         self.settle_placement();
         if !self.until(WHOLE_LIMIT, Self::is_whole) {
             let missing = self.what_is_missing();

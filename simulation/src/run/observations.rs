@@ -25,7 +25,10 @@ impl Run<'_> {
         let of_candidates = self.scenario.candidates().count() as u64 * CALLS_OF_A_CANDIDATE;
         let of_receivers = self.scenario.receivers() * CALLS_OF_A_RECEIVER;
         let unconfirmed = if self.scenario.secured { CALLS_BEFORE_PERMISSION } else { 0 };
-        let (now, calls) = (self.now(), self.history.pending() as u64 + of_candidates + of_receivers + unconfirmed);
+        // The history lacks the calls of a burst: one for each of its logs, all at once.
+        let of_burst = self.scenario.burst.map_or(0, |burst| u64::from(burst.logs));
+        let calls = self.history.pending() as u64 + of_candidates + of_receivers + unconfirmed + of_burst;
+        let now = self.now();
         self.always.forget(self.recreated.lock().gone());
         for node in self.cluster.nodes.values() {
             let Some(server) = node.server() else { continue };

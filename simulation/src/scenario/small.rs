@@ -72,7 +72,9 @@ pub(super) const FOCUSES: &[Focus] = &[
         let behind = it.calm().busy(chance, 600).and(Kind::Kill, chance.random_range(200..500), 1_100, chance.random());
         behind.and(Kind::LeaderTransferAll, 1_200, 0, 0)
     }),
-    focus("elections", 34, 1_500, |it, chance| it.calm().chained(chance, RAFT_POINTS)),
+    focus("elections", 32, 1_500, |it, chance| it.calm().chained(chance, RAFT_POINTS)),
+    focus("lost-transfers", 1, 4_500, |it, chance| it.calm().losing_a_transfer(chance)),
+    focus("moving-uploads", 1, 4_000, |it, chance| it.calm().moving_during_uploads(chance)),
     focus("old-disks", 3, 4_500, |it, chance| {
         it.calm().and(Kind::OldDisk, 200, chance.random_range(600..1_200), chance.random())
     }),
@@ -315,6 +317,25 @@ impl Scenario {
         // The repaired frame stays in the open segment.
         self.breaks = Some(Breaks { work_ms: 2_000, break_ms: 5_000 });
         self.and(Kind::Rot, chance.random_range(1_200..1_800), 3_000, chance.random())
+    }
+
+    /// Lets a leader hand over while it is cut off, for so long that its follower falls asleep. Only Kafka's clients
+    /// never try the follower, which would wake it.
+    fn losing_a_transfer(mut self, chance: &mut StdRng) -> Self {
+        (self.nodes, self.logs[0].replicas) = (2, 2);
+        self.clients.truncate(1);
+        self.with(Self::with_kafka).calm().and(Kind::Partition, 600, 3_800, chance.random()).and(
+            Kind::LeaderTransferAll,
+            chance.random_range(600..1_500),
+            0,
+            0,
+        )
+    }
+
+    /// Moves a log with so few replicas that all of them change during an upload.
+    fn moving_during_uploads(mut self, chance: &mut StdRng) -> Self {
+        self.logs[0].replicas = pick(chance, &[1, 1, 2]);
+        self.with(Self::with_checkpoints).with(Self::with_an_operator)
     }
 
     /// Adds a fault after all others.

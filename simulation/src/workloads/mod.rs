@@ -82,8 +82,8 @@ pub(crate) struct Shared {
     pub(crate) counters: Arc<Counters>,
     /// Length of a tick, for which each host runs at a time.
     pub(crate) tick: Duration,
-    /// The clients that have finished.
-    pub(crate) finished: Arc<Mutex<BTreeSet<u64>>>,
+    /// The jobs that have finished: the number of a client, and the position among its jobs.
+    pub(crate) finished: Arc<Mutex<BTreeSet<(u64, usize)>>>,
     /// Records that were trimmed, by log.
     pub(crate) trimmed: Arc<Mutex<BTreeMap<String, Trimmed>>>,
     /// Logs that are deleted and created again.
@@ -279,11 +279,17 @@ pub(crate) async fn run(number: u64, host: Host, addresses: Vec<String>, plan: C
     if stage.wait_for(|stage| *stage != Stage::Wait).await.is_err() {
         return;
     }
-    let jobs: Vec<Task> = plan.jobs.into_iter().map(|job| context.spawn(do_job(context.clone(), job))).collect();
+    let start = |(position, job)| {
+        let own = context.clone();
+        context.spawn(async move {
+            do_job(own.clone(), job).await;
+            own.shared.finished.lock().insert((number, position));
+        })
+    };
+    let jobs: Vec<Task> = plan.jobs.into_iter().enumerate().map(start).collect();
     for job in jobs {
         job.join().await;
     }
-    shared.finished.lock().insert(number);
 }
 
 async fn do_job(context: Context, job: Job) {

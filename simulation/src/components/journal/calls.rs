@@ -67,7 +67,7 @@ impl Run<'_> {
                 return Ok(());
             }
             (15, Some(_)) if self.script.one_in(6) => Change::Retire,
-            // As after a snapshot from the leader.
+            // A follower does the same when it installs a snapshot.
             (16, _) if self.script.one_in(6) => Change::Purge(id(self.term, self.script.below(3))),
             _ => {
                 let max_bytes = if self.script.one_in(80) { 40_000 } else { self.script.pick(&[40, 400, 4_000]) };

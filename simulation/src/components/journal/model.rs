@@ -1,4 +1,4 @@
-//! What a journal holds, as plain maps.
+//! Models the content of a journal with plain maps.
 
 use std::collections::BTreeMap;
 use std::fmt;
