@@ -122,7 +122,7 @@ pub enum HoldPolicy {
     End,
 }
 
-/// Time within which a client retries a request that found no leader. The SDK waits up to 500 ms.
+/// Time within which a client retries a request that found no leader or no space. The SDK waits up to 500 ms.
 const RETRY_WAIT: Duration = Duration::from_secs(2);
 
 /// A running replica of a log; clones are handles to the same one.
@@ -453,7 +453,9 @@ impl LogReplica {
         let Inner { group, activity, .. } = &*self.inner;
         let _awake = activity.keep_awake();
         let has_leader = group.wait_for_leader().await;
-        activity.expect_request(if has_leader { Duration::ZERO } else { RETRY_WAIT });
+        // On a full disk, an election for each retry would use up the room for garbage collection.
+        let is_served = has_leader && self.space_shortage().is_none();
+        activity.expect_request(if is_served { Duration::ZERO } else { RETRY_WAIT });
     }
 
     /// Holds a request until the election after a wake-up has ended, at most until `limit` after that wake-up.
