@@ -217,7 +217,7 @@ settings! {
             "Maximum number of open HTTP connections. Further ones are closed at once.";
         http_connection_ms = "server.http_connection_ms", Milliseconds, 10_000, 100 => 60_000,
             "Maximum duration of an HTTP connection, from its start to the last byte of its only answer.";
-        append_stream_appends = "server.append_stream_appends", Count, 1_024, 1 => 65_536,
+        append_stream_appends = "server.append_stream_appends", Count, 4_096, 1 => 65_536,
             "Maximum number of appends in flight on one Append stream. Further ones are not read from the stream.";
         append_stream_bytes = "server.append_stream_bytes", Bytes, 64 * MIB, KIB => 4 * GIB,
             "Maximum size of the batches in flight on one Append stream. A single batch always fits.";

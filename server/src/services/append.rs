@@ -7,7 +7,8 @@
 //! ```
 //!
 //! Appends to one log complete in the order in which they were proposed. Only the oldest one of
-//! each log is therefore awaited: an append needs no task and no wake-up of its own. While
+//! each log is therefore awaited: an append needs no task and no wake-up of its own. A log that has to be looked
+//! up or woken delays only its own requests. While
 //! `append_stream_appends` or `append_stream_bytes` are in flight, no more requests are read from
 //! the stream. The flow control of the protocol then holds back the client.
 
@@ -17,7 +18,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_util::{FutureExt as _, Stream};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, Stream, StreamExt as _};
+use prost::Message as _;
 use quipu_protocol::access::Action;
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::{LogId, Offset, WriterEpoch, v1};
@@ -31,8 +34,8 @@ use super::permit::Permit;
 use super::windows::Window;
 use super::{cursors, log_id, parse, shutting_down};
 
-/// Number of logs that a stream caches. Idle ones are dropped when it is reached.
-const MAX_CACHED_LOGS: usize = 64;
+/// Number of idle logs that a stream caches. All are dropped when it is reached.
+const MAX_CACHED_LOGS: usize = 4_096;
 
 /// Time for which a stream may check batches before it pauses for other tasks. Small batches can expand very much.
 const TIME_SLICE: Duration = Duration::from_millis(50);
@@ -79,10 +82,14 @@ fn response(request: u64, log: LogId, outcome: Result<Appended, v1::Error>) -> v
 pub struct Pipeline<E> {
     permit: Permit,
     requests: RequestState<E>,
-    queues: BTreeMap<String, LogQueue>,
+    queues: BTreeMap<Arc<str>, LogQueue>,
+    /// One for each busy queue.
+    events: FuturesUnordered<BoxFuture<'static, (Arc<str>, Event)>>,
+    /// Requests that were parked, and come before those of the stream.
+    resumed: VecDeque<v1::AppendRequest>,
     /// Answers that are ready to be sent.
     answers: VecDeque<v1::AppendResponse>,
-    /// Invariant: the sums of all queues, each below its limit (but a single batch always fits).
+    /// Invariant: the sums of all queues and of `resumed`, each below its limit (but a single batch always fits).
     in_flight: Window,
     /// Time spent on checks of batches since the last pause, and that pause.
     worked: Duration,
@@ -94,22 +101,41 @@ pub struct Pipeline<E> {
 /// State of the stream of requests.
 enum RequestState<E> {
     Open(Box<Admission<E>>),
-    /// The log of a request is being looked up. Later requests wait, to keep their order.
-    LookingUp(Box<Admission<E>>, v1::AppendRequest, BoxFuture<'static, Result<Log, v1::Error>>),
     /// The client has closed its half, or the stream broke.
     Closed(Option<E>),
 }
 
 /// Appends to one log on this stream, oldest first.
 struct LogQueue {
-    log: CachedLog,
+    name: Arc<str>,
+    log: Option<CachedLog>,
+    /// True while a lookup or the oldest append is among the events.
+    is_busy: bool,
+    /// The appends after that one.
     pending: VecDeque<InFlight>,
+    /// Requests that wait for a lookup, which begins once no append is in flight.
+    parked: VecDeque<v1::AppendRequest>,
+}
+
+enum Event {
+    /// With the field `log_id` of its request.
+    LookedUp(u64, Result<Log, v1::Error>),
+    Completed(InFlight, Result<Appended, v1::Error>),
 }
 
 struct InFlight {
     request: u64,
     bytes: usize,
     outcome: PendingAppend,
+}
+
+impl InFlight {
+    fn into_event(mut self, log: Arc<str>) -> BoxFuture<'static, (Arc<str>, Event)> {
+        Box::pin(async move {
+            let outcome = (&mut self.outcome).await;
+            (log, Event::Completed(self, outcome))
+        })
+    }
 }
 
 impl<E> Pipeline<E> {
@@ -119,6 +145,8 @@ impl<E> Pipeline<E> {
         Self {
             requests: RequestState::Open(Admission::new(permit.caller().clone(), clock, requests)),
             queues: BTreeMap::new(),
+            events: FuturesUnordered::new(),
+            resumed: VecDeque::new(),
             answers: VecDeque::new(),
             in_flight: Window::open(&shared.windows),
             worked: Duration::ZERO,
@@ -142,7 +170,7 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
     /// Reads requests until there are no more, or a limit is reached.
     fn poll_requests(&mut self, cx: &mut Context<'_>) {
         // During a shutdown, no more requests are read, and those in flight are answered.
-        while self.has_room() && !self.permit.shared().shutdown.is_cancelled() {
+        while !self.resumed.is_empty() || (self.has_room() && !self.permit.shared().shutdown.is_cancelled()) {
             if self.worked > TIME_SLICE {
                 if self
                     .pause
@@ -154,63 +182,50 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
                 }
                 (self.worked, self.pause) = (Duration::ZERO, None);
             }
-            match std::mem::replace(&mut self.requests, RequestState::Closed(None)) {
-                RequestState::Open(mut stream) => match Pin::new(&mut stream).poll_next(cx) {
-                    Poll::Pending => {
-                        self.requests = RequestState::Open(stream);
-                        self.worked = Duration::ZERO;
-                        return;
-                    }
-                    Poll::Ready(None) => return,
-                    Poll::Ready(Some(Err(broken))) => self.requests = RequestState::Closed(Some(broken)),
-                    Poll::Ready(Some(Ok(Ok(request)))) => self.requests = self.route(stream, request),
-                    Poll::Ready(Some(Ok(Err((request, refusal))))) => {
-                        self.answer(request, 0, Err(refusal));
-                        self.requests = RequestState::Open(stream);
-                    }
-                },
-                RequestState::LookingUp(stream, request, mut lookup) => match lookup.poll_unpin(cx) {
-                    Poll::Pending => {
-                        self.requests = RequestState::LookingUp(stream, request, lookup);
-                        return;
-                    }
-                    Poll::Ready(Ok(log)) => {
-                        self.drop_idle_queues();
-                        self.queues
-                            .insert(request.log.clone(), LogQueue { log: log.into_cached(), pending: VecDeque::new() });
-                        self.requests = self.route(stream, request);
-                    }
-                    Poll::Ready(Err(refusal)) => {
-                        self.answer(request.request, 0, Err(refusal));
-                        self.requests = RequestState::Open(stream);
-                    }
-                },
-                closed @ RequestState::Closed(_) => {
-                    self.requests = closed;
+            if let Some(request) = self.resumed.pop_front() {
+                self.in_flight.remove(request.encoded_len());
+                self.route(request);
+                continue;
+            }
+            let RequestState::Open(stream) = &mut self.requests else { return };
+            match stream.poll_next_unpin(cx) {
+                Poll::Pending => {
+                    self.worked = Duration::ZERO;
                     return;
                 }
+                Poll::Ready(None) => self.requests = RequestState::Closed(None),
+                Poll::Ready(Some(Err(broken))) => self.requests = RequestState::Closed(Some(broken)),
+                Poll::Ready(Some(Ok(Ok(request)))) => self.route(request),
+                Poll::Ready(Some(Ok(Err((request, refusal))))) => self.answer(request, 0, Err(refusal)),
             }
         }
     }
 
-    /// Proposes the append, after looking up its log if necessary.
-    fn route(&mut self, stream: Box<Admission<E>>, request: v1::AppendRequest) -> RequestState<E> {
-        let queue = self.queues.get_mut(&request.log);
-        let log = queue.as_ref().and_then(|queue| queue.log.reuse(self.permit.shared(), log_id(request.log_id)));
-        let (queue, log) = match (queue, log) {
-            (Some(queue), Some(log)) => (queue, log),
-            (Some(queue), None) if !queue.pending.is_empty() => {
-                // The appends in flight are answered soon, and a retry can succeed.
-                let reason = "appends to a stopped replica or to another log of that name are in flight on this stream";
-                self.answer(request.request, 0, Err(v1::Error::unavailable(reason)));
-                return RequestState::Open(stream);
+    /// Proposes the append, or parks it until its log is looked up.
+    fn route(&mut self, request: v1::AppendRequest) {
+        let queue = match self.queues.get_mut(request.log.as_str()) {
+            Some(queue) => queue,
+            None => {
+                if self.queues.len() >= self.events.len() + MAX_CACHED_LOGS {
+                    self.queues.retain(|_, queue| queue.is_busy);
+                }
+                let name: Arc<str> = request.log.as_str().into();
+                self.queues.entry(Arc::clone(&name)).or_insert(LogQueue {
+                    name,
+                    log: None,
+                    is_busy: false,
+                    pending: VecDeque::new(),
+                    parked: VecDeque::new(),
+                })
             }
-            _ => {
-                let permit = parse("log", &request.log).map(|log| self.permit.for_log(&[Action::Append], log));
-                let id = request.log_id;
-                let lookup = async move { Log::open(&permit?.await?, id).await }.boxed();
-                return RequestState::LookingUp(stream, request, lookup);
+        };
+        let cached = queue.log.as_ref().filter(|_| queue.parked.is_empty());
+        let Some(log) = cached.and_then(|log| log.reuse(self.permit.shared(), log_id(request.log_id))) else {
+            if !std::mem::replace(&mut queue.is_busy, true) {
+                self.events.push(look_up(&self.permit, Arc::clone(&queue.name), request.log_id));
             }
+            self.in_flight.add(request.encoded_len());
+            return queue.parked.push_back(request);
         };
         let bytes = request.batch.len();
         let conditions = conditions(&request);
@@ -220,12 +235,15 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
         self.worked += clock.monotonic().saturating_sub(began);
         match proposed {
             Ok(outcome) => {
-                queue.pending.push_back(InFlight { request: request.request, bytes, outcome });
+                let append = InFlight { request: request.request, bytes, outcome };
+                match std::mem::replace(&mut queue.is_busy, true) {
+                    true => queue.pending.push_back(append),
+                    false => self.events.push(append.into_event(Arc::clone(&queue.name))),
+                }
                 self.in_flight.add(bytes);
             }
             Err(refusal) => self.answer(request.request, bytes, Err(refusal)),
         }
-        RequestState::Open(stream)
     }
 
     /// Answers a request that was not proposed.
@@ -234,30 +252,43 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
         self.answers.push_back(response(request, LogId::default(), outcome));
     }
 
-    fn drop_idle_queues(&mut self) {
-        if self.queues.len() >= MAX_CACHED_LOGS {
-            self.queues.retain(|_, queue| !queue.pending.is_empty());
-        }
-    }
-
-    /// Moves the outcomes of completed appends to the answers.
-    fn poll_queues(&mut self, cx: &mut Context<'_>) {
-        let mut stale = Vec::new();
-        for (name, queue) in &mut self.queues {
-            while let Some(oldest) = queue.pending.front_mut() {
-                let Poll::Ready(outcome) = oldest.outcome.poll_unpin(cx) else { break };
-                if outcome.is_err() {
-                    stale.push(name.clone());
+    /// Moves the outcomes of completed appends to the answers, and resumes parked requests.
+    fn poll_events(&mut self, cx: &mut Context<'_>) {
+        while let Poll::Ready(Some((name, event))) = self.events.poll_next_unpin(cx) {
+            let queue = self.queues.get_mut(&name).expect("a busy queue stays");
+            let metrics = &self.permit.shared().metrics;
+            let has_failed = match event {
+                Event::LookedUp(_, Ok(log)) => {
+                    queue.log = Some(log.into_cached());
+                    false
                 }
-                self.in_flight.remove(oldest.bytes);
-                self.permit.shared().metrics.append(oldest.bytes, &outcome);
-                self.answers.push_back(response(oldest.request, queue.log.id, outcome));
-                queue.pending.pop_front();
+                Event::LookedUp(id, Err(refusal)) => {
+                    while queue.parked.front().is_some_and(|it| it.log_id == id)
+                        && let Some(request) = queue.parked.pop_front()
+                    {
+                        let outcome = Err(refusal.clone());
+                        self.in_flight.remove(request.encoded_len());
+                        metrics.append(0, &outcome);
+                        self.answers.push_back(response(request.request, LogId::default(), outcome));
+                    }
+                    true
+                }
+                Event::Completed(append, outcome) => {
+                    let (id, has_failed) = (queue.log.as_ref().expect("it was proposed there").id, outcome.is_err());
+                    self.in_flight.remove(append.bytes);
+                    metrics.append(append.bytes, &outcome);
+                    self.answers.push_back(response(append.request, id, outcome));
+                    has_failed
+                }
+            };
+            if let Some(next) = queue.pending.pop_front() {
+                self.events.push(next.into_event(name));
+                continue;
             }
-        }
-        for name in stale {
-            // The replica may have been replaced: the log is looked up again.
-            if self.queues.get(&name).is_some_and(|queue| queue.pending.is_empty()) {
+            queue.is_busy = false;
+            queue.parked.drain(..).rev().for_each(|request| self.resumed.push_front(request));
+            if has_failed {
+                // The replica may have been replaced: the log is looked up again.
                 self.queues.remove(&name);
             }
         }
@@ -267,13 +298,22 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
     fn end(&mut self, cx: &mut Context<'_>) -> Poll<Option<E>> {
         match &mut self.requests {
             RequestState::Closed(broken) => Poll::Ready(broken.take()),
-            RequestState::Open(_) | RequestState::LookingUp(..) => {
+            RequestState::Open(_) => {
                 ready!(self.shutdown.as_mut().poll(cx));
                 self.requests = RequestState::Closed(None);
                 Poll::Ready(Some(shutting_down().into()))
             }
         }
     }
+}
+
+fn look_up(stream: &Permit, name: Arc<str>, id: u64) -> BoxFuture<'static, (Arc<str>, Event)> {
+    let permit = parse("log", &name).map(|log| stream.for_log(&[Action::Append], log));
+    let shutdown = stream.shared().shutdown.clone();
+    Box::pin(async move {
+        let opened = shutdown.run_until_cancelled(async { Log::open(&permit?.await?, id).await }).await;
+        (name, Event::LookedUp(id, opened.unwrap_or_else(|| Err(shutting_down()))))
+    })
 }
 
 impl<E: From<v1::Error> + Unpin> Stream for Pipeline<E> {
@@ -283,10 +323,13 @@ impl<E: From<v1::Error> + Unpin> Stream for Pipeline<E> {
         let pipeline = &mut *self;
         if pipeline.answers.is_empty() {
             // Completed appends first: they make space for requests.
-            pipeline.poll_queues(cx);
+            pipeline.poll_events(cx);
             pipeline.poll_requests(cx);
             // Registers this stream's waker with the appends that were just proposed.
-            pipeline.poll_queues(cx);
+            pipeline.poll_events(cx);
+            if !pipeline.resumed.is_empty() && pipeline.pause.is_none() {
+                cx.waker().wake_by_ref();
+            }
         }
         if let Some(answer) = pipeline.answers.pop_front() {
             return Poll::Ready(Some(Ok(answer)));
