@@ -104,7 +104,7 @@ pub use logs::{
 pub use nodes::{ClusterStatus, LogFilterChange, NodeSecurity, NodeState, NodeStatus};
 pub use partitioner::partition_for_key;
 pub use placement::{Placement, PlacementDescription};
-pub use producer::{Append, Delivery, Producer};
+pub use producer::{Append, Delivery, Producer, TopicProducer};
 pub use quipu_protocol::v1::rebalance_step::Goal as RebalanceGoal;
 pub use quipu_protocol::v1::{
     ConsumedPartition, ConsumerDescription, ConsumerGroupState, ConsumerGroupSummary, DiskAccount, GroupProblem,

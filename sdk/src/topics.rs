@@ -1,6 +1,7 @@
 //! Topics: numbered logs with one configuration. Producers and readers use the log of a partition.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use quipu_protocol::v1::topics_client::TopicsClient;
 use quipu_protocol::{LogAlteration, LogConfig, LogId, LogName, NodeId, Offset, OffsetRange, TopicName, v1};
@@ -8,7 +9,7 @@ use quipu_protocol::{LogAlteration, LogConfig, LogId, LogName, NodeId, Offset, O
 use crate::cluster::{CallError, Channel, MAX_MESSAGE_BYTES, NodeResponse, Target};
 use crate::requests::decode;
 use crate::wire::{self, MalformedResponse, TryFromMessage};
-use crate::{Client, LogRef, RequestError, TopicError};
+use crate::{Client, ConfigError, LogRef, ProducerConfig, RequestError, TopicError, TopicProducer};
 
 /// Configuration of a new topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,6 +140,17 @@ impl Client {
             }
             answer => answer.map(drop).map_err(|error| TopicError::of(&topic.as_log(), error)),
         }
+    }
+
+    /// Creates a producer for all partitions of a topic, as [`describe_topic`](Self::describe_topic) returns it.
+    pub fn topic_producer(
+        &self,
+        topic: &TopicDescription,
+        config: ProducerConfig,
+    ) -> Result<TopicProducer, ConfigError> {
+        config.validate()?;
+        let logs = topic.partitions.iter().map(|it| (it.log.clone(), it.log_id)).collect();
+        Ok(TopicProducer::new(Arc::clone(self.cluster()), logs, config))
     }
 
     /// Describes a topic and its partitions. Wakes no log.

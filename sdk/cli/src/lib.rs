@@ -128,7 +128,7 @@ impl ClientCommand {
             Command::Topic(command) => command.run(&client()?).await,
             Command::Node(command) => command.run(&client()?, environment).await,
             Command::Rebalance(arguments) => rebalance::run(&arguments, &client()?, environment).await,
-            Command::Append(arguments) => append::run(arguments, connection.timeout(), &client()?, environment).await,
+            Command::Append(arguments) => append::run(arguments, connection.timeout(), &client()?).await,
             Command::Read(arguments) => read::run(arguments, &client()?, environment).await,
             Command::Tail(arguments) => tail::run(arguments, &connection.following_client(environment)?).await,
             Command::Certs(command) => command.run(connection, environment).await,

@@ -3,12 +3,14 @@
 //! that is not polled does not block the others.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use quipu_protocol::environment::Environment;
+use quipu_protocol::trace::TraceContext;
 use quipu_protocol::transport::{AddressError, ChannelOptions, MAX_WINDOW_BYTES, channel};
 
+use super::append_stream::AppendStream;
 use super::binding::{Binding, Channel};
 use crate::{ClientConfig, ProducerConfig};
 
@@ -27,7 +29,8 @@ pub(super) struct Channels {
     environment: Environment,
     options: ChannelOptions,
     binding: Binding,
-    shared: Mutex<BTreeMap<String, Channel>>,
+    /// Each with the Append stream that further producers join.
+    shared: Mutex<BTreeMap<String, (Channel, Weak<AppendStream>)>>,
     /// Connections that have readers.
     reading: Mutex<BTreeMap<String, Vec<ReadingChannel>>>,
 }
@@ -69,15 +72,30 @@ impl Channels {
     /// Returns the shared connection to `address`.
     pub(super) fn shared(&self, address: &str) -> Result<Channel, AddressError> {
         let mut shared = self.shared.lock();
-        if let Some(channel) = shared.get(address) {
+        if let Some((channel, _)) = shared.get(address) {
             return Ok(channel.clone());
         }
         let channel = self.open(address, self.options)?;
         if shared.len() >= MAX_SHARED {
             shared.pop_first();
         }
-        shared.insert(address.to_owned(), channel.clone());
+        shared.insert(address.to_owned(), (channel.clone(), Weak::new()));
         Ok(channel)
+    }
+
+    /// Returns the Append stream on the shared connection to `address`. A trace belongs to a stream, and gets a new one.
+    pub(super) fn append_stream(
+        &self,
+        address: &str,
+        trace: Option<TraceContext>,
+    ) -> Result<Arc<AppendStream>, AddressError> {
+        let channel = self.shared(address)?;
+        let open = || AppendStream::open(&self.environment, channel, trace);
+        let mut shared = self.shared.lock();
+        let Some((_, cached)) = shared.get_mut(address).filter(|_| trace.is_none()) else { return Ok(open()) };
+        let stream = cached.upgrade().filter(|stream| !stream.has_ended()).unwrap_or_else(open);
+        *cached = Arc::downgrade(&stream);
+        Ok(stream)
     }
 
     /// Returns a place for another reader of `address`.

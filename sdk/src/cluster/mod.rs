@@ -18,6 +18,7 @@
 //! Invariant: A client belongs to the cluster of its first contact. Every call names it, and nodes of other clusters
 //! reject the call. A saved position names its cluster too, and is checked before anything is read at it.
 
+mod append_stream;
 mod backoff;
 mod binding;
 mod channels;
@@ -36,6 +37,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quipu_protocol::access::KeyId;
 use quipu_protocol::environment::{Environment, Task};
+use quipu_protocol::trace::TraceContext;
 use quipu_protocol::v1::cluster_client::ClusterClient;
 use quipu_protocol::{ClusterId, NodeId, v1};
 use tokio::sync::{Semaphore, watch};
@@ -49,6 +51,7 @@ use directory::Directory;
 use error_class::Failure;
 use silence::Unanswered;
 
+pub(crate) use append_stream::{AppendStream, StreamMember};
 pub(crate) use binding::Channel;
 pub(crate) use channels::{MAX_MESSAGE_BYTES, ReadingChannel};
 pub(crate) use directory::Target;
@@ -233,6 +236,15 @@ impl Cluster {
     /// The connection to `address` that requests and appends share.
     pub(crate) fn channel(&self, address: &str) -> Result<Channel, Failure> {
         self.channels.shared(address).map_err(|error| error_class::bad_address(address, error))
+    }
+
+    /// The Append stream to `address`.
+    pub(crate) fn append_stream(
+        &self,
+        address: &str,
+        trace: Option<TraceContext>,
+    ) -> Result<Arc<AppendStream>, Failure> {
+        self.channels.append_stream(address, trace).map_err(|error| error_class::bad_address(address, error))
     }
 
     /// Returns a reader's place on a connection to `address`.

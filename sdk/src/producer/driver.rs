@@ -1,4 +1,4 @@
-//! The task of a producer: gets a producer id, finds the leader, keeps a stream to it, processes
+//! The task of a producer: gets a producer id, finds the leader, joins the stream to it, processes
 //! the responses, and starts over after a failure.
 //!
 //! ```text
@@ -15,18 +15,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use quipu_protocol::trace::{TRACEPARENT, TraceContext};
+use quipu_protocol::trace::TraceContext;
 use quipu_protocol::v1::append_response::Outcome;
 use quipu_protocol::v1::cluster_client::ClusterClient;
-use quipu_protocol::v1::records_client::RecordsClient;
 use quipu_protocol::{LogId, LogName, Offset, OffsetRange, ProducerId, WriterEpoch, v1};
-use tonic::{Request, Streaming};
 
 use super::request_stream::RequestStream;
 use super::send_queue::SendQueue;
 use super::shared::{Shared, Work};
 use crate::cluster::error_class::{self, ErrorClass, Failure};
-use crate::cluster::{CallError, Cluster, MAX_MESSAGE_BYTES, RetryLoop, Target};
+use crate::cluster::{CallError, Cluster, RetryLoop, StreamMember, Target};
 use crate::{AppendError, FailedAttempt, ProducerConfig, RequestError, SendError};
 
 /// Time without a response after which the other nodes are asked for a new leader. With the
@@ -161,55 +159,43 @@ impl Driver {
 
     /// Keeps a stream to `address` until it ends or fails.
     async fn stream(&self, address: &str, retry: &mut RetryLoop) -> StreamEnd {
-        let channel = match self.cluster.channel(address) {
-            Ok(channel) => channel,
+        let stream = match self.cluster.append_stream(address, self.trace) {
+            Ok(stream) => stream,
             Err(failure) => return StreamEnd::Failed(failure),
         };
         let number = self.shared.begin_stream(self.cluster.now());
         let clock = Arc::clone(&self.cluster.environment.clock);
         let (log, silence) = (self.log.to_string(), Arc::clone(&self.cluster.silence));
         let requests = RequestStream::new(log, self.writer_epoch, Arc::clone(&self.shared), number, clock, silence);
-        let mut client = RecordsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
-
-        let mut request = Request::new(requests);
-        if let Some(trace) = self.trace.and_then(|trace| trace.to_string().parse().ok()) {
-            request.metadata_mut().insert(TRACEPARENT, trace);
-        }
+        let member = stream.join(requests);
         let mut stalled = pin!(self.unanswered(address));
         let opened = tokio::select! {
             biased;
-            opened = client.append(request) => opened,
+            opened = member.opened() => opened,
             failure = stalled.as_mut() => return StreamEnd::Failed(failure),
             failure = self.unopened(address) => return StreamEnd::Failed(failure),
         };
-        let answers = match opened {
-            Ok(response) => response.into_inner(),
-            Err(status) => {
-                let failure = error_class::of_status(address, &status);
-                if !failure.maybe_done {
-                    self.shared.change(SendQueue::stream_refused);
-                }
-                return StreamEnd::Failed(failure);
+        if let Err(status) = opened {
+            let failure = error_class::of_status(address, &status);
+            if !failure.maybe_done {
+                self.shared.change(SendQueue::stream_refused);
             }
-        };
-        match select(pin!(self.answers(answers, address, retry)), stalled).await {
-            Either::Left((end, _)) => end,
-            Either::Right((failure, _)) => StreamEnd::Failed(failure),
+            return StreamEnd::Failed(failure);
+        }
+        tokio::select! {
+            biased;
+            end = self.answers(member, address, retry) => end,
+            () = self.shared.over() => StreamEnd::Over,
+            failure = stalled => StreamEnd::Failed(failure),
         }
     }
 
-    async fn answers(
-        &self,
-        mut answers: Streaming<v1::AppendResponse>,
-        address: &str,
-        retry: &mut RetryLoop,
-    ) -> StreamEnd {
+    async fn answers(&self, mut member: StreamMember, address: &str, retry: &mut RetryLoop) -> StreamEnd {
         let mut confirmed = false;
         let mut declined = false;
         loop {
-            let answer = match answers.message().await {
+            let answer = match member.answer().await {
                 Ok(Some(answer)) => answer,
-                Ok(None) if self.shared.is_over() => return StreamEnd::Over,
                 Ok(None) => return StreamEnd::Failed(error_class::ended(address)),
                 Err(status) => return StreamEnd::Failed(error_class::of_status(address, &status)),
             };
@@ -345,6 +331,9 @@ impl Drop for Driver {
     /// Fails all waiting batches. The driver ends with its runtime or with its producer, and no
     /// response can arrive any more.
     fn drop(&mut self) {
+        if self.shared.is_over() {
+            return;
+        }
         self.shared.close(SendError::Closed);
         let now = self.cluster.now();
         self.shared.change(|queue| queue.fail_all(&AppendError::NotSent(SendError::Closed), now));

@@ -14,6 +14,7 @@ mod request_stream;
 mod send_queue;
 pub(crate) mod settling;
 mod shared;
+mod topic;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,13 +24,14 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_protocol::batch::{BatchBuilder, Record};
 use quipu_protocol::{LogName, Offset, OffsetRange, v1};
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 use crate::cluster::Cluster;
 use crate::{AppendError, CursorCommit, FailedAttempt, LogRef, ProducerConfig, SendError};
 use driver::Driver;
 use send_queue::SendQueue;
 use shared::Shared;
+pub use topic::TopicProducer;
 
 /// Appends to one log. Batches are appended in the order of the calls. Cheap to clone.
 ///
@@ -51,12 +53,17 @@ struct Handle {
 
 impl Producer {
     pub(crate) fn start(cluster: Arc<Cluster>, log: LogRef<'_>, config: ProducerConfig) -> Self {
+        let buffer = Arc::new(Semaphore::new(config.buffer_bytes));
+        Self::with_buffer(cluster, log, config, buffer)
+    }
+
+    fn with_buffer(cluster: Arc<Cluster>, log: LogRef<'_>, config: ProducerConfig, buffer: Arc<Semaphore>) -> Self {
         let name = log.name().clone();
         let mut queue = SendQueue::new(name.clone(), config.clone());
         if let Some(id) = log.id() {
             queue.set_log_id(id);
         }
-        let shared = Arc::new(Shared::new(queue, config.buffer_bytes));
+        let shared = Arc::new(Shared::new(queue, buffer));
         let driver = Driver::new(Arc::clone(&cluster), Arc::clone(&shared), name.clone(), &config);
         cluster.environment.tasks.spawn("sdk-producer", Box::pin(driver.run())).detach();
         Self { handle: Arc::new(Handle { cluster, log: name, shared, config, encoder: Mutex::new(None) }) }
@@ -245,7 +252,7 @@ impl Producer {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.shared.close(SendError::Closed);
+        self.shared.end(SendError::Closed);
     }
 }
 

@@ -45,6 +45,10 @@ impl OpenBatch {
         self.builder.is_empty()
     }
 
+    pub(super) const fn buffer_bytes(&self) -> usize {
+        self.buffer_bytes
+    }
+
     /// True if `record` has to go into the next batch.
     pub(super) fn has_no_room_for(&self, record: &Record) -> bool {
         !self.is_empty()

@@ -9,6 +9,7 @@
 //! One lock protects it, and is held only for single decisions. Tasks are woken after the lock is
 //! released.
 
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use crate::SendError;
 pub(super) struct Shared {
     state: Mutex<SharedState>,
     /// Free bytes of `buffer_bytes`.
-    pub(super) buffer: Semaphore,
+    pub(super) buffer: Arc<Semaphore>,
 }
 
 struct SharedState {
@@ -30,6 +31,8 @@ struct SharedState {
     stream: u64,
     stream_waker: Option<Waker>,
     driver_waker: Option<Waker>,
+    /// True if the driver waits for the end only.
+    has_stream: bool,
     /// Reason why no more records are accepted; `None` while the producer is open.
     closed: Option<SendError>,
 }
@@ -43,9 +46,10 @@ pub(super) enum Work {
 }
 
 impl Shared {
-    pub(super) fn new(queue: SendQueue, buffer_bytes: usize) -> Self {
-        let state = SharedState { queue, stream: 0, stream_waker: None, driver_waker: None, closed: None };
-        Self { state: Mutex::new(state), buffer: Semaphore::new(buffer_bytes) }
+    pub(super) fn new(queue: SendQueue, buffer: Arc<Semaphore>) -> Self {
+        let state =
+            SharedState { queue, stream: 0, stream_waker: None, driver_waker: None, has_stream: false, closed: None };
+        Self { state: Mutex::new(state), buffer }
     }
 
     /// Changes the queue, then wakes the tasks that the change concerns.
@@ -66,10 +70,15 @@ impl Shared {
 
     /// Closes the producer: it accepts no more records. The first reason stays.
     pub(super) fn close(&self, reason: SendError) {
-        let mut state = self.state.lock();
-        state.closed.get_or_insert(reason);
+        self.end(reason);
         // Callers that wait for buffer space get the error.
         self.buffer.close();
+    }
+
+    /// The same for a producer without callers. Other partitions of its topic may still use the buffer.
+    pub(super) fn end(&self, reason: SendError) {
+        let mut state = self.state.lock();
+        state.closed.get_or_insert(reason);
         let wakers = [state.stream_waker.take(), state.driver_waker.take()];
         drop(state);
         wakers.into_iter().flatten().for_each(Waker::wake);
@@ -103,11 +112,22 @@ impl Shared {
         state.closed.is_some() && state.queue.is_empty()
     }
 
+    /// Completes once [`is_over`](Self::is_over).
+    pub(super) async fn over(&self) {
+        let poll = |context: &mut Context<'_>| {
+            let mut state = self.state.lock();
+            state.driver_waker = Some(context.waker().clone());
+            if state.closed.is_some() && state.queue.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+        };
+        std::future::poll_fn(poll).await;
+    }
+
     /// Begins a stream. Earlier ones end.
     pub(super) fn begin_stream(&self, now: Duration) -> u64 {
         let mut state = self.state.lock();
         state.stream += 1;
         state.queue.stream_begins(now);
+        state.has_stream = true;
         state.stream_waker = None;
         state.stream
     }
@@ -117,7 +137,11 @@ impl Shared {
         let mut state = self.state.lock();
         state.stream += 1;
         state.queue.stream_ended(now);
+        state.has_stream = false;
+        // Lets the connection drop its requests.
+        let stream = state.stream_waker.take();
         self.release(state);
+        stream.into_iter().for_each(Waker::wake);
     }
 
     /// Returns the next step for `stream`; `None` if the stream ends. Unless it is a request, the
@@ -143,7 +167,8 @@ impl Shared {
         let freed = state.queue.take_freed();
         let over = state.closed.is_some() && state.queue.is_empty();
         let stream = if over || state.queue.may_send() { state.stream_waker.take() } else { None };
-        let driver = if over || !state.queue.is_empty() { state.driver_waker.take() } else { None };
+        let driver =
+            if over || !(state.has_stream || state.queue.is_empty()) { state.driver_waker.take() } else { None };
         drop(state);
         if freed > 0 {
             self.buffer.add_permits(freed);

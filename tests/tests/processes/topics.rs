@@ -1,9 +1,32 @@
 //! Topics and consumer groups, through the `quipu` command.
 
-use quipu_sdk::{ReplicaState, partition_for_key};
+use quipu_sdk::{ProducerConfig, Record, ReplicaState, SendError, partition_for_key};
 use quipu_tests::{Cluster, Secured, TIMEOUT, eventually};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_producer_writes_to_all_partitions_in_order_through_one_small_buffer() {
+    let cluster = with_orders(3).await;
+    let topic = cluster.client().describe_topic(&"orders".parse().unwrap()).await.unwrap();
+    let config = ProducerConfig { buffer_bytes: 4096, batch_bytes: 1024, ..ProducerConfig::default() };
+    let producer = cluster.client().topic_producer(&topic, config).unwrap();
+    let mut deliveries = Vec::new();
+    for key in (0..300).map(|key| key.to_string()) {
+        let (partition, delivery) =
+            producer.send(Record { key: Some(key.clone().into()), ..producer.record("paid") }).await.unwrap();
+        assert_eq!(partition, partition_for_key(key.as_bytes(), 3));
+        deliveries.push((partition as usize, delivery));
+    }
+    producer.clone().close().await.unwrap();
+    let mut ends = [0; 3];
+    for (partition, delivery) in deliveries {
+        assert_eq!(delivery.await.unwrap().get(), ends[partition]);
+        ends[partition] += 1;
+    }
+    assert!(matches!(producer.send(producer.record("late")).await, Err(SendError::Closed)));
+    assert!(producer.partition(3).is_none());
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_partition_is_replaced_by_an_empty_one_and_the_others_stay() {

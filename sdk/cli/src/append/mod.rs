@@ -24,8 +24,8 @@ use clap::Args;
 use futures_util::FutureExt;
 use quipu_output::counted;
 use quipu_sdk::{
-    AppendError, Client, Compression, Consistency, Delivery, Denial, Environment, LogError, Offset, Producer,
-    ProducerConfig, Record, TraceContext, WriterEpoch,
+    AppendError, Client, Compression, Consistency, Delivery, Denial, LogError, Offset, Producer, ProducerConfig,
+    Record, TraceContext, WriterEpoch,
 };
 use tokio::io::{AsyncBufRead, BufReader};
 
@@ -107,12 +107,7 @@ pub(crate) struct AppendArguments {
 }
 
 /// Appends the input. Fails if a record is not acknowledged within `timeout`.
-pub(crate) async fn run(
-    arguments: AppendArguments,
-    timeout: Option<Duration>,
-    client: &Client,
-    environment: &Environment,
-) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: AppendArguments, timeout: Option<Duration>, client: &Client) -> Result<(), Failure> {
     let log: LogArgument = arguments.name.parse()?;
     let decoder = LineDecoder { format: arguments.format, key_separator: arguments.key_separator };
     if decoder.format == LineFormat::Json && decoder.key_separator.is_some() {
@@ -148,7 +143,7 @@ pub(crate) async fn run(
             let topic = partitions::find(&arguments.name, client).await?.ok_or(failure)?;
             let flags = [("--expect-end", arguments.expect_end.is_some()), ("--epoch", arguments.epoch.is_some())];
             partitions::refuse_flags(&arguments.name, &flags)?;
-            let appender = topic::TopicAppender::new(client, &topic, config, environment.random.next());
+            let appender = topic::TopicAppender::new(client.topic_producer(&topic, config)?);
             (appender.append(&mut input, &mut signals).await?, format!("to topic {}", arguments.name))
         }
         Err(failure) => return Err(failure),

@@ -1,32 +1,19 @@
-//! Appends lines to the partitions of a topic, with a gapless producer for each.
+//! Appends lines to the partitions of a topic, with a gapless producer.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
-use bytes::Bytes;
 use quipu_output::counted;
-use quipu_sdk::{Client, Delivery, Producer, ProducerConfig, Record, TopicDescription, partition_for_key};
+use quipu_sdk::{Delivery, TopicProducer};
 use tokio::io::AsyncBufRead;
 
 use super::{Input, MAX_WAITING};
 use crate::failure::Failure;
 use crate::signals::Signals;
 
-/// Size of the lines without a key that go to one partition in a row: Kafka's default `batch.size`.
-const STICKY_BYTES: u64 = 16 << 10;
-/// Maximum number of open producers. Each uses one of a connection's 1,024 streams.
-const MAX_PRODUCERS: usize = 512;
-
-pub(super) struct TopicAppender<'a> {
-    client: &'a Client,
-    topic: &'a TopicDescription,
-    config: ProducerConfig,
-    producers: BTreeMap<usize, Producer>,
-    /// Size of all lines without a key, counted from a random multiple of [`STICKY_BYTES`].
-    keyless_bytes: u64,
-    /// Unanswered lines with their sizes, oldest first.
-    waiting: VecDeque<(Delivery, usize)>,
-    waiting_bytes: usize,
+pub(super) struct TopicAppender {
+    producer: TopicProducer,
+    /// Unanswered lines, oldest first.
+    waiting: VecDeque<Delivery>,
     appended: u64,
     /// Number of lines with an unknown outcome.
     unknown: u64,
@@ -34,20 +21,9 @@ pub(super) struct TopicAppender<'a> {
     failed: Option<(u64, Failure)>,
 }
 
-impl<'a> TopicAppender<'a> {
-    pub(super) fn new(client: &'a Client, topic: &'a TopicDescription, config: ProducerConfig, random: u64) -> Self {
-        Self {
-            client,
-            topic,
-            config,
-            producers: BTreeMap::new(),
-            keyless_bytes: random % u64::from(topic.topic.partitions) * STICKY_BYTES,
-            waiting: VecDeque::new(),
-            waiting_bytes: 0,
-            appended: 0,
-            unknown: 0,
-            failed: None,
-        }
+impl TopicAppender {
+    pub(super) fn new(producer: TopicProducer) -> Self {
+        Self { producer, waiting: VecDeque::new(), appended: 0, unknown: 0, failed: None }
     }
 
     /// Appends the input up to its end, the first failure or a signal. Returns the number of records.
@@ -83,12 +59,7 @@ impl<'a> TopicAppender<'a> {
 
     async fn send_lines(&mut self, input: &mut Input<'_, impl AsyncBufRead + Unpin>) -> Result<(), Failure> {
         while self.failed.is_none() {
-            if self.producers.len() > MAX_PRODUCERS {
-                self.receive_all().await;
-                self.producers.clear();
-                continue;
-            }
-            let is_full = self.waiting.len() >= MAX_WAITING || self.waiting_bytes >= self.config.buffer_bytes;
+            let is_full = self.waiting.len() >= MAX_WAITING;
             let next = async {
                 match input.unconfirmed.pop_front() {
                     Some(record) => Ok(Some(record)),
@@ -101,41 +72,15 @@ impl<'a> TopicAppender<'a> {
                 record = next, if !is_full => record?,
             };
             let Some(record) = record else { break };
-            self.send(record).await?;
+            self.waiting.push_back(self.producer.send(record).await?.1);
         }
         Ok(())
-    }
-
-    async fn send(&mut self, record: Record) -> Result<(), Failure> {
-        let number = self.partition_of(&record);
-        let producer = match self.producers.entry(number) {
-            Entry::Occupied(open) => open.into_mut(),
-            Entry::Vacant(new) => {
-                new.insert(self.client.producer(self.topic.partitions[number].log_ref(), self.config.clone())?)
-            }
-        };
-        let bytes = producer.buffer_bytes_with(0, &record)?;
-        self.waiting.push_back((producer.send(record).await?, bytes));
-        self.waiting_bytes += bytes;
-        Ok(())
-    }
-
-    fn partition_of(&mut self, record: &Record) -> usize {
-        if let Some(key) = &record.key {
-            return partition_for_key(key, self.topic.topic.partitions) as usize;
-        }
-        let turn = self.keyless_bytes / STICKY_BYTES;
-        let line_bytes = record.value.as_ref().map_or(0, Bytes::len) as u64 + 1;
-        // A long line skips no partition.
-        self.keyless_bytes += line_bytes.min(STICKY_BYTES);
-        usize::try_from(turn).unwrap_or_default() % self.topic.partitions.len()
     }
 
     /// Receives the outcome of the oldest unanswered line. Cancel safe.
     async fn receive(&mut self) {
-        let Some((delivery, bytes)) = self.waiting.front_mut() else { return };
+        let Some(delivery) = self.waiting.front_mut() else { return };
         let delivered = delivery.await;
-        self.waiting_bytes -= *bytes;
         self.waiting.pop_front();
         match delivered {
             Ok(_) => self.appended += 1,

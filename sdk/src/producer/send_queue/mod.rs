@@ -238,7 +238,14 @@ impl SendQueue {
             && self.has_turn()
             && (!self.config.idempotent || self.identity.is_some())
             && (self.cursor < self.sent.len()
-                || (self.sent.len() < self.config.in_flight && !(self.ready.is_empty() && self.open_batch.is_empty())))
+                || (self.sent.len() < self.config.in_flight && (!self.ready.is_empty() || self.is_open_batch_due())))
+    }
+
+    /// Behind two batches in flight, the open one grows until it has half of their bytes. So a steady load is
+    /// divided into about three batches, whatever its rate and the latency.
+    fn is_open_batch_due(&self) -> bool {
+        !self.open_batch.is_empty()
+            && (self.in_flight < 2 || 2 * self.open_batch.buffer_bytes() >= self.in_flight_bytes)
     }
 
     pub(super) fn needs_identity(&self) -> bool {
@@ -266,7 +273,7 @@ impl SendQueue {
             return Next::Nothing;
         }
         if self.ready.is_empty() {
-            match self.open_batch.linger_ends_at() {
+            match self.open_batch.linger_ends_at().filter(|_| self.is_open_batch_due()) {
                 None => return Next::Nothing,
                 Some(at) if now < at => return Next::At(at),
                 Some(_) => self.close_open_batch(),

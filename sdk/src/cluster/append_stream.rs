@@ -1,0 +1,139 @@
+//! One Append stream to a node, which all producers of a client share.
+//!
+//! ```text
+//!   producer A ─ requests ─┐                     ┌─ answers ─▶ producer A
+//!   producer B ─ requests ─┴══ Append stream ════┴─ answers ─▶ producer B
+//! ```
+//!
+//! The connection takes requests from the producers in turn, and writes all that are ready at once. The stream numbers
+//! them anew. It ends with its last member, and if it fails, it fails for all of them.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures_util::stream::{BoxStream, SelectAll};
+use futures_util::{Stream, StreamExt as _};
+use parking_lot::Mutex;
+use quipu_protocol::environment::{Environment, Task};
+use quipu_protocol::trace::{TRACEPARENT, TraceContext};
+use quipu_protocol::v1::records_client::RecordsClient;
+use quipu_protocol::v1::{AppendRequest, AppendResponse};
+use tokio::sync::{SetOnce, mpsc};
+use tonic::{Request, Status};
+
+use super::binding::Channel;
+
+/// Bounded by the requests that its producer has in flight.
+type Answers = mpsc::UnboundedSender<AppendResponse>;
+type Requests = BoxStream<'static, (AppendRequest, Answers)>;
+
+/// See the module.
+pub(crate) struct AppendStream {
+    joining: mpsc::UnboundedSender<Requests>,
+    state: Arc<State>,
+    _task: Task,
+}
+
+#[derive(Default)]
+struct State {
+    opened: SetOnce<Result<(), Status>>,
+    /// Set after all answers were passed on.
+    ended: SetOnce<Result<(), Status>>,
+    /// Each request without an answer: its producer, and the number that it has there.
+    unanswered: Mutex<BTreeMap<u64, (Answers, u64)>>,
+}
+
+/// A producer's place on a stream.
+pub(crate) struct StreamMember {
+    stream: Arc<AppendStream>,
+    answers: mpsc::UnboundedReceiver<AppendResponse>,
+}
+
+impl AppendStream {
+    pub(super) fn open(environment: &Environment, channel: Channel, trace: Option<TraceContext>) -> Arc<Self> {
+        let (joining, joined) = mpsc::unbounded_channel();
+        let state = Arc::<State>::default();
+        let mut call =
+            Request::new(Outbound { joined, members: SelectAll::new(), last_number: 0, state: Arc::clone(&state) });
+        if let Some(trace) = trace.and_then(|trace| trace.to_string().parse().ok()) {
+            call.metadata_mut().insert(TRACEPARENT, trace);
+        }
+        let task = environment.tasks.spawn("sdk-append-stream", Box::pin(Arc::clone(&state).run(channel, call)));
+        Arc::new(Self { joining, state, _task: task })
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.state.ended.initialized()
+    }
+
+    /// Sends `requests` until they end.
+    pub(crate) fn join(self: Arc<Self>, requests: impl Stream<Item = AppendRequest> + Send + 'static) -> StreamMember {
+        let (sender, answers) = mpsc::unbounded_channel();
+        // If the connection has dropped the requests, the member learns of the stream's end.
+        let _ = self.joining.send(requests.map(move |request| (request, sender.clone())).boxed());
+        StreamMember { stream: self, answers }
+    }
+}
+
+impl State {
+    async fn run(self: Arc<Self>, channel: Channel, call: Request<Outbound>) {
+        let opened = RecordsClient::new(channel).append(call).await;
+        let _ = self.opened.set(opened.as_ref().map(drop).map_err(Status::clone));
+        let pass_on = async {
+            let mut answers = opened?.into_inner();
+            while let Some(answer) = answers.message().await? {
+                let asked = self.unanswered.lock().remove(&answer.request);
+                if let Some((producer, request)) = asked {
+                    // It may have left.
+                    let _ = producer.send(AppendResponse { request, ..answer });
+                }
+            }
+            Ok(())
+        };
+        let _ = self.ended.set(pass_on.await);
+    }
+}
+
+/// The requests of all members.
+struct Outbound {
+    joined: mpsc::UnboundedReceiver<Requests>,
+    members: SelectAll<Requests>,
+    last_number: u64,
+    state: Arc<State>,
+}
+
+impl Stream for Outbound {
+    type Item = AppendRequest;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<AppendRequest>> {
+        while let Poll::Ready(joined) = self.joined.poll_recv(context) {
+            let Some(member) = joined else { return Poll::Ready(None) };
+            self.members.push(member);
+        }
+        let Poll::Ready(Some((request, producer))) = self.members.poll_next_unpin(context) else {
+            return Poll::Pending;
+        };
+        self.last_number += 1;
+        self.state.unanswered.lock().insert(self.last_number, (producer, request.request));
+        Poll::Ready(Some(AppendRequest { request: self.last_number, ..request }))
+    }
+}
+
+impl StreamMember {
+    /// Waits until the node has accepted the stream.
+    pub(crate) async fn opened(&self) -> Result<(), Status> {
+        self.stream.state.opened.wait().await.clone()
+    }
+
+    /// The next answer; `None` once the stream has ended.
+    pub(crate) async fn answer(&mut self) -> Result<Option<AppendResponse>, Status> {
+        let state = &self.stream.state;
+        tokio::select! {
+            biased;
+            Some(answer) = self.answers.recv() => Ok(Some(answer)),
+            ended = state.ended.wait() => self.answers.try_recv().map(Some).or_else(|_| ended.clone().map(|()| None)),
+        }
+    }
+}
