@@ -8,7 +8,9 @@
 //! ```
 //!
 //! openraft refers to its runtime by type, so it cannot be given an environment as a value.
-//! Therefore the seed and the starter of tasks are task-locals. Timers and channels are tokio's.
+//! Therefore the seed and the starter of tasks are task-locals. Timers and most channels are tokio's.
+
+mod watch;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -54,7 +56,7 @@ impl AsyncRuntime for EnvironmentTasks {
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
     type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
-    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
+    type Watch = watch::SmallWatch;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
