@@ -130,7 +130,7 @@ pub fn request(body: &[u8]) -> bool {
     let Ok(request) = peer::Request::decode(body) else { return false };
     match request.kind {
         None => false,
-        Some(request::Kind::Sleep(_) | request::Kind::Wake(_)) => true,
+        Some(request::Kind::Sleep(_) | request::Kind::Wake(_) | request::Kind::NodeHeartbeat(_)) => true,
         Some(request::Kind::Append(append)) => {
             let pipeline = append.pipeline;
             // openraft has no field for the heartbeat.
@@ -154,7 +154,12 @@ pub fn reply(body: &[u8]) -> bool {
     let Ok(reply) = peer::Reply::decode(body) else { return false };
     match reply.kind {
         None => false,
-        Some(reply::Kind::Refusal(_) | reply::Kind::TransferLeader(_) | reply::Kind::Agrees(_)) => true,
+        Some(
+            reply::Kind::Refusal(_)
+            | reply::Kind::TransferLeader(_)
+            | reply::Kind::Agrees(_)
+            | reply::Kind::NodeHeartbeat(_),
+        ) => true,
         Some(reply::Kind::Appended(appended)) => {
             let appended = peer::Appended { stamp: 0, boot: 0, low_space: None, ..appended };
             comes_back(appended, convert::receive_appended, convert::send_appended)

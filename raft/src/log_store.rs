@@ -246,7 +246,7 @@ fn dropped() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the journal dropped an operation")
 }
 
-fn vote_of(vote: &quipu_storage::journal::Vote) -> Vote {
+pub(crate) fn vote_of(vote: &quipu_storage::journal::Vote) -> Vote {
     // openraft's votes always name a candidate.
     let voted_for = vote.voted_for.map_or(0, ReplicaId::get);
     Vote { leader_id: LeaderId { term: vote.term.get(), voted_for }, committed: vote.committed }

@@ -173,7 +173,7 @@ impl<M: Machine> Group<M> {
 }
 
 /// The voters that have to follow a leader with these metrics.
-fn quorum(metrics: &RaftMetrics<TypeConfig>) -> Quorum<'_> {
+pub(super) fn quorum(metrics: &RaftMetrics<TypeConfig>) -> Quorum<'_> {
     let voters = metrics.membership_config.membership().get_joint_config();
     Quorum { leader: metrics.id, term: Term::new(metrics.current_term), voters }
 }

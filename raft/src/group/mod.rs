@@ -21,16 +21,19 @@
 mod admission;
 mod barrier;
 mod bootstrap;
+mod claims;
 mod compaction;
 mod confirmation;
 mod errors;
 mod leader_wait;
+mod lease;
 mod membership_change;
 mod options;
 mod pacing;
 mod peer_space;
 mod purges;
 mod quiet;
+mod readers;
 mod space_gate;
 mod staleness;
 mod status;
@@ -38,7 +41,7 @@ mod succession;
 mod transfer;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -67,6 +70,7 @@ use purges::PendingPurge;
 pub(crate) use admission::MAX_TERM_STEP;
 pub use bootstrap::bootstrap;
 pub(crate) use bootstrap::restart_alone;
+pub(crate) use claims::PendingClaim;
 pub use errors::{BarrierError, ProposeError, StartError, StopReason};
 pub(crate) use membership_change::MembershipChange;
 pub use options::{GroupOptions, OptionsError};
@@ -102,12 +106,15 @@ struct Inner<M: Machine> {
     /// Highest commit index in the heartbeats of leaders.
     reported_commit: AtomicU64,
     beats_until_election: u64,
+    is_timer_on: AtomicBool,
     /// Kept, because each heartbeat reads them.
     metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     admission: admission::Admission,
     space_gate: Arc<space_gate::SpaceGate>,
     server_metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     acks: Arc<AckTracker>,
+    lease: lease::Lease,
+    readers: readers::Readers,
     leader_wait: Mutex<leader_wait::LeaderWait>,
     transfer: Mutex<Option<transfer::Transfer>>,
     /// Longest wait for a majority.
@@ -187,8 +194,11 @@ impl<M: Machine> Group<M> {
             missed_beats: pacing::MissedBeats::at_start(&options),
             reported_commit: AtomicU64::new(0),
             beats_until_election: options.beats_until_election(),
+            is_timer_on: AtomicBool::new(true),
             acks,
             leader_wait: Mutex::default(),
+            lease: lease::Lease::default(),
+            readers: readers::Readers::default(),
             transfer: Mutex::default(),
             quorum_timeout: options.election_max,
             _supervisor: supervisor,
@@ -215,6 +225,10 @@ impl<M: Machine> Group<M> {
         scope(&self.inner.environment, future)
     }
 
+    pub(crate) fn readers(&self) -> &readers::Readers {
+        &self.inner.readers
+    }
+
     pub(crate) fn environment(&self) -> &Environment {
         &self.inner.environment
     }
@@ -239,6 +253,7 @@ impl<M: Machine> Group<M> {
         &self,
         command: Command,
     ) -> Result<impl Future<Output = Result<M::Reply, ProposeError>> + Send + use<M>, ProposeError> {
+        self.renew_lease().await?;
         let (responder, answer) = ProgressResponder::complete_only();
         let sent = self.inner.raft.client_write_ff(command, Some(responder)).await;
         sent.map_err(|fatal| ProposeError::Stopped(stop_reason(&fatal)))?;

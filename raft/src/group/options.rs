@@ -89,10 +89,8 @@ impl GroupOptions {
             enable_leader_restore: Some(false),
             // Never allowed: a replica that lost its disk comes back under another id.
             allow_log_reversion: Some(false),
-            // Without it, a partition that cuts only some links can leave a group without a
-            // leader forever. openraft requires at least its lease (`election_max`) plus
-            // `election_max`.
-            quorum_loss_probe_interval: Some(2 * election_max + 1),
+            // openraft would take an idle group for one without a majority: see `lease`.
+            quorum_loss_probe_interval: None,
             // Snapshots are built on demand and purge nothing by themselves. Entries are purged
             // by explicit calls, up to the snapshot in the journal.
             snapshot_policy: SnapshotPolicy::Never,

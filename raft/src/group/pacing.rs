@@ -6,16 +6,13 @@
 //!
 //! | [`Standing`] | openraft's timer | on a beat |
 //! |---|---|---|
-//! | leading | off | sends heartbeats |
+//! | leading | off | makes [claims](super::claims) |
 //! | following | off | nothing |
 //! | overdue | on, while the node allows it | nothing |
 //!
-//! The timer of a follower expires between `lease + election_min` and `lease + election_max` after
-//! its leader's last message. The followers of a silent leader do not wait for the later end: from
-//! `lease + election_min` on, one of them starts a pre-vote with each beat.
-//!
-//! # Invariant
-//! A follower is overdue two beats before its election is due, so that its timer is on in time.
+//! From `lease + election_min` after a leader's last message on, one of its followers starts a pre-vote with each
+//! beat. openraft has not seen the claims, so that its timers may have expired long before. They stay off until each
+//! follower has had its turn.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,7 +29,7 @@ use super::{Group, GroupOptions};
 use crate::machine::Machine;
 use crate::types::TypeConfig;
 
-/// Number of beats between the start of a follower's timer and its earliest election.
+/// Number of beats for which a follower is overdue before its earliest election.
 const TIMER_LEAD_BEATS: u64 = 2;
 
 /// Position of a replica at a beat.
@@ -63,11 +60,15 @@ impl MissedBeats {
         Self(Arc::new(AtomicU64::new(overdue.saturating_sub(options.max_heartbeat_stride() - 1))))
     }
 
-    /// Records the replica's answer to a heartbeat. Heartbeats of a deposed leader do not count.
+    /// Records the replica's answer to a heartbeat or an append. Those of a deposed leader do not count.
     pub(crate) fn on_answer(&self, answer: &AppendEntriesResponse<TypeConfig>) {
         if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-            self.0.store(0, Ordering::Relaxed);
+            self.reset();
         }
+    }
+
+    pub(super) fn reset(&self) {
+        self.0.store(0, Ordering::Relaxed);
     }
 
     /// Counts a beat. Returns the number of whole intervals without a heartbeat.
@@ -106,6 +107,7 @@ impl<M: Machine> Group<M> {
     /// an overdue replica needs [`allow_campaign`](Self::allow_campaign) after it.
     pub(crate) fn count_beat(&self) -> Standing {
         let missed = self.inner.missed_beats.on_beat();
+        self.inner.readers.on_beat();
         let (leads, leader) = {
             let metrics = self.inner.server_metrics.borrow_watched();
             let member = metrics.current_leader.and_then(|id| metrics.membership_config.membership().get_node(&id));
@@ -116,7 +118,7 @@ impl<M: Machine> Group<M> {
         if !leads && (leader.is_none() || missed + TIMER_LEAD_BEATS >= self.inner.beats_until_election) {
             return Standing::Overdue { leader: followed, missed };
         }
-        self.inner.raft.runtime_config().tick(false);
+        self.set_timer(false);
         if !leads {
             return Standing::Following { leader: followed, missed };
         }
@@ -129,6 +131,15 @@ impl<M: Machine> Group<M> {
         let metrics = self.inner.server_metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         metrics.state == ServerState::Leader && membership.learner_ids().any(|id| id == replica.get())
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        self.inner.server_metrics.borrow_watched().state == ServerState::Leader
+    }
+
+    /// True if the group has no other member.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.inner.server_metrics.borrow_watched().membership_config.nodes().nth(1).is_none()
     }
 
     /// True if this replica has a vote.
@@ -148,7 +159,7 @@ impl<M: Machine> Group<M> {
         }
     }
 
-    /// Sends heartbeats, as a leader.
+    /// Sends openraft's heartbeats, as a leader.
     pub(crate) fn send_heartbeats(&self) {
         // A replica whose queue is full, or that has stopped, must not delay the others.
         let _ = unconstrained(self.inner.raft.trigger().heartbeat()).now_or_never();
@@ -157,11 +168,27 @@ impl<M: Machine> Group<M> {
     /// Lets this replica start elections until the next beat, or keeps it from that.
     pub(crate) fn allow_campaign(&self, is_allowed: bool) {
         let raft = &self.inner.raft;
-        raft.runtime_config().tick(is_allowed);
+        self.set_timer(is_allowed && !self.has_turns_left());
         if is_allowed && self.is_its_turn(self.inner.missed_beats.counted()) {
             quipu_protocol::point!("silent-leader-challenged");
             let _ = unconstrained(raft.trigger().elect(true)).now_or_never();
         }
+    }
+
+    /// Each call of openraft would wake the timer's task.
+    fn set_timer(&self, is_on: bool) {
+        if self.inner.is_timer_on.swap(is_on, Ordering::Relaxed) != is_on {
+            self.inner.raft.runtime_config().tick(is_on);
+        }
+    }
+
+    /// True until each follower of a silent leader has had its turn.
+    fn has_turns_left(&self) -> bool {
+        let metrics = self.inner.server_metrics.borrow_watched();
+        let last_turn = self.inner.beats_until_election + metrics.membership_config.voter_ids().count() as u64 - 1;
+        metrics.current_leader.is_some()
+            && self.last_heartbeat().is_some()
+            && self.inner.missed_beats.counted() < last_turn
     }
 
     /// True if this follower should campaign after `missed` beats.

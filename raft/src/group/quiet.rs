@@ -28,7 +28,7 @@ impl<M: Machine> Group<M> {
 
     /// Time at which this replica last answered a heartbeat; `None` before the first one.
     pub(crate) fn last_heartbeat(&self) -> Option<Duration> {
-        self.inner.staleness.lock().last_stamp()
+        self.inner.staleness.lock().last_heartbeat()
     }
 
     /// Like [`shutdown`](Self::shutdown), but also waits for the tasks that write to the journal

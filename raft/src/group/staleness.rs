@@ -45,6 +45,7 @@ pub(super) struct StalenessTracker {
     pending: VecDeque<(u64, Duration)>,
     as_of: Option<Duration>,
     furthest: u64,
+    last_claim: Option<Duration>,
 }
 
 impl StalenessTracker {
@@ -53,7 +54,7 @@ impl StalenessTracker {
     pub(super) fn new(random: u64) -> Self {
         // 0 means no stamp.
         let next = (random >> 1) + 1;
-        Self { next, stamps: VecDeque::new(), pending: VecDeque::new(), as_of: None, furthest: 0 }
+        Self { next, stamps: VecDeque::new(), pending: VecDeque::new(), as_of: None, furthest: 0, last_claim: None }
     }
 
     /// Returns the stamp for an answer that is sent at `now`.
@@ -76,24 +77,34 @@ impl StalenessTracker {
         self.furthest
     }
 
-    /// Time of the last stamp.
-    pub(super) fn last_stamp(&self) -> Option<Duration> {
-        self.stamps.back().map(|(_, given)| *given)
+    /// Time of the last stamp or claim.
+    pub(super) fn last_heartbeat(&self) -> Option<Duration> {
+        self.stamps.back().map(|(_, given)| *given).max(self.last_claim)
     }
 
     /// Processes a leader's message. `reach` is the end of this replica's applied log.
     pub(super) fn on_heartbeat(&mut self, heartbeat: Heartbeat, reach: u64) {
-        self.settle(reach);
-        self.furthest = self.furthest.max(heartbeat.end);
         let given = self.stamps.iter().rfind(|(stamp, _)| *stamp == heartbeat.echo).map(|(_, given)| *given);
         // Moments before the start of the clock are ignored.
         let as_of = given.and_then(|given| given.checked_sub(Duration::from_millis(heartbeat.majority_ms)));
+        self.on_report(heartbeat.end, as_of, reach);
+    }
+
+    /// Processes a claim that has arrived at `now`: everything that was acknowledged until `as_of` is below `end`.
+    pub(super) fn on_claim(&mut self, now: Duration, (end, as_of): (u64, Option<Duration>), reach: u64) {
+        self.last_claim = Some(now);
+        self.on_report(end, as_of, reach);
+    }
+
+    fn on_report(&mut self, end: u64, as_of: Option<Duration>, reach: u64) {
+        self.settle(reach);
+        self.furthest = self.furthest.max(end);
         let Some(as_of) = as_of.filter(|as_of| Some(*as_of) > self.as_of) else { return };
         if self.pending.len() == PENDING {
             // The oldest ones are applied first.
             self.pending.pop_back();
         }
-        self.pending.push_back((heartbeat.end, as_of));
+        self.pending.push_back((end, as_of));
         self.settle(reach);
     }
 

@@ -27,6 +27,14 @@ impl<M: Machine> Group<M> {
         self.scope(self.inner.raft.trigger().transfer_leader(to.get())).await.map_err(|fatal| stop_reason(&fatal))
     }
 
+    pub(super) fn is_transferring(&self) -> bool {
+        self.inner
+            .transfer
+            .lock()
+            .as_ref()
+            .is_some_and(|it| it.term == self.inner.server_metrics.borrow_watched().vote.leader_id.term)
+    }
+
     /// Counts a beat of a leader, and repeats its transfer once in each election timeout.
     pub(super) fn continue_transfer(&self) {
         let mut transfer = self.inner.transfer.lock();

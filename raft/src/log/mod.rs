@@ -45,7 +45,7 @@ use self::commands::Commands;
 use crate::clocks::NodeClock;
 use crate::group::{BarrierError, Group, ProposeError, Resources, Role, Staleness, StartError, StopReason, Transport};
 use crate::machine::GroupTime;
-use crate::rounds::Round;
+use crate::rounds::{Purpose, Round};
 use crate::traces::Traces;
 use crate::types::{CheckpointAnswer, CheckpointRefusal, CursorAnswer, Outcome, Trimmed};
 
@@ -437,11 +437,11 @@ impl LogReplica {
 
     /// Waits for the log's turn on its node, unless another barrier is in flight.
     async fn barrier_round(&self) -> Option<Arc<Round>> {
-        let budget = self.inner.queue.options().rounds.as_ref()?;
+        let budget = self.inner.queue.options().rounds.as_ref().filter(|_| !self.inner.group.lacks_majority())?;
         let mut shared = self.inner.barrier_round.lock().await;
         let round = match shared.upgrade() {
             Some(round) => round,
-            None => Arc::new(budget.begin().await),
+            None => Arc::new(budget.begin(Purpose::Question).await),
         };
         *shared = Arc::downgrade(&round);
         Some(round)
@@ -469,6 +469,7 @@ impl LogReplica {
 
     /// Waits until the record at `offset` can be read here. Fails once this replica has stopped.
     pub async fn wait_past(&self, offset: Offset) -> Result<(), StopReason> {
+        let _reader = self.inner.group.readers().wait();
         let mut applied = self.inner.group.applied();
         let stopped = self.inner.group.stopped();
         let mut stopped = std::pin::pin!(stopped);

@@ -114,7 +114,7 @@ impl NodeConfig {
     /// See [`SleepOptions::concurrent_wake_ups`].
     pub const CONCURRENT_WAKE_UPS: usize = 16;
     /// See [`SleepOptions::max_awake_logs`].
-    pub const MAX_AWAKE_LOGS: usize = 1_024;
+    pub const MAX_AWAKE_LOGS: usize = 4_096;
     /// See [`StorageOptions::scrub_bytes_per_second`].
     pub const SCRUB_BYTES_PER_SECOND: u64 = 8 << 20;
     /// See [`StorageOptions::scrub_interval`].

@@ -34,6 +34,9 @@ pub(crate) const MAX_HANDLED_BYTES: usize = MAX_UNFINISHED_BYTES;
 /// one.
 pub(crate) const MAX_LANES: usize = 16_384;
 
+/// Largest number of claims in the heartbeat to one peer. Further groups send their own heartbeats.
+pub(crate) const MAX_CLAIMS: usize = 65_536;
+
 /// Largest number of appends of one group that are in flight to one replica.
 pub(crate) const MAX_APPENDS_IN_FLIGHT: usize = 64;
 /// Largest total size of these appends, in bytes. A single larger append is sent by itself.

@@ -27,6 +27,7 @@ pub(crate) mod bounds;
 mod copy_pace;
 mod disk_history;
 mod framing;
+pub(crate) mod heartbeats;
 mod inbound;
 mod liveness;
 mod outbound;

@@ -173,7 +173,7 @@ fn placed(replica: &Replica, kind: request::Kind) -> request::Kind {
             last: transfer.last.map(id),
             ..transfer
         }),
-        other @ (request::Kind::Sleep(_) | request::Kind::Wake(_)) => other,
+        other @ (request::Kind::Sleep(_) | request::Kind::Wake(_) | request::Kind::NodeHeartbeat(_)) => other,
     }
 }
 

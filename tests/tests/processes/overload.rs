@@ -8,7 +8,7 @@ use quipu_sdk::{Client, LogConfig, LogName, ProducerConfig};
 use quipu_tests::{Cluster, Node, TIMEOUT, eventually, metric, within};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-/// So many logs that the heartbeats of all of them need more than the nodes' core.
+/// So many logs that the elections of all of them need more than the nodes' core.
 const LOGS: usize = 1_000;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -81,6 +81,27 @@ async fn replicas_without_a_majority_do_not_keep_waking_each_other() {
         () = woken => {}
     }
     sleeps_and_stays_so(&cluster, remaining, logs.len()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logs_without_a_majority_do_not_block_the_others_of_their_client() {
+    let cluster = Cluster::start(3).await;
+    let two = LogConfig { replicas: Some(2), ..LogConfig::default() };
+    let pairs: Vec<LogName> =
+        stream::iter(0..90).then(async |it| cluster.create_with(&format!("pairs/{it}"), two).await).collect().await;
+    let healthy = create_logs(&cluster, 6).await;
+    append_to_each(cluster.client(), &pairs, pairs.len()).await;
+    cluster.node(3).kill();
+    let others = async {
+        for _ in 0..20 {
+            append_to_each(cluster.client(), &healthy, healthy.len()).await;
+        }
+    };
+    tokio::select! {
+            biased;
+            () = append_to_each(cluster.client(), &pairs, pairs.len()) => panic!("appends without a majority"),
+            () = others => {}
+    }
 }
 
 async fn create_logs(cluster: &Cluster, count: usize) -> Vec<LogName> {

@@ -8,7 +8,7 @@
 //!                         └──────────── answer ─▶   followed at 8, after the mark
 //! ```
 //!
-//! Every append and every heartbeat gets a number when it is passed to the network
+//! Every append, heartbeat and claim gets a number when it is passed to the network
 //! ([`AckNetwork`]). Its answer counts for this number only. A replica that accepted an append
 //! of a leader had not granted a vote in a higher term by then, so it had not done so when the
 //! append was sent. Let a majority have answered requests that were sent after a mark; during a
@@ -39,8 +39,10 @@ mod network;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_protocol::environment::Clock;
 use quipu_protocol::{ReplicaId, Term};
 use tokio::sync::watch;
@@ -51,6 +53,10 @@ pub(super) use network::AckNetwork;
 pub(super) struct AckTracker {
     clock: Arc<dyn Clock>,
     state: watch::Sender<Acks>,
+    /// Term in which no heartbeats are sent; 0 for none. See [`lease`](super::lease).
+    silent_in: AtomicU64,
+    /// A heartbeat needs no message if its replica has followed at this moment or later.
+    answered_since: Mutex<Option<Duration>>,
 }
 
 /// State of an [`AckTracker`].
@@ -87,18 +93,47 @@ pub(super) struct Quorum<'a> {
 
 impl AckTracker {
     pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, state: watch::channel(Acks::default()).0 }
+        Self {
+            clock,
+            state: watch::channel(Acks::default()).0,
+            silent_in: AtomicU64::new(0),
+            answered_since: Mutex::default(),
+        }
+    }
+
+    pub(super) fn set_silent(&self, term: Option<u64>) {
+        self.silent_in.store(term.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    pub(super) fn is_silent(&self) -> bool {
+        self.silent_in.load(Ordering::Relaxed) != 0
+    }
+
+    /// Lets the answers to requests from `since` on stand in for those to openraft's heartbeats. They do not count again.
+    pub(super) fn answer_heartbeats_since(&self, since: Option<Duration>) {
+        *self.answered_since.lock() = since;
+    }
+
+    fn has_answered(&self, term: Term, replica: u64) -> bool {
+        let Some(since) = *self.answered_since.lock() else { return false };
+        let answers = self.state.borrow();
+        answers.term == term && answers.latest.get(&replica).is_some_and(|request| request.sent >= since)
     }
 
     /// Numbers a request that is about to be sent.
     pub(super) fn on_send(&self) -> Request {
+        self.on_send_at(self.clock.monotonic())
+    }
+
+    /// The same with a present or past moment.
+    pub(super) fn on_send_at(&self, sent: Duration) -> Request {
         let mut number = 0;
         self.state.send_if_modified(|answers| {
             number = answers.next;
             answers.next += 1;
             false
         });
-        Request { number, sent: self.clock.monotonic() }
+        Request { number, sent }
     }
 
     /// Records that `replica` accepted `request` of the leader of `term`.
@@ -113,6 +148,7 @@ impl AckTracker {
 
     /// Returns a mark that comes before all later requests.
     pub(super) fn mark(&self) -> Mark {
+        self.answer_heartbeats_since(None);
         Mark(self.state.borrow().next)
     }
 

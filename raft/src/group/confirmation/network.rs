@@ -1,9 +1,11 @@
 //! Wraps a network, and reports the answers to appends to an [`AckTracker`].
 
 use std::collections::VecDeque;
+use std::future::ready;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use futures_util::{Stream, StreamExt};
+use futures_util::{Stream, StreamExt, stream};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{
@@ -68,18 +70,44 @@ pub(in crate::group) struct AckClient<T> {
 }
 
 impl<T: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for AckClient<T> {
-    /// openraft requires that each request is answered, in order. So an answer belongs to the
-    /// oldest request in flight.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
-    >
+    ) -> BoxFuture<'s, Result<Answers<'s>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + openraft::OptionalSend + Unpin + 'static,
+    {
+        if self.purges.is_some() {
+            return self.send(input, option);
+        }
+        Box::pin(async move {
+            // openraft passes one heartbeat at a time.
+            let mut input = input;
+            let heartbeat =
+                input.next().await.filter(|it| it.vote.leader_id.term != self.acks.silent_in.load(Ordering::Relaxed));
+            match heartbeat {
+                Some(it) if self.acks.has_answered(Term::new(it.vote.leader_id.term), self.replica) => {
+                    Ok(stream::iter([Ok(Ok(it.prev_log_id))]).boxed())
+                }
+                heartbeat => self.send(stream::iter(heartbeat), option).await,
+            }
+        })
+    }
+}
+
+type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+
+impl<T: NetStreamAppend<TypeConfig>> AckClient<T> {
+    /// openraft requires that each request is answered, in order. So an answer belongs to the
+    /// oldest request in flight.
+    fn send<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<Answers<'s>, RPCError<TypeConfig>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         let under_way = Arc::new(Mutex::new(VecDeque::new()));
         let (sent, acks) = (Arc::clone(&under_way), Arc::clone(&self.acks));
@@ -97,11 +125,16 @@ impl<T: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for AckClient<T
                     acks.on_answer(term, replica, request);
                 }
             });
-            let answers: BoxStream<'s, _> = Box::pin(answers.map(move |answer| match &purges {
+            let answers = answers.map(move |answer| match &purges {
                 Some(purges) => purges.check(answer),
                 None => answer,
-            }));
-            Ok(answers)
+            });
+            // Answers to commit notices would only wake openraft.
+            let mut last = None;
+            let is_news = move |answer: &Result<StreamAppendResult<TypeConfig>, _>| {
+                ready(!matches!(answer, Ok(Ok(matched)) if last.replace(*matched) == Some(*matched)))
+            };
+            Ok(answers.filter(is_news).boxed())
         })
     }
 }

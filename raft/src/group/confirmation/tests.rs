@@ -14,17 +14,17 @@ const MS: fn(u64) -> Duration = Duration::from_millis;
 
 /// A clock that a test sets.
 #[derive(Default)]
-struct ManualClock(std::sync::atomic::AtomicU64);
+struct ManualClock(AtomicU64);
 
 impl ManualClock {
     fn set(&self, ms: u64) {
-        self.0.store(ms, std::sync::atomic::Ordering::Relaxed);
+        self.0.store(ms, Ordering::Relaxed);
     }
 }
 
 impl Clock for ManualClock {
     fn monotonic(&self) -> Duration {
-        MS(self.0.load(std::sync::atomic::Ordering::Relaxed))
+        MS(self.0.load(Ordering::Relaxed))
     }
 
     fn wall(&self) -> quipu_protocol::Timestamp {

@@ -40,7 +40,7 @@ use super::producers::Newcomers;
 use super::{AppendError, Appended, CommandError, LogMachine};
 use crate::clocks::NodeClock;
 use crate::group::{Group, PeerSpace, ProposeError, Role, StopReason};
-use crate::rounds::{Round, RoundBudget};
+use crate::rounds::{Purpose, Round, RoundBudget};
 use crate::traces::{Proposal, Traces};
 use crate::types::{BatchOutcome, CommandOutcome, LogReply, Outcome as _};
 use waiting::{CommandResponder, QueuedCommand};
@@ -273,9 +273,18 @@ impl AppendQueue {
     }
 
     /// Waits until there is something to propose, and then for the log's turn on its node.
-    async fn next_round(&self, clock: &dyn Clock, turn: Duration) -> Option<Round> {
+    async fn next_round(&self, group: &Group<LogMachine>, clock: &dyn Clock, turn: Duration) -> Option<Round> {
         self.arrival(clock, turn).await;
-        Some(self.options.rounds.as_ref()?.begin().await)
+        let budget = self.options.rounds.as_ref().filter(|_| !group.lacks_majority())?;
+        // The proposer calls again as soon as an entry is answered.
+        while self.in_flight.load(Ordering::Relaxed) > 0 && !self.fills_an_entry() && !budget.allows_pipelining() {
+            self.arrived.notified().await;
+        }
+        Some(budget.begin(Purpose::Entry).await).filter(|_| !group.lacks_majority())
+    }
+
+    fn fills_an_entry(&self) -> bool {
+        self.lock().bytes >= self.options.entry_bytes
     }
 
     /// Waits until there is a batch, or until commands are due. Commands without a deadline are
@@ -369,64 +378,66 @@ pub(super) async fn propose(
         queue.in_flight.store(in_flight.len(), Ordering::Relaxed);
         let full = in_flight.len() >= options.entries_in_flight || bytes_in_flight >= window;
         tokio::select! {
-            biased;
-            Some(bytes) = in_flight.next() => bytes_in_flight -= bytes,
-            reason = &mut stopped => {
-                queue.close(reason);
-                break;
-            }
-            round = queue.next_round(&*clock, turn), if !full => {
-                let mut taken = queue.take(window);
-                let lag = if taken.is_empty() { None } else { shortage_by_lag(&group, &journal, options).await };
-                if let Some(error) = refused_for(&group, &journal, options).or(lag) {
-                    refuse(taken.drain(..).map(|waiting| waiting.answer), &error);
-                    let lacks_space = matches!(error, CommandError::NoSpace { .. });
-                    queue.refuse_commands(&error, |command| lacks_space && waiting::advances_hold(&group, command));
-                }
-                let bytes: u64 = taken.iter().map(QueuedAppend::bytes).sum();
-                let asked = || taken.iter().filter_map(|waiting| Some((waiting.trace?, waiting.since)));
-                let traced = traces.as_ref().and_then(|traces| traces.proposed(asked()));
-                let conditions = conditions_of(&taken);
-                let (batches, answers): (Vec<_>, Vec<_>) =
-                    taken.into_iter().map(|waiting| (waiting.batch, waiting.answer)).unzip();
-                // The callers of all batches may have gone.
-                let has_batches = !batches.is_empty();
-                let now = clock.monotonic();
-                let are_due = queue.lock().commands_at(turn).is_some_and(|at| at <= now);
-                let waiting = if has_batches || are_due { queue.take_commands() } else { Vec::new() };
-                let (commands, command_answers): (Vec<_>, Vec<_>) =
-                    waiting.into_iter().map(|waiting| (waiting.command, waiting.answer)).unzip();
-                if !has_batches && commands.is_empty() {
-                    continue;
-                }
-                if !commands.is_empty() {
-                    let interval = queue.settings.borrow().cursor_commit_interval_ms;
-                    turn = now + interval.map_or(options.cursor_commit_interval, Duration::from_millis);
-                }
-                let (stamp, expiry) = queue.cursor_expiry(&group, encoder.clock());
-                let append = stored::AppendBatches { batches, conditions, commands, cursor_expiry_ms: expiry };
-                let trace = traced.as_ref().map(Proposal::carried).unwrap_or_default();
-                match group.submit(encoder.at(stamp, Command::Append(append), trace)).await {
-                    Ok(reply) => {
-                        bytes_in_flight += bytes;
-                        in_flight.push(async move {
-                            let reply = reply.await;
-                            drop(round);
-                            if let Some(traced) = traced {
-                                traced.answered(reply.as_ref().err().map(ToString::to_string));
-                            }
-                            answer(answers, command_answers, reply);
-                            bytes
-                        });
+                    biased;
+                    Some(bytes) = in_flight.next() => bytes_in_flight -= bytes,
+                    reason = &mut stopped => {
+                        queue.close(reason);
+                        break;
                     }
-                    Err(error) => answer(answers, command_answers, Err(error)),
+                    round = queue.next_round(&group, &*clock, turn), if !full => {
+                        let mut taken = queue.take(window);
+                        let lag = if taken.is_empty() { None } else { shortage_by_lag(&group, &journal, options).await };
+                        if let Some(error) = refused_for(&group, &journal, options).or(lag) {
+                            refuse(taken.drain(..).map(|waiting| waiting.answer), &error);
+                            let lacks_space = matches!(error, CommandError::NoSpace { .. });
+                            queue.refuse_commands(&error, |command| lacks_space && waiting::advances_hold(&group, command));
+                        }
+                        let bytes: u64 = taken.iter().map(QueuedAppend::bytes).sum();
+                        let asked = || taken.iter().filter_map(|waiting| Some((waiting.trace?, waiting.since)));
+                        let traced = traces.as_ref().and_then(|traces| traces.proposed(asked()));
+                        let conditions = conditions_of(&taken);
+                        let (batches, answers): (Vec<_>, Vec<_>) =
+                            taken.into_iter().map(|waiting| (waiting.batch, waiting.answer)).unzip();
+                        // The callers of all batches may have gone.
+                        let has_batches = !batches.is_empty();
+                        let now = clock.monotonic();
+                        let are_due = queue.lock().commands_at(turn).is_some_and(|at| at <= now);
+                        let waiting = if has_batches || are_due { queue.take_commands() } else { Vec::new() };
+                        let (commands, command_answers): (Vec<_>, Vec<_>) =
+                            waiting.into_iter().map(|waiting| (waiting.command, waiting.answer)).unzip();
+                        if !has_batches && commands.is_empty() {
+                            continue;
+                        }
+                        if !commands.is_empty() {
+                            let interval = queue.settings.borrow().cursor_commit_interval_ms;
+                            turn = now + interval.map_or(options.cursor_commit_interval, Duration::from_millis);
+                        }
+                        let (stamp, expiry) = queue.cursor_expiry(&group, encoder.clock());
+                        let append = stored::AppendBatches { batches, conditions, commands, cursor_expiry_ms: expiry };
+                        let trace = traced.as_ref().map(Proposal::carried).unwrap_or_default();
+                        match group.submit(encoder.at(stamp, Command::Append(append), trace)).await {
+                            Ok(reply) => {
+                                bytes_in_flight += bytes; let clock = &clock;
+        // The delay of a log without followers says nothing about the others.
+        let is_typical = !group.is_alone();
+                                in_flight.push(async move {
+                                    let reply = reply.await;
+                                    if let Some(round) = round.filter(|_| is_typical && reply.is_ok()) { round.end_committed(clock.monotonic().saturating_sub(now)); }
+                                    if let Some(traced) = traced {
+                                        traced.answered(reply.as_ref().err().map(ToString::to_string));
+                                    }
+                                    answer(answers, command_answers, reply);
+                                    bytes
+                                });
+                            }
+                            Err(error) => answer(answers, command_answers, Err(error)),
+                        }
+                    }
+                    () = &mut patience, if full || (!in_flight.is_empty() && group.lacks_majority()) => {
+                        queue.expire(clock.monotonic().saturating_sub(options.patience));
+                        patience = clock.sleep(options.patience);
+                    }
                 }
-            }
-            () = &mut patience, if full => {
-                queue.expire(clock.monotonic().saturating_sub(options.patience));
-                patience = clock.sleep(options.patience);
-            }
-        }
     }
     // Waits for the answers to the entries in flight.
     while in_flight.next().await.is_some() {}

@@ -32,10 +32,11 @@ use crate::node::config::NodeConfig;
 use crate::node::membership_plan::has_membership_change;
 use crate::node::table::LogState;
 use crate::peers::{GroupNetwork, convert};
+use crate::rounds::Purpose;
 
 /// With more replicas awake on a node, most logs sleep after [`CROWDED_SLEEP_AFTER`] at the latest.
-const CROWDED: usize = 256;
-/// Heartbeats for this long cost about as much CPU time as a sleep and a wake-up.
+const CROWDED: usize = 1_024;
+/// Frees the memory of logs that are used once.
 const CROWDED_SLEEP_AFTER: Duration = Duration::from_secs(1);
 
 /// Pause after the first attempt to put a log to sleep. It grows with each further one.
@@ -118,13 +119,16 @@ impl Replicas {
         let mut retry_delay = FIRST_RETRY_DELAY;
         loop {
             let now = clock.monotonic();
-            let role = group.status().role;
-            if role == Role::Leader && last_led.replace(now) < group.last_heartbeat() {
+            let leads = group.leads();
+            if leads && last_led.replace(now) < group.last_heartbeat() {
                 // The clients of the former leader are about to arrive.
                 activity.touch();
             }
             let had_leader = last_led.max(group.last_heartbeat());
-            if role != Role::Learner && had_leader.is_some_and(|at| at >= activity.started() + interval) {
+            if permit.is_some()
+                && group.status().role != Role::Learner
+                && had_leader.is_some_and(|at| at >= activity.started() + interval)
+            {
                 // Something else keeps the log awake.
                 drop(permit.take());
             }
@@ -137,7 +141,7 @@ impl Replicas {
             }
             if !pause.is_zero() {
                 retry_delay = FIRST_RETRY_DELAY;
-            } else if role == Role::Leader {
+            } else if leads {
                 if let Some(decision) = self.ask_members(replica).await
                     && self.fall_asleep(replica, limit, Some(decision))
                 {
@@ -186,7 +190,7 @@ impl Replicas {
             (leads && !replica.has_proposals()).then_some((last, status.membership.replicas))
         };
         quiet()?;
-        let _round = self.rounds.begin().await;
+        let _round = self.rounds.begin(Purpose::Question).await;
         let (last, mut members) = quiet()?;
         members.remove(&key.replica);
         let network = GroupNetwork::new(Arc::clone(self.context.peers()), key.group, key.replica);
@@ -320,7 +324,7 @@ mod tests {
     fn crowded_node_keeps_only_logs_awake_that_are_written_often() {
         let config = NodeConfig::new(NodeId::new(1), "node:1");
         let limit = |awake, is_written| idle_limit(&config, awake, is_written).expect("logs sleep").as_millis();
-        assert_eq!([limit(256, false), limit(257, false)], [30_000, 1_000]);
-        assert_eq!([limit(1_023, true), limit(1_024, true)], [30_000, 150]);
+        assert_eq!([limit(1_024, false), limit(1_025, false)], [30_000, 1_000]);
+        assert_eq!([limit(4_095, true), limit(4_096, true)], [30_000, 150]);
     }
 }

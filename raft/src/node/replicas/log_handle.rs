@@ -79,7 +79,10 @@ impl LogHandle {
                 let here = replicas.table.wait_for(group, |here| here.filter(|here| !here.state.is_changing())).await;
                 let key = ReplicaKey { group, replica: here.replica };
                 match here.state {
-                    LogState::Running(replica) => return Ok(Source::Running(replica)),
+                    LogState::Running(replica) => {
+                        replica.group().readers().on_read();
+                        return Ok(Source::Running(replica));
+                    }
                     LogState::Asleep(sleep) => match Box::pin(replicas.sleeping_view(key, sleep)).await {
                         Some(view) => return Ok(Source::Asleep(sleep, view)),
                         // The timeout around this loop ends the attempts.

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, TryStreamExt as _};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError};
 use tokio::sync::{Semaphore, mpsc};
 
@@ -19,10 +19,12 @@ type Answers = BoxStream<'static, Result<AppendEntriesResponse<TypeConfig>, Stri
 /// Handles `requests` in order. Ends when the space becomes low, or is no longer low. The sender
 /// then begins another stream.
 pub(super) fn handle<M: Machine>(group: &Group<M>, requests: Requests) -> Answers {
-    match group.space_gate().journal().low_space() {
+    let answers = match group.space_gate().journal().low_space() {
         Some(_) => one_at_a_time(group, requests),
         None => pipelined(group, requests),
-    }
+    };
+    let missed_beats = group.missed_beats();
+    answers.inspect_ok(move |answer| missed_beats.on_answer(answer)).boxed()
 }
 
 /// Appends overlap up to the journal's window: only writing them shows that the space is low.

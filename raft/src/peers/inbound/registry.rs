@@ -17,7 +17,7 @@ use openraft::raft::{
     VoteResponse,
 };
 use parking_lot::Mutex;
-use quipu_formats::peer::{Heartbeat, Refusal, Retained, Sleep, refusal as refused};
+use quipu_formats::peer::{Claim, Heartbeat, Refusal, Retained, Sleep, refusal as refused};
 use quipu_protocol::environment::{BoxFuture, Clock};
 use quipu_protocol::{Index, LogId, ReplicaId, Term};
 use quipu_storage::journal::{EntryId, LowSpace, ReplicaKey};
@@ -54,6 +54,12 @@ pub(crate) trait Endpoint: Send + Sync {
     fn heartbeat(&self, echo: u64) -> Option<Heartbeat>;
     /// Processes the progress that the leader reports, and its commit index.
     fn on_heartbeat(&self, heartbeat: Heartbeat, commit: u64);
+    /// See [`Group::accept_claim`].
+    fn accept_claim(&self, claim: &Claim, majority_as_of: Option<Duration>, now: Duration) -> bool;
+    /// True if no reader waits for the replica's commits.
+    fn is_unread(&self) -> bool;
+    /// True while the replica's disk completes no writes.
+    fn is_stalled(&self) -> bool;
     /// Waits until the replica accepts commands, or knows another leader that is not lost.
     fn leader_known(&self) -> BoxFuture<'_, ()>;
     /// The shortage of the replica's disk, if that is nearly full.
@@ -129,6 +135,9 @@ impl<M: Machine> Endpoint for Group<M> {
         if let Err(why) = self.admission().check_vote(&request.vote) {
             return refused_as_malformed(why);
         }
+        if let Some(refusal) = self.refuse_for_lease(&request) {
+            return Box::pin(std::future::ready(Ok(refusal)));
+        }
         let raft = self.raft().clone();
         Box::pin(self.scope(async move { raft.vote(request).await.map_err(|error| error.to_string()) }))
     }
@@ -136,6 +145,9 @@ impl<M: Machine> Endpoint for Group<M> {
     fn pre_vote(&self, request: VoteRequest<TypeConfig>) -> ReplyFuture<VoteResponse<TypeConfig>> {
         if let Err(why) = self.admission().check_vote(&request.vote) {
             return refused_as_malformed(why);
+        }
+        if let Some(refusal) = self.refuse_for_lease(&request) {
+            return Box::pin(std::future::ready(Ok(refusal)));
         }
         let raft = self.raft().clone();
         Box::pin(self.scope(async move { raft.pre_vote(request).await.map_err(|error| error.to_string()) }))
@@ -154,6 +166,7 @@ impl<M: Machine> Endpoint for Group<M> {
     }
 
     fn transfer(&self, request: TransferLeaderRequest<TypeConfig>) -> ReplyFuture<Option<String>> {
+        self.end_lease(request.from_leader());
         let raft = self.raft().clone();
         Box::pin(self.scope(async move {
             match raft.handle_transfer_leader(request).await {
@@ -169,6 +182,18 @@ impl<M: Machine> Endpoint for Group<M> {
 
     fn on_heartbeat(&self, heartbeat: Heartbeat, commit: u64) {
         Self::on_heartbeat(self, heartbeat, commit);
+    }
+
+    fn accept_claim(&self, claim: &Claim, majority_as_of: Option<Duration>, now: Duration) -> bool {
+        Self::accept_claim(self, claim, majority_as_of, now)
+    }
+
+    fn is_unread(&self) -> bool {
+        self.readers().are_absent()
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.space_gate().journal().stalled().is_some()
     }
 
     fn leader_known(&self) -> BoxFuture<'_, ()> {
@@ -221,6 +246,7 @@ impl<M: Machine> Endpoint for Group<M> {
         Box::pin(self.scope(async move {
             // A new leader refuses changes until a majority has acknowledged it.
             group.wait_for_leader().await;
+            group.renew_lease().await.map_err(|error| error.to_string())?;
             drop(group);
             let ids = |set: BTreeSet<ReplicaId>| set.into_iter().map(ReplicaId::get).collect::<BTreeSet<u64>>();
             let done = match change {

@@ -33,6 +33,7 @@ use crate::peers::framing::buffers::Buffers;
 use crate::peers::framing::pieces::{Arrived, Flow, Incoming, Outgoing};
 use crate::peers::framing::readings::Readings;
 use crate::peers::framing::{StreamKind, bundles, convert};
+use crate::peers::heartbeats::HeartbeatReceiver;
 use crate::peers::{DiskReports, Peers, check_format, refusal};
 use crate::points::replica_point;
 use crate::types::{self, TypeConfig};
@@ -127,6 +128,7 @@ struct InboundStream {
     reports: DiskReports,
     replicas_gone: mpsc::UnboundedReceiver<ReplicaKey>,
     readings: Readings,
+    heartbeats: HeartbeatReceiver,
     incoming: Incoming,
     outgoing: Outgoing,
     /// Requests for which a receipt has to be sent.
@@ -190,6 +192,7 @@ impl InboundStream {
             reports,
             replicas_gone,
             readings: Readings::default(),
+            heartbeats: HeartbeatReceiver::default(),
             incoming: Incoming::default(),
             outgoing: Outgoing::default(),
             receipts: Vec::new(),
@@ -320,6 +323,13 @@ impl InboundStream {
         let to = Address::of(&request);
         match request.kind {
             None => self.answer(malformed("a request of an unknown kind".to_owned())),
+            Some(request::Kind::NodeHeartbeat(heartbeat)) => {
+                let answer = self.heartbeats.answer(&self.peers, &heartbeat);
+                self.answer(Answered {
+                    request: id,
+                    kind: answer.map_or_else(reply::Kind::Refusal, reply::Kind::NodeHeartbeat),
+                });
+            }
             Some(request::Kind::Append(append)) if append.pipeline != 0 => {
                 let pipeline = append.pipeline;
                 match convert::receive_append(append) {
@@ -463,7 +473,10 @@ impl Address {
             request::Kind::Snapshot(snapshot) => Some(snapshot.ballot?.term),
             request::Kind::TransferLeader(transfer) => Some(transfer.from?.term),
             request::Kind::Sleep(sleep) => Some(sleep.last?.term),
-            request::Kind::Vote(_) | request::Kind::PreVote(_) | request::Kind::Wake(_) => None,
+            request::Kind::Vote(_)
+            | request::Kind::PreVote(_)
+            | request::Kind::Wake(_)
+            | request::Kind::NodeHeartbeat(_) => None,
         });
         Self {
             group: LogId::new(request.group),
@@ -515,8 +528,12 @@ fn lane(
     let answers = async move {
         match to.find(&peers).await {
             Ok(endpoint) => {
-                let kind = |answer| match answer {
-                    Ok(answer) => reply::Kind::Appended(convert::send_appended(answer)),
+                let local = Arc::downgrade(&endpoint);
+                let kind = move |answer| match answer {
+                    Ok(answer) => reply::Kind::Appended(peer::Appended {
+                        is_unread: local.upgrade().is_some_and(|it| it.is_unread()),
+                        ..convert::send_appended(answer)
+                    }),
                     Err(why) => reply::Kind::Refusal(stopped(why)),
                 };
                 endpoint.append_all(entered.boxed()).map(kind).boxed()
@@ -577,8 +594,10 @@ async fn try_answer(endpoint: &dyn Endpoint, kind: request::Kind) -> Result<repl
             let refused = endpoint.transfer(transfer).await.map_err(stopped)?.unwrap_or_default();
             reply::Kind::TransferLeader(peer::TransferLeaderReply { refused })
         }
-        // Only a node starts and stops its replicas.
-        request::Kind::Sleep(_) | request::Kind::Wake(_) => reply::Kind::Agrees(false),
+        // These are for a node.
+        request::Kind::Sleep(_) | request::Kind::Wake(_) | request::Kind::NodeHeartbeat(_) => {
+            reply::Kind::Agrees(false)
+        }
     })
 }
 

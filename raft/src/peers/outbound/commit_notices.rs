@@ -11,6 +11,9 @@
 //! A notice waits only if the one before it was followed by entries within [`MAX_DELAY`]. Followers
 //! of a log with pauses between its appends learn of each commit at once. A notice also waits in the
 //! middle of a change of the membership, because the next step follows.
+//!
+//! If nobody reads from the follower, the notice of a command waits without a limit. The next heartbeat of the
+//! node has the commit index, too.
 
 use std::time::Duration;
 
@@ -39,6 +42,10 @@ pub(super) struct Combined {
 /// Notices of one stream of appends.
 #[derive(Default)]
 pub(super) struct CommitNotices {
+    /// True if no reader waits on the follower.
+    pub(super) is_unread: bool,
+    /// True if the last entry is a command.
+    is_after_command: bool,
     is_busy: bool,
     /// True if the last entry is a membership with a learner, or with two sets of voters.
     is_in_change: bool,
@@ -56,11 +63,12 @@ impl CommitNotices {
         if let Some(last) = next.append.entries.last() {
             self.is_in_change = matches!(&last.payload, EntryPayload::Membership(members)
                 if members.get_joint_config().len() > 1 || members.learner_ids().next().is_some());
+            self.is_after_command = matches!(last.payload, EntryPayload::Normal(_));
             self.is_busy = self.first_at.take().map_or(self.is_busy, |at| now <= at + MAX_DELAY);
             return [uncovered, Some(next)];
         }
         self.first_at.get_or_insert(now);
-        if self.is_busy || self.is_in_change {
+        if self.is_busy || self.is_in_change || self.awaits_heartbeat() {
             self.waiting = Some(next);
             return [uncovered, None];
         }
@@ -70,7 +78,11 @@ impl CommitNotices {
     /// Time at which the waiting notice has to be sent, if there is one.
     pub(super) fn deadline(&self) -> Option<Duration> {
         let delay = if self.is_in_change { MAX_DELAY_IN_CHANGE } else { MAX_DELAY };
-        self.waiting.as_ref().and(self.first_at).map(|at| at + delay)
+        self.waiting.as_ref().and(self.first_at).filter(|_| !self.awaits_heartbeat()).map(|at| at + delay)
+    }
+
+    const fn awaits_heartbeat(&self) -> bool {
+        self.is_unread && self.is_after_command
     }
 
     /// Returns the waiting notice, at its deadline or at the end of the stream.

@@ -4,4 +4,5 @@ mod commit_notices;
 pub(super) mod link;
 mod matched;
 pub(super) mod network;
+mod spare;
 mod unary;

@@ -25,6 +25,7 @@ use quipu_protocol::{LogId, NodeId, ReplicaId};
 use super::commit_notices::{Combined, CommitNotices};
 use super::link::CallError;
 use super::matched::{AppendReply, Contradiction, Matched};
+use super::spare::SparePace;
 use crate::peers::Peers;
 use crate::peers::bounds::{
     FIRST_BACKOFF, MAX_APPEND_BYTES_IN_FLIGHT, MAX_APPENDS_IN_FLIGHT, MAX_BACKOFF, payload_bytes,
@@ -85,6 +86,7 @@ impl GroupNetwork {
             matched: Mutex::default(),
             echo: Arc::default(),
             is_peer_busy: Arc::default(),
+            is_unread: Arc::default(),
             credited_bytes: Mutex::default(),
         }
     }
@@ -117,6 +119,8 @@ pub(crate) struct ReplicaLink {
     echo: Arc<AtomicU64>,
     /// See [`peer::Appended::is_busy`].
     is_peer_busy: Arc<AtomicBool>,
+    /// See [`peer::Appended::is_unread`].
+    is_unread: Arc<AtomicBool>,
     /// Size of the log up to which its growth was credited to the copy for a learner.
     credited_bytes: Mutex<Option<u64>>,
 }
@@ -172,6 +176,7 @@ impl ReplicaLink {
         let reports_space = (self.stream_kind == StreamKind::Control).then(|| (self.peers.space().clone(), self.node));
         let echo = Arc::clone(&self.echo);
         let is_peer_busy = Arc::clone(&self.is_peer_busy);
+        let is_unread = Arc::clone(&self.is_unread);
         let reply = self.send(self.stream_kind, FlowKind::Append, request::Kind::Append(append));
         let failed = self.failed(RPCTypes::AppendEntries);
         let (term, previous) = (request.vote.leader_id.term, request.prev_log_id);
@@ -186,6 +191,7 @@ impl ReplicaLink {
                         space.record(node, appended.low_space.map(convert::receive_low_space));
                     }
                     is_peer_busy.store(appended.is_busy, Ordering::Relaxed);
+                    is_unread.store(appended.is_unread, Ordering::Relaxed);
                     let boot = appended.boot;
                     let response = convert::receive_appended(appended).map_err(|error| unreachable(&error))?;
                     convert::check_appended(&response, previous, last).map_err(|error| unreachable(&error))?;
@@ -388,6 +394,7 @@ struct Appends<'s, S> {
     /// `None` once the input has ended.
     input: Option<S>,
     notices: CommitNotices,
+    pace: SparePace,
     under_way: FuturesOrdered<futures_util::future::BoxFuture<'static, Sent>>,
     bytes: usize,
     /// An answered append that comes after notices which are not answered yet.
@@ -411,7 +418,16 @@ where
     fn new(link: &'s ReplicaLink, input: S) -> Self {
         let pipeline = link.peers.next_pipeline.fetch_add(1, Ordering::Relaxed);
         let (notices, under_way) = (CommitNotices::default(), FuturesOrdered::new());
-        Self { link, pipeline, input: Some(input), notices, under_way, bytes: 0, answered: None }
+        Self {
+            link,
+            pipeline,
+            input: Some(input),
+            pace: SparePace::default(),
+            notices,
+            under_way,
+            bytes: 0,
+            answered: None,
+        }
     }
 
     /// Returns the next answer. A failure is the last one.
@@ -422,7 +438,9 @@ where
         }
         let clock = &state.link.peers.environment().clock;
         loop {
-            let deadline = state.notices.deadline();
+            state.notices.is_unread = state.link.is_unread.load(Ordering::Relaxed);
+            let pause = state.pace.paused_until();
+            let deadline = pause.or(state.notices.deadline());
             let is_due = async { clock.sleep(deadline.unwrap_or_default().saturating_sub(clock.monotonic())).await };
             let room = state.under_way.is_empty()
                 || (state.under_way.len() < MAX_APPENDS_IN_FLIGHT && state.bytes < MAX_APPEND_BYTES_IN_FLIGHT);
@@ -432,7 +450,7 @@ where
                     state.bytes -= sent.bytes;
                     return Some(state.answer(sent));
                 }
-                request = next_of(&mut state.input), if room && state.input.is_some() => match request {
+                request = next_of(&mut state.input), if room && pause.is_none() && state.input.is_some() => match request {
                     Some(request) => {
                         let appends = state.notices.on_append(request, clock.monotonic());
                         appends.into_iter().flatten().for_each(|append| state.send(append));
@@ -442,7 +460,10 @@ where
                         state.send_notice();
                     }
                 },
-                () = is_due, if deadline.is_some() => state.send_notice(),
+                () = is_due, if deadline.is_some() => match pause {
+                    Some(_) => state.pace.resume(),
+                    None => state.send_notice(),
+                },
                 else => return None,
             }
         }
@@ -459,6 +480,14 @@ where
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         self.bytes += bytes;
+        if self.notices.is_unread {
+            self.pace.on_append(
+                bytes,
+                request.leader_commit.map(|id| id.index),
+                self.link.peers.environment().clock.monotonic(),
+            );
+        }
+
         let answer = self.link.append(&request, self.pipeline);
         self.under_way.push_back(answer.map(move |answer| Sent { previous, last, bytes, replaces, answer }).boxed());
     }
@@ -484,6 +513,7 @@ where
             Ok(response) => {
                 // Appends after a partial success or a failure were refused as well.
                 let goes_on = response.is_success();
+                self.pace.on_acknowledged(sent.last.map(|id| id.index));
                 (Ok(response.into_stream_result(sent.previous, sent.last)), goes_on.then_some(self))
             }
             Err(error) => (Err(error), None),

@@ -715,7 +715,7 @@ pub struct Request {
     /// group waits for that version before it rejects the request.
     #[prost(uint64, tag = "5")]
     pub catalog_version: u64,
-    #[prost(oneof = "request::Kind", tags = "10, 11, 12, 13, 14, 15, 16")]
+    #[prost(oneof = "request::Kind", tags = "10, 11, 12, 13, 14, 15, 16, 17")]
     pub kind: ::core::option::Option<request::Kind>,
 }
 /// Nested message and enum types in `Request`.
@@ -736,11 +736,14 @@ pub mod request {
         Sleep(super::Sleep),
         #[prost(message, tag = "16")]
         Wake(super::Wake),
+        /// For the node itself: `group`, `from` and `to` are 0.
+        #[prost(message, tag = "17")]
+        NodeHeartbeat(super::NodeHeartbeat),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Reply {
-    #[prost(oneof = "reply::Kind", tags = "1, 10, 11, 12, 13, 14, 15")]
+    #[prost(oneof = "reply::Kind", tags = "1, 10, 11, 12, 13, 14, 15, 17")]
     pub kind: ::core::option::Option<reply::Kind>,
 }
 /// Nested message and enum types in `Reply`.
@@ -762,6 +765,8 @@ pub mod reply {
         /// Answer to Sleep and Wake: false if the replica declines.
         #[prost(bool, tag = "15")]
         Agrees(bool),
+        #[prost(message, tag = "17")]
+        NodeHeartbeat(super::NodeHeartbeatReply),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -820,6 +825,59 @@ pub struct Heartbeat {
     #[prost(uint64, tag = "3")]
     pub end: u64,
 }
+/// The heartbeat of all leaders on the sender to their followers on the receiver. It repeats the claims
+/// of the last one, except for those that it names.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeHeartbeat {
+    /// `stamp` of the answer to the last one, which has arrived before the claims were made. 0: no claim is repeated.
+    #[prost(uint64, tag = "1")]
+    pub echo: u64,
+    /// Upper bound of the time since a majority confirmed each leader, ms. A claim may add to it.
+    #[prost(uint64, tag = "2")]
+    pub majority_ms: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub changed: ::prost::alloc::vec::Vec<Claim>,
+    /// `to` of the claims that no longer hold.
+    #[prost(uint64, repeated, tag = "4")]
+    pub withdrawn: ::prost::alloc::vec::Vec<u64>,
+}
+/// Statement of a running leader to one follower.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Claim {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    /// Replica ids of both.
+    #[prost(uint64, tag = "2")]
+    pub from: u64,
+    #[prost(uint64, tag = "3")]
+    pub to: u64,
+    #[prost(uint64, tag = "4")]
+    pub term: u64,
+    /// Index of the last committed entry.
+    #[prost(uint64, tag = "5")]
+    pub commit: u64,
+    /// Last committed entry that the follower has acknowledged.
+    #[prost(message, optional, tag = "6")]
+    pub matched: ::core::option::Option<EntryId>,
+    /// End of the log, as applied by the leader.
+    #[prost(uint64, tag = "7")]
+    pub end: u64,
+    /// Adds to NodeHeartbeat.majority_ms.
+    #[prost(uint64, tag = "8")]
+    pub further_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeHeartbeatReply {
+    /// Never 0.
+    #[prost(uint64, tag = "1")]
+    pub stamp: u64,
+    /// `to` of the claims that were not accepted. All other replicas run, and follow their leaders.
+    #[prost(uint64, repeated, tag = "2")]
+    pub refused: ::prost::alloc::vec::Vec<u64>,
+    /// Set while the receiver's disk is nearly full.
+    #[prost(message, optional, tag = "3")]
+    pub low_space: ::core::option::Option<::quipu_protocol::v1::LowSpace>,
+}
 /// Data that a log still needs, as applied by its leader. A follower without space for the
 /// entries up to there frees everything else.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -856,6 +914,9 @@ pub struct Appended {
     /// True while clients append to logs of the receiver's node.
     #[prost(bool, tag = "52")]
     pub is_busy: bool,
+    /// True if no reader waits on the receiver: it may learn of commits with the next entry or heartbeat.
+    #[prost(bool, tag = "53")]
+    pub is_unread: bool,
     /// The receiver's Introduction.boot.
     #[prost(uint64, tag = "90")]
     pub boot: u64,

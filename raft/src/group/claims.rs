@@ -1,0 +1,134 @@
+//! A group's part in the [heartbeats between nodes](crate::peers::heartbeats). openraft takes no part in them.
+//!
+//! ```text
+//!   leader    claim: "I lead in term 7, entry 90 is committed" ─▶ follower: is that still my vote?
+//!             counts the follower as of the claim ◀───────────── accepted
+//!             sends a heartbeat of openraft ◀─────────────────── refused
+//! ```
+//!
+//! # Invariant
+//! A follower accepts a claim only if its journal has the leader's vote after the claim has arrived. A later vote is
+//! in the journal before its grant is sent. So an accepted claim [proves](super::confirmation) as much as an append.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::AppendEntriesRequest;
+use quipu_formats::peer::{self, Claim};
+use quipu_protocol::{Index, NodeId, ReplicaId, Term, point};
+use quipu_storage::journal::{self, EntryId};
+use tokio::task::coop::unconstrained;
+
+use super::Group;
+use super::confirmation::{AckTracker, Request};
+use crate::machine::Machine;
+use crate::points::replica_point;
+use crate::types::{self, Vote};
+
+/// A claim that is about to be sent.
+pub(crate) struct PendingClaim {
+    /// Node of the follower.
+    pub(crate) node: NodeId,
+    pub(crate) claim: Claim,
+    /// Latest moment at which a majority is known to have followed.
+    pub(crate) majority_as_of: Duration,
+    acks: Arc<AckTracker>,
+    request: Request,
+}
+
+impl PendingClaim {
+    /// Counts the follower as of the moment at which the claim was made.
+    pub(crate) fn on_accepted(&self) {
+        self.acks.on_answer(Term::new(self.claim.term), self.claim.to, self.request);
+    }
+}
+
+impl<M: Machine> Group<M> {
+    /// Passes a claim for each follower to `send`, as a leader. Returns false if it cannot make any yet. `now` is
+    /// a present or past moment.
+    pub(crate) fn make_claims(&self, now: Duration, mut send: impl FnMut(PendingClaim)) -> bool {
+        let confirmed = self.quorum_as_of(now);
+        self.check_quorum(now, confirmed);
+        if self.is_stopped() || self.inner.acks.is_silent() || self.is_transferring() {
+            return true;
+        }
+        let Some(majority_as_of) = confirmed else { return false };
+        // Read after the majority, so that it covers everything that was acknowledged until then.
+        let end = self.view(M::reach);
+        let request = self.inner.acks.on_send_at(now);
+        let metrics = self.inner.metrics.borrow_watched();
+        let followers = metrics.replication.iter().flatten().filter(|(to, _)| **to != metrics.id);
+        for (&to, &matched) in followers.filter(|_| metrics.state == ServerState::Leader) {
+            let Some(member) = metrics.membership_config.membership().get_node(&to) else { return false };
+            let claim = Claim {
+                group: self.key().group.get(),
+                from: metrics.id,
+                to,
+                term: metrics.current_term,
+                commit: metrics.local_committed.map_or(0, |id| id.index),
+                matched: matched
+                    .min(metrics.local_committed)
+                    .map(|id| peer::EntryId { term: id.leader_id.term, index: id.index }),
+                end,
+                further_ms: 0,
+            };
+            send(PendingClaim {
+                node: member.node,
+                claim,
+                majority_as_of,
+                acks: Arc::clone(&self.inner.acks),
+                request,
+            });
+        }
+        true
+    }
+
+    /// Returns true if this replica follows the leader of `claim`. A majority did so at `majority_as_of` or later.
+    pub(crate) fn accept_claim(&self, claim: &Claim, majority_as_of: Option<Duration>, now: Duration) -> bool {
+        let claimed =
+            journal::Vote { term: Term::new(claim.term), voted_for: Some(ReplicaId::new(claim.from)), committed: true };
+        let Some(held) = self.inner.journal.replica(self.key()).filter(|held| held.vote == Some(claimed)) else {
+            return false;
+        };
+        // After a start, openraft has to learn of its leader first.
+        if self.is_stopped() || self.last_heartbeat().is_none() || claim.from == claim.to {
+            return false;
+        }
+        let vote = Vote::new_committed(claim.term, claim.from);
+        let matched = claim.matched.map(|id| EntryId { term: Term::new(id.term), index: Index::new(id.index) });
+        if let Some(commit) = matched.filter(|id| Some(id.index) > held.committed.map(|own| own.index))
+            && !self.learn_commit(vote, commit)
+        {
+            return false;
+        }
+        self.inner.missed_beats.reset();
+        self.inner.lease.grant(vote, now);
+        self.inner.reported_commit.fetch_max(claim.commit, Ordering::Relaxed);
+        let reach = self.view(M::reach);
+        self.inner.staleness.lock().on_claim(now, (claim.end, majority_as_of), reach);
+        self.inner.heartbeats.notify_waiters();
+        replica_point!("heartbeat-answered", self.key(), None::<EntryId>);
+        true
+    }
+
+    /// Tells openraft of a commit. Returns false if this replica lacks that entry.
+    fn learn_commit(&self, vote: Vote, commit: EntryId) -> bool {
+        if self.inner.shared.last_applied().is_some_and(|applied| applied.index >= commit.index) {
+            return true;
+        }
+
+        if !self.inner.journal.entry_id(self.key(), commit.index).is_ok_and(|own| own == Some(commit)) {
+            return false;
+        }
+        point!("commit-learned-from-a-claim");
+        let commit = Some(types::log_id(commit));
+        let notice = AppendEntriesRequest { vote, prev_log_id: commit, leader_commit: commit, entries: Vec::new() };
+        // If its queue is full, the next heartbeat tries again.
+        let _ = unconstrained(self.inner.raft.append_entries(notice)).now_or_never();
+        true
+    }
+}

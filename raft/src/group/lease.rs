@@ -1,0 +1,139 @@
+//! Keeps a live leader in office while openraft sees no messages.
+//!
+//! openraft's leases expire in a group that only exchanges [claims](super::claims). This module does their work.
+//! No guarantee depends on it, only the stability of leaders.
+//!
+//! | state | effect |
+//! |---|---|
+//! | a follower has accepted a claim within the lease | it refuses votes |
+//! | a majority has followed a leader within the lease | it refuses votes, and renews openraft's lease for a command |
+//! | no majority has | it refuses commands, and is silent half of the time |
+//!
+//! The silence lets its remaining followers vote. Otherwise a partition that cuts only some links could leave the
+//! group without a leader forever.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::{VoteRequest, VoteResponse};
+use openraft::{Instant as _, RaftMetrics, ServerState};
+use parking_lot::Mutex;
+use quipu_protocol::point;
+
+use super::barrier::quorum;
+use super::{Group, ProposeError};
+use crate::log_store::vote_of;
+use crate::machine::Machine;
+use crate::types::{self, TypeConfig, Vote};
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Lease {
+    /// Leader and time of the last accepted claim.
+    granted: Mutex<Option<(Vote, Duration)>>,
+    /// Last term in which this replica led without an answer of a majority, and since when.
+    unanswered: Mutex<(u64, Duration)>,
+    /// True if no majority had answered for half of the lease at the last beat.
+    is_in_doubt: AtomicBool,
+}
+
+impl Lease {
+    pub(super) fn grant(&self, leader: Vote, now: Duration) {
+        *self.granted.lock() = Some((leader, now));
+    }
+}
+
+/// Each silence lasts for the lease of the followers, and for their longest election timeout.
+fn is_silent(majority_age: Duration, lease: Duration) -> bool {
+    majority_age.checked_sub(lease).is_some_and(|over| (over.as_nanos() / (2 * lease).as_nanos()).is_multiple_of(2))
+}
+
+impl<M: Machine> Group<M> {
+    /// Checks the majority of a leader at a beat. It has followed at `confirmed`, if that is known.
+    pub(super) fn check_quorum(&self, now: Duration, confirmed: Option<Duration>) {
+        let since = confirmed.or_else(|| self.followed_at(now)).unwrap_or_else(|| {
+            let term = self.inner.metrics.borrow_watched().current_term;
+            let mut unanswered = self.inner.lease.unanswered.lock();
+            if unanswered.0 != term {
+                *unanswered = (term, now);
+            }
+            unanswered.1
+        });
+        let (age, lease) = (now.saturating_sub(since), self.inner.quorum_timeout);
+        self.inner.lease.is_in_doubt.store(age >= lease / 2, Ordering::Relaxed);
+        self.inner.acks.set_silent(is_silent(age, lease).then(|| self.inner.metrics.borrow_watched().current_term));
+    }
+
+    /// True if this replica's majority was overdue at its last beat as a leader.
+    pub(crate) fn lacks_majority(&self) -> bool {
+        self.inner.lease.is_in_doubt.load(Ordering::Relaxed)
+    }
+
+    /// Like [`quorum_as_of`](Self::quorum_as_of), whatever this leader has applied.
+    fn followed_at(&self, now: Duration) -> Option<Duration> {
+        let metrics = self.inner.metrics.borrow_watched();
+        self.inner.acks.majority_as_of(now, quorum(&metrics)).filter(|_| metrics.state == ServerState::Leader)
+    }
+
+    /// Lets this follower vote, because `leader` hands over or has ended.
+    pub(crate) fn end_lease(&self, leader: &Vote) {
+        self.inner.lease.granted.lock().take_if(|(granted, _)| granted == leader);
+    }
+
+    /// The refusal of a vote or a pre-vote, if the group has a live leader.
+    pub(crate) fn refuse_for_lease(&self, request: &VoteRequest<TypeConfig>) -> Option<VoteResponse<TypeConfig>> {
+        let held = self.inner.journal.replica(self.key()).filter(|_| !request.leadership_transfer)?;
+        let vote = vote_of(&held.vote.filter(|vote| vote.committed)?);
+        let now = self.inner.environment.clock.monotonic();
+        let granted = self.inner.lease.granted.lock().filter(|(leader, _)| *leader == vote);
+        let since = granted.map(|(_, at)| at).or_else(|| self.followed_at(now))?;
+        (now < since + self.inner.quorum_timeout).then(|| VoteResponse::new(vote, held.last.map(types::log_id), false))
+    }
+
+    /// Prepares a leader for a command. Needs no message: the accepted claims answer openraft's heartbeats.
+    ///
+    /// # Errors
+    /// If no majority has followed within the lease.
+    pub(crate) async fn renew_lease(&self) -> Result<(), ProposeError> {
+        let (clock, lease) = (&self.inner.environment.clock, self.inner.quorum_timeout);
+        let expires_soon = |metrics: &RaftMetrics<TypeConfig>| {
+            let is_alone = quorum(metrics).voters.iter().flatten().all(|voter| *voter == metrics.id);
+            !is_alone && metrics.last_quorum_acked.is_some_and(|at| at.elapsed() > lease * 3 / 4)
+        };
+        let is_due = expires_soon(&self.inner.metrics.borrow_watched());
+        if !(is_due || self.lacks_majority()) || self.is_transferring() {
+            return Ok(());
+        }
+        let now = clock.monotonic();
+        let Some(followed_at) = self.followed_at(now) else { return Ok(()) };
+        if now >= followed_at + lease {
+            return Err(ProposeError::NotLeader { leader: None });
+        }
+        if is_due {
+            point!("lease-renewed-by-claims");
+            self.inner.acks.set_silent(None);
+            self.inner.acks.answer_heartbeats_since(Some(followed_at));
+            let mut metrics = self.inner.metrics.clone();
+            let renewed = async {
+                let _ = self.inner.raft.trigger().heartbeat().await;
+                while expires_soon(&metrics.borrow_and_update()) && metrics.changed().await.is_ok() {}
+            };
+            // Otherwise openraft refuses the command.
+            let _ = Box::pin(clock.timeout(lease / 4, renewed)).await;
+            self.inner.acks.answer_heartbeats_since(None);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leader_without_a_majority_alternates_between_silence_and_heartbeats() {
+        let silent = |ms| is_silent(Duration::from_millis(ms), Duration::from_secs(1));
+        assert_eq!([999, 1_000, 2_999, 3_000, 4_999, 5_000].map(silent), [false, true, true, false, false, true]);
+    }
+}

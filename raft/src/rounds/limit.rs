@@ -1,0 +1,109 @@
+//! Derives the number of entries that a node keeps in flight from the time that they take. Pure.
+//!
+//! ```text
+//!   delay │            ╱   further entries only wait for the processor, and are smaller
+//!    base │──────────╱     further entries use the time in which others wait for a disk or a distant peer
+//!         └──────────┬───▶ entries in flight
+//!                  limit
+//! ```
+//!
+//! The base is the lowest delay since the node last had no queue. A recent delay would not do: it includes the queues
+//! that the entries of other nodes cause, so that the nodes would raise each other's limits. It counts only a little,
+//! for a disk that becomes slow under constant load.
+
+use std::time::Duration;
+
+/// Enough entries to keep one thread busy, and to share messages and syncs.
+const ENTRIES_PER_THREAD: usize = 6;
+const PIPELINED_PER_THREAD: usize = 2;
+pub(super) const MAX_ENTRIES: usize = 1_024;
+/// Each such part of the base allows one entry: about twice the processor time of an entry.
+const BASE_PER_ENTRY: Duration = Duration::from_micros(750);
+/// The same for the lowest delay of the last window.
+const DELAY_PER_ENTRY: Duration = Duration::from_millis(3);
+/// Limit until the base is known.
+const FIRST_ENTRIES: usize = 64;
+/// Length of a window, from its first entry on.
+const WINDOW_BEATS: u32 = 32;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Limit {
+    threads: usize,
+    base: Option<Duration>,
+    /// Lowest delay since the start of the last window.
+    recent: Duration,
+    window: Window,
+}
+
+#[derive(Debug, Default)]
+struct Window {
+    lowest: Option<Duration>,
+    beats: u32,
+    has_queue: bool,
+}
+
+impl Limit {
+    pub(super) fn new(threads: usize) -> Self {
+        Self { threads, ..Self::default() }
+    }
+
+    pub(super) fn entries(&self) -> usize {
+        self.of_delay().max(self.threads * ENTRIES_PER_THREAD).min(MAX_ENTRIES)
+    }
+
+    /// Number of entries below which a log may have several in flight.
+    pub(super) fn pipelined_entries(&self) -> usize {
+        (self.of_delay() / 2).max(self.threads * PIPELINED_PER_THREAD)
+    }
+
+    fn of_delay(&self) -> usize {
+        let Some(base) = self.base else { return FIRST_ENTRIES };
+        let entries =
+            (base.as_nanos() / BASE_PER_ENTRY.as_nanos()).max(self.recent.as_nanos() / DELAY_PER_ENTRY.as_nanos());
+        usize::try_from(entries).unwrap_or(MAX_ENTRIES)
+    }
+
+    /// Records that an entry has to wait.
+    pub(super) const fn on_wait(&mut self) {
+        self.window.has_queue = true;
+    }
+
+    /// Records that an entry was committed after `delay`.
+    pub(super) fn on_commit(&mut self, delay: Duration) {
+        self.recent = self.recent.min(delay);
+        for lowest in [&mut self.base, &mut self.window.lowest] {
+            *lowest = Some(lowest.map_or(delay, |lowest| lowest.min(delay)));
+        }
+    }
+
+    pub(super) fn on_beat(&mut self) {
+        let Some(lowest) = self.window.lowest else { return };
+        self.window.beats += 1;
+        if self.window.beats == WINDOW_BEATS {
+            self.recent = lowest;
+            if !std::mem::take(&mut self.window).has_queue {
+                self.base = Some(lowest);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limit_follows_the_delay_but_hardly_that_of_a_queue() {
+        let mut limit = Limit::new(1);
+        let after = [(1, false), (15, true), (60, true), (60, false), (1, true)].map(|(delay_ms, has_queue)| {
+            limit.on_commit(Duration::from_millis(delay_ms));
+            if has_queue {
+                limit.on_wait();
+            }
+            (0..10 * WINDOW_BEATS).for_each(|_| limit.on_beat());
+            limit.entries()
+        });
+        assert_eq!(after, [6, 6, 20, 80, 6]);
+    }
+}
