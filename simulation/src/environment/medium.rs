@@ -124,6 +124,13 @@ impl Medium {
         for Written { commit, .. } in state.unsynced.extract_if(.., is_stable) {
             state.sequence = commit.sequence;
             for frame in commit.frames {
+                // An old copy runs until it reaches a peer. A founder whose frames it lacks writes its first entry again.
+                let is_first =
+                    matches!(&frame.change, Change::Entries(all) if all.iter().all(|it| it.id.index.get() == 0));
+                if is_first && state.has_lied && state.replicas.contains(&frame.key) {
+                    continue;
+                }
+
                 match frame.change {
                     Change::Retire => state.replicas.remove(&frame.key),
                     _ => state.replicas.insert(frame.key),

@@ -131,6 +131,10 @@ impl GroupHistory {
     /// Checks that no voter of an elected leader returns to an older term, wherever it crashes.
     fn votes_are_kept(&mut self, key: ReplicaKey, status: &GroupStatus, violated: &mut impl FnMut(&str, String)) {
         let Some(election) = &mut self.election else { return };
+        // A leader that has voted shows its old status until it has stopped replicating. No replica starts as one.
+        if status.role == Role::Leader {
+            return;
+        }
         // A replica that has just started may not have read its own vote yet.
         if status.term.get() == 0 || status.term >= election.term || !election.voters.contains(&key.replica) {
             return;

@@ -169,6 +169,13 @@ fn leaders_of_different_terms_may_coexist() {
 }
 
 #[test]
+fn old_status_of_a_leader_is_no_lost_vote() {
+    let mut group = Group::default();
+    group.sees(2, 1, leader(1, at(1, 1))).sees(1, 1, leader(2, at(2, 2)));
+    group.sees(3, 1, follower(1, at(1, 1))).sees(2, 1, leader(1, at(1, 1))).keeps_all();
+}
+
+#[test]
 fn lost_vote_after_a_crash_is_found() {
     let mut group = Group::default();
     group.sees(2, 1, follower(1, at(1, 1))).sees(1, 1, leader(2, at(2, 2)));
