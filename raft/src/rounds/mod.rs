@@ -40,7 +40,7 @@ pub(crate) enum Purpose {
 struct Budget {
     beat: u64,
     limit: Limit,
-    /// By their purpose.
+    /// Indexed by `Purpose`.
     rounds: [Rounds; 2],
 }
 

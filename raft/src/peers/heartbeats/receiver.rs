@@ -13,7 +13,7 @@ use crate::peers::{Peers, convert, refusal};
 /// State of the heartbeats on one stream.
 #[derive(Default)]
 pub(in crate::peers) struct HeartbeatReceiver {
-    /// By their followers.
+    /// The key is the replica id of the follower.
     claims: BTreeMap<u64, Claim>,
     /// Stamp and time of the last answer.
     answered: Option<(u64, Duration)>,
