@@ -144,6 +144,11 @@ impl Deref for LogReplica {
 pub struct WeakReplica(Weak<Inner>);
 
 impl WeakReplica {
+    /// True if the answers of a majority to this leader are overdue.
+    pub fn lacks_majority(&self) -> bool {
+        self.0.upgrade().is_some_and(|inner| inner.group.lacks_majority())
+    }
+
     /// Returns the replica for another request; `None` if it has fallen asleep or is gone.
     pub fn reuse(&self) -> Option<LogReplica> {
         self.0.upgrade().filter(|inner| inner.activity.touch()).map(|inner| LogReplica { inner })
@@ -183,9 +188,15 @@ impl LogReplica {
         let commands = Commands::new(clock, log.issued_producers.clone());
         let queue = Arc::new(queue::AppendQueue::new(log));
         let traces = Traces::of(key, environment);
-        let proposing = (Arc::clone(&environment.clock), commands.clone());
-        let proposer = queue::propose(Arc::clone(&queue), group.clone(), journal, proposing, traces);
-        let proposer = environment.tasks.spawn("append-queue", Box::pin(proposer));
+        let proposer = queue::Proposer {
+            queue: Arc::clone(&queue),
+            group: group.clone(),
+            journal,
+            clock: Arc::clone(&environment.clock),
+            encoder: commands.clone(),
+            traces,
+        };
+        let proposer = environment.tasks.spawn("append-queue", Box::pin(proposer.run()));
         let inner = Inner {
             group,
             queue,

@@ -10,7 +10,8 @@
 //! each log is therefore awaited: an append needs no task and no wake-up of its own. A log that has to be looked
 //! up or woken delays only its own requests. While
 //! `append_stream_appends` or `append_stream_bytes` are in flight, no more requests are read from
-//! the stream. The flow control of the protocol then holds back the client.
+//! the stream. The flow control of the protocol then holds back the client. The appends of logs without a
+//! majority then stop counting, so that they cannot block the other logs. The queues of their logs bound them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
@@ -24,7 +25,7 @@ use prost::Message as _;
 use quipu_protocol::access::Action;
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::{LogId, Offset, WriterEpoch, v1};
-use quipu_raft::{AppendConditions, Appended};
+use quipu_raft::{AppendConditions, Appended, CommandError};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -40,6 +41,9 @@ const MAX_CACHED_LOGS: usize = 4_096;
 /// Time for which a stream may check batches before it pauses for other tasks. Small batches can expand very much.
 const TIME_SLICE: Duration = Duration::from_millis(50);
 const PAUSE: Duration = Duration::from_millis(1);
+
+/// Interval at which a stream at its limit looks for logs without a majority.
+const STUCK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Appends one batch.
 pub(super) async fn append_one(permit: &Permit, request: v1::AppendRequest) -> Result<v1::AppendResponse, v1::Error> {
@@ -89,8 +93,10 @@ pub struct Pipeline<E> {
     resumed: VecDeque<v1::AppendRequest>,
     /// Answers that are ready to be sent.
     answers: VecDeque<v1::AppendResponse>,
-    /// Invariant: the sums of all queues and of `resumed`, each below its limit (but a single batch always fits).
+    /// Invariant: the sums of `resumed` and of the queues, without stuck appends. Each is below its limit, but a single
+    /// batch always fits.
     in_flight: Window,
+    stuck_check: Option<BoxFuture<'static, ()>>,
     /// Time spent on checks of batches since the last pause, and that pause.
     worked: Duration,
     pause: Option<BoxFuture<'static, ()>>,
@@ -111,6 +117,10 @@ struct LogQueue {
     log: Option<CachedLog>,
     /// True while a lookup or the oldest append is among the events.
     is_busy: bool,
+    /// Size of that append.
+    oldest_bytes: Option<usize>,
+    /// True if its appends have left the window. Further ones are refused until they are answered.
+    is_stuck: bool,
     /// The appends after that one.
     pending: VecDeque<InFlight>,
     /// Requests that wait for a lookup, which begins once no append is in flight.
@@ -129,11 +139,13 @@ struct InFlight {
     outcome: PendingAppend,
 }
 
-impl InFlight {
-    fn into_event(mut self, log: Arc<str>) -> BoxFuture<'static, (Arc<str>, Event)> {
+impl LogQueue {
+    fn await_oldest(&mut self, mut append: InFlight) -> BoxFuture<'static, (Arc<str>, Event)> {
+        self.oldest_bytes = Some(append.bytes);
+        let log = Arc::clone(&self.name);
         Box::pin(async move {
-            let outcome = (&mut self.outcome).await;
-            (log, Event::Completed(self, outcome))
+            let outcome = (&mut append.outcome).await;
+            (log, Event::Completed(append, outcome))
         })
     }
 }
@@ -149,6 +161,7 @@ impl<E> Pipeline<E> {
             resumed: VecDeque::new(),
             answers: VecDeque::new(),
             in_flight: Window::open(&shared.windows),
+            stuck_check: None,
             worked: Duration::ZERO,
             pause: None,
             shutdown: Box::pin(shared.shutdown.clone().cancelled_owned()),
@@ -165,6 +178,29 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
             && (self.in_flight.bytes as u64) < settings.append_stream_bytes
             // Answers that the client does not read count, too.
             && (self.answers.len() as u64) < settings.append_stream_appends
+    }
+
+    /// Takes the appends of logs without a majority out of a full window.
+    fn poll_stuck_logs(&mut self, cx: &mut Context<'_>) {
+        let clock = &self.permit.shared().environment.clock;
+        if self.has_room()
+            || self.stuck_check.get_or_insert_with(|| clock.sleep(STUCK_CHECK_INTERVAL)).poll_unpin(cx).is_pending()
+        {
+            return;
+        }
+        self.stuck_check = None;
+        for queue in self.queues.values_mut().filter(|queue| queue.oldest_bytes.is_some() && !queue.is_stuck) {
+            if queue.log.as_ref().is_some_and(CachedLog::lacks_majority) {
+                queue.is_stuck = true;
+                queue
+                    .pending
+                    .iter()
+                    .map(|it| it.bytes)
+                    .chain(queue.oldest_bytes)
+                    .for_each(|bytes| self.in_flight.remove(bytes));
+            }
+        }
+        cx.waker().wake_by_ref();
     }
 
     /// Reads requests until there are no more, or a limit is reached.
@@ -214,11 +250,16 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
                     name,
                     log: None,
                     is_busy: false,
+                    oldest_bytes: None,
+                    is_stuck: false,
                     pending: VecDeque::new(),
                     parked: VecDeque::new(),
                 })
             }
         };
+        if queue.is_stuck {
+            return self.answer(request.request, 0, Err(v1::Error::unavailable(CommandError::Unavailable)));
+        }
         let cached = queue.log.as_ref().filter(|_| queue.parked.is_empty());
         let Some(log) = cached.and_then(|log| log.reuse(self.permit.shared(), log_id(request.log_id))) else {
             if !std::mem::replace(&mut queue.is_busy, true) {
@@ -238,7 +279,7 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
                 let append = InFlight { request: request.request, bytes, outcome };
                 match std::mem::replace(&mut queue.is_busy, true) {
                     true => queue.pending.push_back(append),
-                    false => self.events.push(append.into_event(Arc::clone(&queue.name))),
+                    false => self.events.push(queue.await_oldest(append)),
                 }
                 self.in_flight.add(bytes);
             }
@@ -275,17 +316,19 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
                 }
                 Event::Completed(append, outcome) => {
                     let (id, has_failed) = (queue.log.as_ref().expect("it was proposed there").id, outcome.is_err());
-                    self.in_flight.remove(append.bytes);
+                    if !queue.is_stuck {
+                        self.in_flight.remove(append.bytes);
+                    }
                     metrics.append(append.bytes, &outcome);
                     self.answers.push_back(response(append.request, id, outcome));
                     has_failed
                 }
             };
             if let Some(next) = queue.pending.pop_front() {
-                self.events.push(next.into_event(name));
+                self.events.push(queue.await_oldest(next));
                 continue;
             }
-            queue.is_busy = false;
+            (queue.is_busy, queue.is_stuck, queue.oldest_bytes) = (false, false, None);
             queue.parked.drain(..).rev().for_each(|request| self.resumed.push_front(request));
             if has_failed {
                 // The replica may have been replaced: the log is looked up again.
@@ -327,6 +370,7 @@ impl<E: From<v1::Error> + Unpin> Stream for Pipeline<E> {
             pipeline.poll_requests(cx);
             // Registers this stream's waker with the appends that were just proposed.
             pipeline.poll_events(cx);
+            pipeline.poll_stuck_logs(cx);
             if !pipeline.resumed.is_empty() && pipeline.pause.is_none() {
                 cx.waker().wake_by_ref();
             }
@@ -334,7 +378,7 @@ impl<E: From<v1::Error> + Unpin> Stream for Pipeline<E> {
         if let Some(answer) = pipeline.answers.pop_front() {
             return Poll::Ready(Some(Ok(answer)));
         }
-        if pipeline.in_flight.appends > 0 {
+        if pipeline.in_flight.appends > 0 || !pipeline.events.is_empty() {
             return Poll::Pending;
         }
         pipeline.end(cx).map(|broken| broken.map(Err))

@@ -37,6 +37,10 @@ pub(super) struct CachedLog {
 }
 
 impl CachedLog {
+    pub(super) fn lacks_majority(&self) -> bool {
+        self.replica.lacks_majority()
+    }
+
     /// Returns the log for a request that means the log `id`, or any of that name. `None` if it has
     /// to be found again.
     pub(super) fn reuse(&self, shared: &SharedNode, id: Option<LogId>) -> Option<Log> {

@@ -16,34 +16,31 @@
 //! An append is reported as not applied only if openraft never received it, or refused it before
 //! appending.
 
+mod proposer;
 mod waiting;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use prost::Message as _;
 use quipu_formats::stored;
-use quipu_formats::stored::log_command::Command;
 use quipu_protocol::environment::Clock;
 use quipu_protocol::trace::TraceContext;
 use quipu_protocol::{LogConfig, Offset, WriterEpoch};
-use quipu_storage::journal::Journal;
 use tokio::sync::{Notify, oneshot, watch};
 
-use super::commands::{Commands, IssuedProducers};
+use super::commands::IssuedProducers;
 use super::producers::Newcomers;
 use super::{AppendError, Appended, CommandError, LogMachine};
 use crate::clocks::NodeClock;
-use crate::group::{Group, PeerSpace, ProposeError, Role, StopReason};
+use crate::group::{Group, PeerSpace, StopReason};
 use crate::rounds::{Purpose, Round, RoundBudget};
-use crate::traces::{Proposal, Traces};
-use crate::types::{BatchOutcome, CommandOutcome, LogReply, Outcome as _};
-use waiting::{CommandResponder, QueuedCommand};
+use waiting::QueuedCommand;
+
+pub(super) use proposer::{Proposer, space_shortage};
 
 /// Initial capacity for an entry's batches. It grows for entries with more.
 const USUAL_BATCHES: usize = 64;
@@ -356,187 +353,6 @@ impl Queue {
         let waiting = self.waiting.pop_front().expect("the queue is not empty");
         self.bytes -= waiting.bytes();
         waiting
-    }
-}
-
-/// Proposes the queued appends and commands until the group stops.
-pub(super) async fn propose(
-    queue: Arc<AppendQueue>,
-    group: Group<LogMachine>,
-    journal: Journal,
-    (clock, encoder): (Arc<dyn Clock>, Commands),
-    traces: Option<Traces>,
-) {
-    let AppendQueue { options, .. } = &*queue;
-    let mut in_flight = FuturesUnordered::new();
-    let (window, mut bytes_in_flight) = (journal.window_bytes(), 0);
-    let mut stopped = std::pin::pin!(group.stopped());
-    let mut patience = clock.sleep(options.patience);
-    // Time from which on an entry may be proposed for commands alone.
-    let mut turn = clock.monotonic();
-    loop {
-        queue.in_flight.store(in_flight.len(), Ordering::Relaxed);
-        let full = in_flight.len() >= options.entries_in_flight || bytes_in_flight >= window;
-        tokio::select! {
-                    biased;
-                    Some(bytes) = in_flight.next() => bytes_in_flight -= bytes,
-                    reason = &mut stopped => {
-                        queue.close(reason);
-                        break;
-                    }
-                    round = queue.next_round(&group, &*clock, turn), if !full => {
-                        let mut taken = queue.take(window);
-                        let lag = if taken.is_empty() { None } else { shortage_by_lag(&group, &journal, options).await };
-                        if let Some(error) = refused_for(&group, &journal, options).or(lag) {
-                            refuse(taken.drain(..).map(|waiting| waiting.answer), &error);
-                            let lacks_space = matches!(error, CommandError::NoSpace { .. });
-                            queue.refuse_commands(&error, |command| lacks_space && waiting::advances_hold(&group, command));
-                        }
-                        let bytes: u64 = taken.iter().map(QueuedAppend::bytes).sum();
-                        let asked = || taken.iter().filter_map(|waiting| Some((waiting.trace?, waiting.since)));
-                        let traced = traces.as_ref().and_then(|traces| traces.proposed(asked()));
-                        let conditions = conditions_of(&taken);
-                        let (batches, answers): (Vec<_>, Vec<_>) =
-                            taken.into_iter().map(|waiting| (waiting.batch, waiting.answer)).unzip();
-                        // The callers of all batches may have gone.
-                        let has_batches = !batches.is_empty();
-                        let now = clock.monotonic();
-                        let are_due = queue.lock().commands_at(turn).is_some_and(|at| at <= now);
-                        let waiting = if has_batches || are_due { queue.take_commands() } else { Vec::new() };
-                        let (commands, command_answers): (Vec<_>, Vec<_>) =
-                            waiting.into_iter().map(|waiting| (waiting.command, waiting.answer)).unzip();
-                        if !has_batches && commands.is_empty() {
-                            continue;
-                        }
-                        if !commands.is_empty() {
-                            let interval = queue.settings.borrow().cursor_commit_interval_ms;
-                            turn = now + interval.map_or(options.cursor_commit_interval, Duration::from_millis);
-                        }
-                        let (stamp, expiry) = queue.cursor_expiry(&group, encoder.clock());
-                        let append = stored::AppendBatches { batches, conditions, commands, cursor_expiry_ms: expiry };
-                        let trace = traced.as_ref().map(Proposal::carried).unwrap_or_default();
-                        match group.submit(encoder.at(stamp, Command::Append(append), trace)).await {
-                            Ok(reply) => {
-                                bytes_in_flight += bytes; let clock = &clock;
-        // The delay of a log without followers says nothing about the others.
-        let is_typical = !group.is_alone();
-                                in_flight.push(async move {
-                                    let reply = reply.await;
-                                    if let Some(round) = round.filter(|_| is_typical && reply.is_ok()) { round.end_committed(clock.monotonic().saturating_sub(now)); }
-                                    if let Some(traced) = traced {
-                                        traced.answered(reply.as_ref().err().map(ToString::to_string));
-                                    }
-                                    answer(answers, command_answers, reply);
-                                    bytes
-                                });
-                            }
-                            Err(error) => answer(answers, command_answers, Err(error)),
-                        }
-                    }
-                    () = &mut patience, if full || (!in_flight.is_empty() && group.lacks_majority()) => {
-                        queue.expire(clock.monotonic().saturating_sub(options.patience));
-                        patience = clock.sleep(options.patience);
-                    }
-                }
-    }
-    // Waits for the answers to the entries in flight.
-    while in_flight.next().await.is_some() {}
-}
-
-/// Conditions of the batches that have any.
-fn conditions_of(taken: &[QueuedAppend]) -> Vec<stored::AppendConditions> {
-    let numbered = (0..).zip(taken).filter(|(_, waiting)| waiting.conditions != AppendConditions::default());
-    let conditions = |(ordinal, waiting): (u32, &QueuedAppend)| stored::AppendConditions {
-        ordinal,
-        writer_epoch: waiting.conditions.writer_epoch.map(WriterEpoch::get),
-        expected_end: waiting.conditions.expected_end.map(Offset::get),
-        cursors: waiting.conditions.cursors.clone(),
-        resumes_below: match waiting.conditions.newcomers {
-            Newcomers::Strict => None,
-            Newcomers::Resuming { below } => Some(below.get()),
-        },
-    };
-    numbered.map(conditions).collect()
-}
-
-/// The shortage that forbids appends: of this disk, or of one that a majority needs. `None` on a
-/// follower, which refuses appends for not being the leader.
-pub(super) fn space_shortage(
-    group: &Group<LogMachine>,
-    journal: &Journal,
-    options: &LogOptions,
-) -> Option<CommandError> {
-    let (own, peers) = (journal.low_space(), options.peer_space.as_ref().filter(|space| space.is_any_low()));
-    let status = (own.is_some() || peers.is_some()).then(|| group.status()).filter(|it| it.role == Role::Leader)?;
-    let shortage = own.map(CommandError::from).or_else(|| {
-        let (node, low) = peers?.needed_follower(&status.membership, group.key().replica, |_| true)?;
-        Some(CommandError::NoSpace { follower: Some(node), free: low.free, bound: low.bound })
-    });
-    shortage.inspect(|_| quipu_protocol::point!("low-space-refused"))
-}
-
-/// The shortage of a follower that a majority needs because those with space do not catch up.
-async fn shortage_by_lag(group: &Group<LogMachine>, journal: &Journal, options: &LogOptions) -> Option<CommandError> {
-    let space = options.peer_space.as_ref().filter(|space| space.is_any_low());
-    let space = space.filter(|_| space_shortage(group, journal, options).is_none())?;
-    let (node, low) = Box::pin(group.wait_for_voters_with_space(space)).await?;
-    Some(CommandError::NoSpace { follower: Some(node), free: low.free, bound: low.bound })
-}
-
-/// Reason why nothing can be proposed now, if there is one.
-fn refused_for(group: &Group<LogMachine>, journal: &Journal, options: &LogOptions) -> Option<CommandError> {
-    if let Some(shortage) = space_shortage(group, journal, options) {
-        return Some(shortage);
-    }
-    if journal.stalled().is_some() {
-        // The disk hangs, and another replica is about to lead. This one may not notice before its
-        // disk responds again.
-        return Some(CommandError::NotLeader { leader: None });
-    }
-    let limit = options.staged_bytes;
-    (journal.staged_bytes() >= limit).then_some(CommandError::Overloaded { bound: "staged_bytes", limit })
-}
-
-/// Answers each command of an entry that was not proposed with `error`.
-fn refuse<T, E: From<CommandError>>(
-    answers: impl IntoIterator<Item = oneshot::Sender<Result<T, E>>>,
-    error: &CommandError,
-) {
-    for answer in answers {
-        let _ = answer.send(Err(error.clone().into()));
-    }
-}
-
-/// Answers each append and each command of an entry with its outcome.
-fn answer(appends: Vec<AppendResponder>, commands: Vec<CommandResponder>, reply: Result<LogReply, ProposeError>) {
-    match reply.map(<(Vec<BatchOutcome>, Vec<CommandOutcome>)>::of) {
-        Ok((of_batches, of_commands)) => {
-            assert_eq!((of_batches.len(), of_commands.len()), (appends.len(), commands.len()), "each has an outcome");
-            // A caller that has gone treats the outcome as unknown.
-            commands.into_iter().zip(of_commands).for_each(|(answer, it)| drop(answer.send(Ok(it))));
-            appends.into_iter().zip(of_batches).for_each(|(answer, it)| drop(answer.send(outcome(it))));
-        }
-        Err(error) => {
-            refuse(commands, &error.clone().into());
-            refuse(appends, &error.into());
-        }
-    }
-}
-
-fn outcome(outcome: BatchOutcome) -> Result<Appended, AppendError> {
-    match outcome {
-        BatchOutcome::Appended(range) => Ok(Appended { range, duplicate: false }),
-        BatchOutcome::Duplicate(range) => Ok(Appended { range, duplicate: true }),
-        BatchOutcome::Fenced { current, holder } => Err(AppendError::Fenced { current, holder }),
-        BatchOutcome::EpochAhead { current } => Err(AppendError::EpochAhead { current }),
-        BatchOutcome::WriterRequired => Err(AppendError::WriterRequired),
-        BatchOutcome::OffsetMismatch { end } => Err(AppendError::OffsetMismatch { end }),
-        BatchOutcome::CursorRefused { cursor, refusal } => Err(AppendError::CursorRefused { cursor, refusal }),
-        BatchOutcome::ProducerFenced { current } => Err(AppendError::ProducerFenced { current }),
-        BatchOutcome::OutOfSequence { expected } => Err(AppendError::OutOfSequence { expected }),
-        BatchOutcome::UnknownProducer => Err(AppendError::UnknownProducer),
-        BatchOutcome::TooManyProducers { limit } => Err(AppendError::TooManyProducers { limit }),
-        BatchOutcome::Malformed => Err(AppendError::Malformed),
     }
 }
 

@@ -1,6 +1,9 @@
 use quipu_protocol::{NodeId, Offset, OffsetRange, ReplicaId};
 
+use super::proposer::{answer, conditions_of};
 use super::*;
+use crate::group::ProposeError;
+use crate::types::{BatchOutcome, LogReply};
 
 type Outcome = oneshot::Receiver<Result<Appended, AppendError>>;
 

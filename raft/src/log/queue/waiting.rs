@@ -104,7 +104,7 @@ impl AppendQueue {
     ) {
         let waiting = std::mem::take(&mut self.lock().commands);
         let (mut kept, refused): (VecDeque<_>, VecDeque<_>) = waiting.into_iter().partition(|it| is_kept(&it.command));
-        super::refuse(refused.into_iter().map(|waiting| waiting.answer), error);
+        super::proposer::refuse(refused.into_iter().map(|waiting| waiting.answer), error);
         let mut queue = self.lock();
         kept.append(&mut queue.commands);
         queue.commands_due = kept.iter().fold(None, |due, waiting| earlier(due, waiting.due));
