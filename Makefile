@@ -49,10 +49,14 @@ test-kafka: build ## test with Kafka's clients and tools: all, or those in NAMES
 install: optimized ## install an optimized quipu and quipu-postgres, man pages and completions under PREFIX (default: ~/.local)
 	scripts/install "$(TARGET)/dist/quipu" "$(PREFIX)"
 
+.PHONY: install-pgo
+install-pgo: set-up ## the same with profile-guided optimization: less CPU time, and a second build
+	quipu=$$(scripts/profile-guided quipu) && scripts/install "$$quipu" "$(PREFIX)"
+
 .PHONY: simulate
 simulate: set-up ## run new seeds in the simulator for MINUTES (default: 60)
 	@echo "The first optimized build of the simulator takes about 40 minutes on two cores."
-	simulator=$$(scripts/profile-guided) && "$$simulator" run --fresh --minutes $(MINUTES) --keep-going
+	simulator=$$(scripts/profile-guided quipu-simulation) && "$$simulator" run --fresh --minutes $(MINUTES) --keep-going
 
 .PHONY: check-history
 check-history: set-up ## let Porcupine judge real nodes under kills, pauses, partitions and power loss, in ROUNDS (default: 10)
