@@ -20,7 +20,7 @@ use crate::clocks::NodeClock;
 use crate::group::{self, Group, GroupOptions, Resources, StopReason};
 use crate::log::read_offset_row;
 use crate::machine::{CompactionPoint, Machine, MachineError, read_saved};
-use crate::peers::{Arrived, Deadlines, GroupNetwork, Incoming, Peers, convert, stream};
+use crate::peers::{Arrived, Deadlines, GroupNetwork, Incoming, Peers, convert, requests};
 use crate::types::entry;
 
 /// Cluster id of a [`Replica`].
@@ -69,7 +69,13 @@ impl Replica {
 
     /// Returns the response to a peer's request.
     pub async fn answer(&self, request: request::Kind) -> reply::Kind {
-        stream::answer_one(&self.group, request).await
+        requests::answer_one(&self.group, request).await
+    }
+
+    /// Passes a claim of a node's heartbeat to the replica. Returns true if it is accepted.
+    pub fn accept_claim(&self, claim: &peer::Claim) -> bool {
+        let now = self.peers.environment().clock.monotonic();
+        self.group.accept_claim(claim, now.checked_sub(Duration::from_millis(claim.further_ms)), now)
     }
 
     /// Returns true if this node admits a peer with this introduction.

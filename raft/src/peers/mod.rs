@@ -64,7 +64,7 @@ pub(crate) use disk_history::{DiskReports, check_starts, refusal};
 pub(crate) use framing::pieces::{Arrived, Incoming};
 pub(crate) use framing::{StreamKind, bundles, convert};
 pub(crate) use inbound::registry::{LocalReplica, Registry, SleepControl};
-pub(crate) use inbound::stream;
+pub(crate) use inbound::{requests, stream};
 pub(crate) use outbound::network::GroupNetwork;
 
 /// Deadlines of requests to peers.

@@ -70,6 +70,12 @@ fn introduce(replica: &Replica, bytes: &[u8], input: u32) {
 async fn request(replica: &Replica, bytes: &[u8]) {
     let Ok(peer::Request { kind: Some(kind), .. }) = peer::Request::decode(bytes) else { return };
     let kind = placed(replica, kind);
+    if let request::Kind::NodeHeartbeat(heartbeat) = &kind {
+        let own = Progress::of(replica);
+        for claim in heartbeat.changed.iter().filter(|claim| replica.accept_claim(claim)) {
+            assert!(claim.term >= own.term, "a replica in term {} accepts {claim:?}", own.term);
+        }
+    }
     let patience = if matches!(kind, request::Kind::TransferLeader(_)) { TRANSFER_TIMEOUT } else { ANSWER_TIMEOUT };
     let answered = timeout(patience, replica.answer(kind)).await;
     assert!(answered.is_ok() || patience == TRANSFER_TIMEOUT, "the replica does not answer");
@@ -173,7 +179,15 @@ fn placed(replica: &Replica, kind: request::Kind) -> request::Kind {
             last: transfer.last.map(id),
             ..transfer
         }),
-        other @ (request::Kind::Sleep(_) | request::Kind::Wake(_) | request::Kind::NodeHeartbeat(_)) => other,
+        request::Kind::NodeHeartbeat(mut heartbeat) => {
+            for claim in &mut heartbeat.changed {
+                // Term 0 is the one before the replica's.
+                (claim.term, claim.matched) =
+                    (counted_from(own.term.saturating_sub(1), claim.term), claim.matched.map(id));
+            }
+            request::Kind::NodeHeartbeat(heartbeat)
+        }
+        other @ (request::Kind::Sleep(_) | request::Kind::Wake(_)) => other,
     }
 }
 
@@ -283,7 +297,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
         data: Bytes::from_static(b"state"),
     };
     let transfer = peer::TransferLeader { from: ballot(true), to: 3, last: here(0) };
+    let claims =
+        [0, 1].map(|term| peer::Claim { from: LEADER, to: 1, term, matched: here(0), ..peer::Claim::default() });
     let requests = [
+        request::Kind::NodeHeartbeat(peer::NodeHeartbeat { changed: claims.into(), ..peer::NodeHeartbeat::default() }),
         request::Kind::Append(append),
         request::Kind::Vote(vote),
         request::Kind::PreVote(vote),

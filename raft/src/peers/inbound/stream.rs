@@ -20,14 +20,14 @@ use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 use prost::Message;
 use quipu_formats::peer::{self, Frame, Piece, Refusal, Reply, Request, frame, refusal as refused, reply, request};
-use quipu_protocol::{Index, LogId, NodeId, ReplicaId, Term};
+use quipu_protocol::{NodeId, ReplicaId};
 use quipu_storage::journal::{EntryId, ReplicaKey};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Streaming;
 
 use super::load::{Load, ServedStream};
-use super::registry::Endpoint;
+use super::requests::{Address, LaneKey, announce, stopped};
 use crate::peers::bounds::{MAX_HANDLED, MAX_HANDLED_BYTES, MAX_LANES, OPEN_TIMEOUT, PIECE_BYTES};
 use crate::peers::framing::buffers::Buffers;
 use crate::peers::framing::pieces::{Arrived, Flow, Incoming, Outgoing};
@@ -35,7 +35,6 @@ use crate::peers::framing::readings::Readings;
 use crate::peers::framing::{StreamKind, bundles, convert};
 use crate::peers::heartbeats::HeartbeatReceiver;
 use crate::peers::{DiskReports, Peers, check_format, refusal};
-use crate::points::replica_point;
 use crate::types::{self, TypeConfig};
 
 /// Serves one stream until it ends, or until this node ends all of them. With TLS, `certified` is the
@@ -148,9 +147,6 @@ struct Handled {
     sizes: BTreeMap<u64, usize>,
     bytes: usize,
 }
-
-/// Group, sender and recipient of appends.
-type LaneKey = (LogId, ReplicaId, ReplicaId);
 
 /// The appends of one stream.
 struct AppendLane {
@@ -455,67 +451,6 @@ impl Handled {
     }
 }
 
-/// Recipient and sender of a request.
-#[derive(Clone, Copy)]
-struct Address {
-    group: LogId,
-    from: ReplicaId,
-    to: ReplicaId,
-    catalog_version: u64,
-    /// Term of the sender, if it claims to lead.
-    leader_term: Option<Term>,
-}
-
-impl Address {
-    fn of(request: &Request) -> Self {
-        let leader_term = request.kind.as_ref().and_then(|kind| match kind {
-            request::Kind::Append(append) => Some(append.ballot?.term),
-            request::Kind::Snapshot(snapshot) => Some(snapshot.ballot?.term),
-            request::Kind::TransferLeader(transfer) => Some(transfer.from?.term),
-            request::Kind::Sleep(sleep) => Some(sleep.last?.term),
-            request::Kind::Vote(_)
-            | request::Kind::PreVote(_)
-            | request::Kind::Wake(_)
-            | request::Kind::NodeHeartbeat(_) => None,
-        });
-        Self {
-            group: LogId::new(request.group),
-            from: ReplicaId::new(request.from),
-            to: ReplicaId::new(request.to),
-            catalog_version: request.catalog_version,
-            leader_term: leader_term.map(Term::new),
-        }
-    }
-
-    fn key(&self) -> LaneKey {
-        (self.group, self.from, self.to)
-    }
-
-    async fn find(&self, peers: &Peers) -> Result<Arc<dyn Endpoint>, Refusal> {
-        peers.registry().find(self.group, self.to, self.catalog_version, self.leader_term).await
-    }
-
-    /// Returns the recipient's answer to a request that belongs to no lane.
-    async fn answer(&self, peers: &Peers, kind: request::Kind) -> Result<reply::Kind, Refusal> {
-        let found = self.find(peers).await;
-        let key = ReplicaKey { group: self.group, replica: self.to };
-        let control = || peers.registry().sleep_control().ok_or_else(|| stopped("the node has ended".to_owned()));
-        match kind {
-            request::Kind::Sleep(sleep) => {
-                let agrees = control()?.on_sleep(key, sleep);
-                agrees.map(reply::Kind::Agrees).ok_or_else(|| stopped("the replica does not take part".to_owned()))
-            }
-            request::Kind::Wake(_) => Ok(reply::Kind::Agrees(control()?.on_wake(key).await)),
-            kind => {
-                let last = if let request::Kind::Vote(vote) = &kind { vote.last } else { None };
-                let reply = answer_one(&*found?, kind).await;
-                announce(key, last.map(|it| EntryId { term: Term::new(it.term), index: Index::new(it.index) }), &reply);
-                Ok(reply)
-            }
-        }
-    }
-}
-
 /// Stream of answers to the appends of one lane, in order. Ends after a failure, or when no
 /// more appends can come.
 fn lane(
@@ -547,78 +482,6 @@ fn lane(
     answers.into_stream().flatten().map(answered).chain(ended)
 }
 
-/// Returns a replica's answer to a single request.
-pub(crate) async fn answer_one(endpoint: &dyn Endpoint, kind: request::Kind) -> reply::Kind {
-    match try_answer(endpoint, kind).await {
-        Ok(kind) => kind,
-        Err(refusal) => reply::Kind::Refusal(refusal),
-    }
-}
-
-async fn try_answer(endpoint: &dyn Endpoint, kind: request::Kind) -> Result<reply::Kind, Refusal> {
-    let malformed = |error: convert::Unreadable| refusal(refused::Reason::Malformed, error.to_string());
-    Ok(match kind {
-        request::Kind::Append(mut append) => {
-            let (heartbeat, retained) = (append.heartbeat, append.retained.take());
-            // The converted request names no entry that this replica lacks.
-            let commit = append.commit.map_or(0, |id| id.index);
-            let answer = endpoint.append(convert::receive_append(append).map_err(malformed)?).await.map_err(stopped)?;
-            if let Some(heartbeat) = heartbeat {
-                endpoint.on_heartbeat(heartbeat, commit);
-            }
-            if let Some(retained) = retained.filter(|_| answer.is_success()) {
-                endpoint.on_retained(retained);
-            }
-            let low_space = endpoint.low_space().map(convert::send_low_space);
-            reply::Kind::Appended(peer::Appended {
-                stamp: endpoint.stamp(),
-                low_space,
-                ..convert::send_appended(answer)
-            })
-        }
-        request::Kind::Vote(vote) => {
-            let answer = endpoint.vote(convert::receive_vote(vote).map_err(malformed)?).await.map_err(stopped)?;
-            reply::Kind::Vote(convert::send_vote_reply(&answer))
-        }
-        request::Kind::PreVote(vote) => {
-            let answer = endpoint.pre_vote(convert::receive_vote(vote).map_err(malformed)?).await.map_err(stopped)?;
-            reply::Kind::PreVote(convert::send_vote_reply(&answer))
-        }
-        request::Kind::Snapshot(snapshot) => {
-            let (vote, snapshot) = convert::receive_snapshot(snapshot).map_err(malformed)?;
-            let answer = endpoint.install(vote, snapshot).await.map_err(stopped)?;
-            reply::Kind::Snapshot(peer::SnapshotReply { ballot: Some(convert::ballot(&answer.vote)) })
-        }
-        request::Kind::TransferLeader(transfer) => {
-            let transfer = convert::receive_transfer(transfer).map_err(malformed)?;
-            let refused = endpoint.transfer(transfer).await.map_err(stopped)?.unwrap_or_default();
-            reply::Kind::TransferLeader(peer::TransferLeaderReply { refused })
-        }
-        // These are for a node.
-        request::Kind::Sleep(_) | request::Kind::Wake(_) | request::Kind::NodeHeartbeat(_) => {
-            reply::Kind::Agrees(false)
-        }
-    })
-}
-
-/// Marks the moment at which `reply` leaves. `last` is the last entry of its append, or of its candidate.
-fn announce(key: ReplicaKey, last: Option<EntryId>, reply: &reply::Kind) {
-    match reply {
-        reply::Kind::Appended(peer::Appended { outcome: Some(peer::appended::Outcome::Done(_)), .. }) => match last {
-            Some(_) => replica_point!("entries-acknowledged", key, last),
-            None => replica_point!("heartbeat-answered", key, last),
-        },
-        reply::Kind::Vote(peer::VoteReply { granted: true, ballot: Some(ballot), .. }) => {
-            replica_point!("vote-granted", key, last, term = ballot.term, candidate = ballot.voted_for);
-        }
-        _ => {}
-    }
-}
-
 fn session_ended() -> Refusal {
     refusal(refused::Reason::Stopped, "an earlier append of the pipeline failed, or a newer pipeline has begun")
-}
-
-fn stopped(why: String) -> Refusal {
-    refusal(refused::Reason::Stopped, why)
 }
