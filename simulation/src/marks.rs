@@ -165,6 +165,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("slept-without-leader", "an unused replica found no leader, and fell asleep by itself"),
     ("slow-follower-cut-off", "a follower's stream was ended because it delayed a purge"),
     ("slow-leader-kept", "a follower did not campaign, because its leader's node was slow and not silent"),
+    ("spare-follower-paused", "a leader withheld entries from a follower that the majority did not need"),
     ("snapshot-installed", "a replica installed another one's state"),
     ("snapshot-kept", "a snapshot of another replica was in the journal, before it was installed"),
     (

@@ -68,6 +68,8 @@ impl<M: Machine> Group<M> {
     async fn confirm_and_apply(&self) -> Result<(), BarrierError> {
         let (raft, clock) = (&self.inner.raft, &self.inner.environment.clock);
         let (asked, mark) = (clock.monotonic(), self.inner.acks.mark());
+        // The reader may wait on a follower.
+        self.inner.spare.release();
         // Sends heartbeats and returns the entry that has to be applied.
         let linearizer =
             self.scope(raft.get_read_linearizer(ReadPolicy::ReadIndex)).await.map_err(|error| match error {
@@ -162,7 +164,7 @@ impl<M: Machine> Group<M> {
     /// True if this replica has granted no other vote since its election in `term`. A vote is
     /// in the journal before its grant is sent.
     fn holds_own_vote(&self, term: Term) -> bool {
-        let vote = self.inner.journal.replica(self.inner.key).and_then(|state| state.vote);
+        let vote = self.inner.journal.vote(self.inner.key);
         vote.is_some_and(|vote| vote.term == term && vote.voted_for == Some(self.inner.key.replica))
     }
 

@@ -11,7 +11,7 @@
 //! in the journal before its grant is sent. So an accepted claim [proves](super::confirmation) as much as an append.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -40,6 +40,15 @@ pub(crate) struct PendingClaim {
     request: Request,
 }
 
+/// Lower bounds of a replica's progress. With them, the beat of an idle replica reads little other memory.
+#[derive(Default)]
+pub(super) struct Seen {
+    reach: AtomicU64,
+    commit: AtomicU64,
+    /// End of the group's log at the last beat.
+    end: AtomicU64,
+}
+
 impl PendingClaim {
     /// Counts the follower as of the moment at which the claim was made.
     pub(crate) fn on_accepted(&self) {
@@ -59,6 +68,7 @@ impl<M: Machine> Group<M> {
         let Some(majority_as_of) = confirmed else { return false };
         // Read after the majority, so that it covers everything that was acknowledged until then.
         let end = self.view(M::reach);
+        self.inner.seen.reach.store(end, Ordering::Relaxed);
         let request = self.inner.acks.on_send_at(now);
         let metrics = self.inner.metrics.borrow_watched();
         let followers = metrics.replication.iter().flatten().filter(|(to, _)| **to != metrics.id);
@@ -91,16 +101,16 @@ impl<M: Machine> Group<M> {
     pub(crate) fn accept_claim(&self, claim: &Claim, majority_as_of: Option<Duration>, now: Duration) -> bool {
         let claimed =
             journal::Vote { term: Term::new(claim.term), voted_for: Some(ReplicaId::new(claim.from)), committed: true };
-        let Some(held) = self.inner.journal.replica(self.key()).filter(|held| held.vote == Some(claimed)) else {
+        if self.inner.journal.vote(self.key()) != Some(claimed) {
             return false;
-        };
+        }
         // After a start, openraft has to learn of its leader first.
         if self.is_stopped() || self.last_heartbeat().is_none() || claim.from == claim.to {
             return false;
         }
         let vote = Vote::new_committed(claim.term, claim.from);
         let matched = claim.matched.map(|id| EntryId { term: Term::new(id.term), index: Index::new(id.index) });
-        if let Some(commit) = matched.filter(|id| Some(id.index) > held.committed.map(|own| own.index))
+        if let Some(commit) = matched.filter(|id| id.index.get() > self.inner.seen.commit.load(Ordering::Relaxed))
             && !self.learn_commit(vote, commit)
         {
             return false;
@@ -108,19 +118,30 @@ impl<M: Machine> Group<M> {
         self.inner.missed_beats.reset();
         self.inner.lease.grant(vote, now);
         self.inner.reported_commit.fetch_max(claim.commit, Ordering::Relaxed);
-        let reach = self.view(M::reach);
+        if self.inner.seen.reach.load(Ordering::Relaxed) < claim.end {
+            self.inner.seen.reach.store(self.view(M::reach), Ordering::Relaxed);
+        }
+        let reach = self.inner.seen.reach.load(Ordering::Relaxed);
         self.inner.staleness.lock().on_claim(now, (claim.end, majority_as_of), reach);
         self.inner.heartbeats.notify_waiters();
         replica_point!("heartbeat-answered", self.key(), None::<EntryId>);
         true
     }
 
+    /// Returns true if the leader's log has grown since the last call. The progress of a copy does not count.
+    pub(crate) fn has_grown(&self) -> bool {
+        let end = self.inner.staleness.lock().furthest().max(self.inner.seen.reach.load(Ordering::Relaxed));
+        (1..end).contains(&self.inner.seen.end.swap(end, Ordering::Relaxed))
+    }
+
     /// Tells openraft of a commit. Returns false if this replica lacks that entry.
     fn learn_commit(&self, vote: Vote, commit: EntryId) -> bool {
-        if self.inner.shared.last_applied().is_some_and(|applied| applied.index >= commit.index) {
+        let known =
+            [self.inner.shared.last_applied(), self.inner.journal.replica(self.key()).and_then(|held| held.committed)];
+        if known.into_iter().flatten().any(|own| own.index >= commit.index) {
+            self.inner.seen.commit.store(commit.index.get(), Ordering::Relaxed);
             return true;
         }
-
         if !self.inner.journal.entry_id(self.key(), commit.index).is_ok_and(|own| own == Some(commit)) {
             return false;
         }

@@ -35,6 +35,7 @@ mod purges;
 mod quiet;
 mod readers;
 mod space_gate;
+mod spare;
 mod staleness;
 mod status;
 mod succession;
@@ -76,6 +77,7 @@ pub(crate) use membership_change::MembershipChange;
 pub use options::{GroupOptions, OptionsError};
 pub(crate) use pacing::Standing;
 pub use peer_space::PeerSpace;
+pub(crate) use spare::SpareFollower;
 pub use staleness::Staleness;
 pub use status::{GroupStatus, Membership, Role};
 pub(crate) use succession::{ElectionState, is_successor};
@@ -115,6 +117,9 @@ struct Inner<M: Machine> {
     acks: Arc<AckTracker>,
     lease: lease::Lease,
     readers: readers::Readers,
+    spare: Arc<SpareFollower>,
+    seen: claims::Seen,
+    leader_node: Mutex<pacing::LeaderNode>,
     leader_wait: Mutex<leader_wait::LeaderWait>,
     transfer: Mutex<Option<transfer::Transfer>>,
     /// Longest wait for a majority.
@@ -199,6 +204,9 @@ impl<M: Machine> Group<M> {
             leader_wait: Mutex::default(),
             lease: lease::Lease::default(),
             readers: readers::Readers::default(),
+            spare: Arc::default(),
+            seen: claims::Seen::default(),
+            leader_node: Mutex::default(),
             transfer: Mutex::default(),
             quorum_timeout: options.election_max,
             _supervisor: supervisor,
@@ -229,6 +237,10 @@ impl<M: Machine> Group<M> {
         &self.inner.readers
     }
 
+    pub(crate) fn spare(&self) -> &Arc<SpareFollower> {
+        &self.inner.spare
+    }
+
     pub(crate) fn environment(&self) -> &Environment {
         &self.inner.environment
     }
@@ -239,7 +251,7 @@ impl<M: Machine> Group<M> {
     /// # Errors
     /// A caller that stops waiting must treat the outcome as unknown.
     pub async fn propose(&self, command: Command) -> Result<M::Reply, ProposeError> {
-        self.submit(command).await?.await
+        self.submit(command, None).await?.await
     }
 
     /// Like [`propose`](Self::propose), for a command whose outcome is a `T`.
@@ -248,17 +260,33 @@ impl<M: Machine> Group<M> {
     }
 
     /// Submits a command, in order with other calls, and returns a future of its result. An
-    /// error here means that nothing was proposed.
+    /// error here means that nothing was proposed. `waited` is the time that its appends have spent in their queue, if it has any.
     pub(crate) async fn submit(
         &self,
         command: Command,
+        waited: Option<Duration>,
     ) -> Result<impl Future<Output = Result<M::Reply, ProposeError>> + Send + use<M>, ProposeError> {
         self.renew_lease().await?;
+        let patience = self
+            .pace_followers(command.length() as u64, waited)
+            .map(|it| (self.inner.environment.clock.sleep(it), Arc::clone(&self.inner.spare)));
         let (responder, answer) = ProgressResponder::complete_only();
         let sent = self.inner.raft.client_write_ff(command, Some(responder)).await;
         sent.map_err(|fatal| ProposeError::Stopped(stop_reason(&fatal)))?;
         Ok(async move {
-            match answer.await {
+            let hurry = async {
+                if let Some((late, spare)) = patience {
+                    late.await;
+                    spare.release();
+                }
+                std::future::pending().await
+            };
+            let answer = tokio::select! {
+                biased;
+                answer = answer => answer,
+                never = hurry => never,
+            };
+            match answer {
                 Ok(Ok(written)) => {
                     Ok(*written.data.and_then(|reply| reply.downcast().ok()).expect("the group's machine has answered"))
                 }
@@ -270,6 +298,20 @@ impl<M: Machine> Group<M> {
                 // before it could answer.
                 Ok(Err(_)) | Err(_) => Err(ProposeError::OutcomeUnknown),
             }
+        })
+    }
+
+    /// See [`SpareFollower::on_entry`].
+    fn pace_followers(&self, bytes: u64, waited: Option<Duration>) -> Option<Duration> {
+        let (Some(waited), Some(followers), false) = (waited, self.settled_followers(), self.is_transferring()) else {
+            self.inner.spare.release();
+            return None;
+        };
+        self.inner.spare.on_entry(spare::NextEntry {
+            now: self.inner.environment.clock.monotonic(),
+            waited,
+            bytes,
+            followers,
         })
     }
 
@@ -297,11 +339,6 @@ impl<M: Machine> Group<M> {
         let reach = self.view(M::reach);
         let reported = self.inner.staleness.lock().staleness(reach);
         Staleness { as_of: reported.as_of.max(led), ..reported }
-    }
-
-    /// Highest log end that a leader has reported; `None` before the first record.
-    pub(crate) fn reported_end(&self) -> Option<u64> {
-        Some(self.inner.staleness.lock().furthest()).filter(|end| *end > 0)
     }
 
     /// Highest index that this replica knows to be committed. Unlike [`staleness`](Self::staleness), it

@@ -27,7 +27,7 @@ use tokio::task::coop::unconstrained;
 use super::succession::rank;
 use super::{Group, GroupOptions};
 use crate::machine::Machine;
-use crate::types::TypeConfig;
+use crate::types::{self, RaftLogId, StoredMembership, TypeConfig};
 
 /// Number of beats for which a follower is overdue before its earliest election.
 const TIMER_LEAD_BEATS: u64 = 2;
@@ -47,6 +47,21 @@ pub(crate) enum Standing {
         leader: Option<NodeId>,
         missed: u64,
     },
+}
+
+/// The last lookup of a leader's node. With many logs, each beat would miss the processor's cache for it.
+#[derive(Default)]
+pub(super) struct LeaderNode(Option<(u64, Arc<StoredMembership>, Option<NodeId>)>);
+
+impl LeaderNode {
+    fn of(&mut self, leader: u64, members: &Arc<StoredMembership>) -> Option<NodeId> {
+        self.0.take_if(|(known, among, _)| *known != leader || !Arc::ptr_eq(among, members));
+        self.0
+            .get_or_insert_with(|| {
+                (leader, Arc::clone(members), members.membership().get_node(&leader).map(|it| it.node))
+            })
+            .2
+    }
 }
 
 /// Counts the beats since a replica has accepted a heartbeat.
@@ -110,8 +125,10 @@ impl<M: Machine> Group<M> {
         self.inner.readers.on_beat();
         let (leads, leader) = {
             let metrics = self.inner.server_metrics.borrow_watched();
-            let member = metrics.current_leader.and_then(|id| metrics.membership_config.membership().get_node(&id));
-            (metrics.state == ServerState::Leader, member.map(|member| member.node))
+            (
+                metrics.state == ServerState::Leader,
+                metrics.current_leader.and_then(|id| self.inner.leader_node.lock().of(id, &metrics.membership_config)),
+            )
         };
         // The leader of a replica that has just started may have stopped long ago.
         let followed = leader.filter(|_| !leads && self.last_heartbeat().is_some());
@@ -142,9 +159,11 @@ impl<M: Machine> Group<M> {
         self.inner.server_metrics.borrow_watched().membership_config.nodes().nth(1).is_none()
     }
 
-    /// True if this replica has a vote.
-    pub(crate) fn votes(&self) -> bool {
-        self.inner.server_metrics.borrow_watched().state != ServerState::Learner
+    /// Number of other members, if there are several, and the membership is not being changed.
+    pub(super) fn settled_followers(&self) -> Option<usize> {
+        let metrics = self.inner.server_metrics.borrow_watched();
+        let [voters] = &metrics.membership_config.membership().get_joint_config()[..] else { return None };
+        (voters.len() > 2 && voters.len() == metrics.membership_config.nodes().count()).then(|| voters.len() - 1)
     }
 
     /// Completes when the status may have changed since this call.
@@ -172,6 +191,16 @@ impl<M: Machine> Group<M> {
         if is_allowed && self.is_its_turn(self.inner.missed_beats.counted()) {
             quipu_protocol::point!("silent-leader-challenged");
             let _ = unconstrained(raft.trigger().elect(true)).now_or_never();
+        }
+    }
+
+    /// Campaigns in place of a follower of the same silent leader, whose log ends too early at `last`.
+    pub(crate) fn on_pre_vote(&self, last: Option<&RaftLogId>) {
+        let is_overdue =
+            self.inner.missed_beats.counted() + 1 >= self.inner.beats_until_election && self.has_turns_left();
+        let is_ahead = || self.inner.journal.replica(self.key()).and_then(|held| held.last) > last.map(types::entry_id);
+        if is_overdue && !self.leads() && is_ahead() && self.inner.journal.stalled().is_none() {
+            let _ = unconstrained(self.inner.raft.trigger().elect(true)).now_or_never();
         }
     }
 

@@ -45,7 +45,7 @@ pub(super) struct StalenessTracker {
     pending: VecDeque<(u64, Duration)>,
     as_of: Option<Duration>,
     furthest: u64,
-    last_claim: Option<Duration>,
+    last_heartbeat: Option<Duration>,
 }
 
 impl StalenessTracker {
@@ -54,7 +54,7 @@ impl StalenessTracker {
     pub(super) fn new(random: u64) -> Self {
         // 0 means no stamp.
         let next = (random >> 1) + 1;
-        Self { next, stamps: VecDeque::new(), pending: VecDeque::new(), as_of: None, furthest: 0, last_claim: None }
+        Self { next, stamps: VecDeque::new(), pending: VecDeque::new(), as_of: None, furthest: 0, last_heartbeat: None }
     }
 
     /// Returns the stamp for an answer that is sent at `now`.
@@ -70,6 +70,7 @@ impl StalenessTracker {
         let stamp = self.next;
         self.next += 1;
         self.stamps.push_back((stamp, now));
+        self.last_heartbeat = self.last_heartbeat.max(Some(now));
         stamp
     }
 
@@ -79,7 +80,7 @@ impl StalenessTracker {
 
     /// Time of the last stamp or claim.
     pub(super) fn last_heartbeat(&self) -> Option<Duration> {
-        self.stamps.back().map(|(_, given)| *given).max(self.last_claim)
+        self.last_heartbeat
     }
 
     /// Processes a leader's message. `reach` is the end of this replica's applied log.
@@ -92,7 +93,7 @@ impl StalenessTracker {
 
     /// Processes a claim that has arrived at `now`: everything that was acknowledged until `as_of` is below `end`.
     pub(super) fn on_claim(&mut self, now: Duration, (end, as_of): (u64, Option<Duration>), reach: u64) {
-        self.last_claim = Some(now);
+        self.last_heartbeat = self.last_heartbeat.max(Some(now));
         self.on_report(end, as_of, reach);
     }
 
@@ -100,12 +101,15 @@ impl StalenessTracker {
         self.settle(reach);
         self.furthest = self.furthest.max(end);
         let Some(as_of) = as_of.filter(|as_of| Some(*as_of) > self.as_of) else { return };
+        if end <= reach {
+            self.as_of = Some(as_of);
+            return;
+        }
         if self.pending.len() == PENDING {
             // The oldest ones are applied first.
             self.pending.pop_back();
         }
         self.pending.push_back((end, as_of));
-        self.settle(reach);
     }
 
     /// Returns the age of the state of a replica whose applied log ends at `reach`.

@@ -24,6 +24,7 @@ impl<M: Machine> Group<M> {
     pub(crate) async fn begin_transfer(&self, to: ReplicaId) -> Result<(), StopReason> {
         let term = self.inner.server_metrics.borrow_watched().vote.leader_id.term;
         *self.inner.transfer.lock() = Some(Transfer { term, to, beats: 0 });
+        self.inner.spare.release();
         self.scope(self.inner.raft.trigger().transfer_leader(to.get())).await.map_err(|fatal| stop_reason(&fatal))
     }
 

@@ -220,6 +220,11 @@ impl Journal {
         self.shared.lock().replica(key)
     }
 
+    /// The vote of [`replica`](Self::replica) alone.
+    pub fn vote(&self, key: ReplicaKey) -> Option<Vote> {
+        self.shared.lock().vote(key)
+    }
+
     /// Damage below the replica's durable mark. A damaged replica must not start, and
     /// should stop if it is running.
     pub fn damage(&self, key: ReplicaKey) -> Option<Damage> {

@@ -143,7 +143,8 @@ impl AckTracker {
             replica = replica,
             ms = u64::try_from(self.clock.monotonic().saturating_sub(request.sent).as_millis()).ok()
         );
-        self.state.send_if_modified(|answers| answers.record(term, replica, request));
+        // A notice is costly even without receivers. A new one reads the state before it waits.
+        self.state.send_if_modified(|answers| answers.record(term, replica, request) && !self.state.is_closed());
     }
 
     /// Returns a mark that comes before all later requests.

@@ -97,11 +97,12 @@ impl Proposer {
         let asked = || taken.iter().filter_map(|waiting| Some((waiting.trace?, waiting.since)));
         let traced = traces.as_ref().and_then(|traces| traces.proposed(asked()));
         let conditions = conditions_of(&taken);
+        let now = clock.monotonic();
+        let waited = taken.first().map(|first| now.saturating_sub(first.since));
         let (batches, answers): (Vec<_>, Vec<_>) =
             taken.into_iter().map(|waiting| (waiting.batch, waiting.answer)).unzip();
         // The callers of all batches may have gone.
         let has_batches = !batches.is_empty();
-        let now = clock.monotonic();
         let are_due = queue.lock().commands_at(*turn).is_some_and(|at| at <= now);
         let waiting = if has_batches || are_due { queue.take_commands() } else { Vec::new() };
         let (commands, command_answers): (Vec<_>, Vec<_>) =
@@ -116,7 +117,7 @@ impl Proposer {
         let (stamp, expiry) = queue.cursor_expiry(group, encoder.clock());
         let append = stored::AppendBatches { batches, conditions, commands, cursor_expiry_ms: expiry };
         let trace = traced.as_ref().map(Proposal::carried).unwrap_or_default();
-        let reply = match group.submit(encoder.at(stamp, Command::Append(append), trace)).await {
+        let reply = match group.submit(encoder.at(stamp, Command::Append(append), trace), waited).await {
             Ok(reply) => reply,
             Err(error) => {
                 answer(answers, command_answers, Err(error));

@@ -166,8 +166,9 @@ impl Checkpoints {
     pub(crate) async fn watch(self: Arc<Self>) {
         loop {
             self.context.clock().sleep(WATCH_INTERVAL).await;
-            let running: Vec<_> =
+            let mut running: Vec<_> =
                 self.table.lock().active().values().filter_map(|it| it.state.log().cloned()).collect();
+            running.retain(|replica| replica.newest_checkpoints().last_id().get() != 0);
             running.iter().for_each(|replica| self.chunks.follow(replica));
             // The next round repeats what has not been committed by then.
             let ended = join_all(running.iter().map(super::upload::end_futile_uploads));

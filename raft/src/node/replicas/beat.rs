@@ -10,11 +10,10 @@
 //! Neither applies to the catalog and the coordinators. Followers count beats, not time. A node
 //! that is slow or paused beats less often, and does not mistake its own delay for silence.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::{LogId, Offset, point};
+use quipu_protocol::{LogId, point};
 
 use super::Replicas;
 use super::elections::{Contender, Elections, LeaderNodes};
@@ -32,7 +31,6 @@ impl Replicas {
     /// Beats until the node ends.
     pub(crate) async fn run_beats(self: Arc<Self>) {
         let mut elections = Elections::new(&self.context.config().group);
-        let mut ends = BTreeMap::new();
         let mut heartbeats = HeartbeatSender::new(Arc::clone(self.context.peers()));
         for beat in 0.. {
             let _ =
@@ -40,22 +38,7 @@ impl Replicas {
             self.rounds.on_beat();
             let states: Vec<LogState> = self.table.lock().active().values().map(|here| here.state.clone()).collect();
             self.beat(beat, &states, &mut elections, &mut heartbeats);
-            ends = self.notice_appends(&states, &ends);
         }
-    }
-
-    /// Slows copies down if a log has grown beyond its end `before`. Returns the present ends.
-    fn notice_appends(&self, states: &[LogState], before: &BTreeMap<LogId, Offset>) -> BTreeMap<LogId, Offset> {
-        // A learner's own end grows with its copy.
-        let end_of = |replica: &LogReplica| match replica.group().votes() {
-            true => Some((log_of(replica), replica.range().end())),
-            false => Some((log_of(replica), Offset::new(replica.group().reported_end()?))),
-        };
-        let ends: BTreeMap<_, _> = states.iter().filter_map(LogState::log).filter_map(end_of).collect();
-        if ends.iter().any(|(log, end)| before.get(log).is_some_and(|before| before < end)) {
-            self.context.peers().copy_pace().record_append(self.context.clock().monotonic());
-        }
-        ends
     }
 
     fn beat(&self, beat: u64, states: &[LogState], elections: &mut Elections, heartbeats: &mut HeartbeatSender) {
@@ -77,6 +60,9 @@ impl Replicas {
                 Standing::Leading if !heartbeats.add(group, now) => uncovered.push(group),
                 Standing::Overdue { .. } => overdue.push((standing, replica)),
                 Standing::Leading | Standing::Following { .. } => {}
+            }
+            if group.has_grown() {
+                self.context.peers().copy_pace().record_append(now);
             }
         }
         heartbeats.send(now);

@@ -156,15 +156,28 @@ impl Replicas {
             } else if is_leaderless && !group.is_compacting() && self.fall_asleep(replica, limit, None) {
                 return point!("slept-without-leader");
             } else {
-                pause = interval;
+                pause = Duration::MAX;
             }
-            match clock.timeout(pause.min(interval), roles.changed()).await {
+            // A log that sleeps early on a crowded node has to notice that soon.
+            let longest = match had_leader.filter(|_| permit.is_none() && self.has_ample_room()) {
+                Some(at) => (at + self.context.election_limit()).saturating_sub(now).max(interval),
+                None => interval,
+            };
+            let changed = clock.timeout(pause.min(longest), roles.changed()).await;
+            if leads {
+                last_led = last_led.max(clock.monotonic().checked_sub(interval));
+            }
+            match changed {
                 Ok(false) => return,
                 // This change of the membership may be the last one.
                 Ok(true) => retry_delay = FIRST_RETRY_DELAY,
                 Err(_) => {}
             }
         }
+    }
+
+    fn has_ample_room(&self) -> bool {
+        self.table.lock().active().len() <= CROWDED.min(self.context.config().sleep.max_awake_logs / 2)
     }
 
     /// Time without requests after which `replica` sleeps at present.

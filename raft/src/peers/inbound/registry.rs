@@ -24,7 +24,7 @@ use quipu_storage::journal::{EntryId, LowSpace, ReplicaKey};
 use tokio::sync::watch;
 
 use super::appends;
-use crate::group::{ElectionState, Group, GroupStatus, MembershipChange};
+use crate::group::{ElectionState, Group, GroupStatus, MembershipChange, SpareFollower};
 use crate::machine::Machine;
 use crate::peers::bounds::UNKNOWN_GROUP_WAIT;
 use crate::peers::framing::convert::RaftSnapshot;
@@ -58,6 +58,8 @@ pub(crate) trait Endpoint: Send + Sync {
     fn accept_claim(&self, claim: &Claim, majority_as_of: Option<Duration>, now: Duration) -> bool;
     /// True if no reader waits for the replica's commits.
     fn is_unread(&self) -> bool;
+    /// Pace of its followers, as a leader.
+    fn spare_follower(&self) -> Arc<SpareFollower>;
     /// True while the replica's disk completes no writes.
     fn is_stalled(&self) -> bool;
     /// Waits until the replica accepts commands, or knows another leader that is not lost.
@@ -149,6 +151,7 @@ impl<M: Machine> Endpoint for Group<M> {
         if let Some(refusal) = self.refuse_for_lease(&request) {
             return Box::pin(std::future::ready(Ok(refusal)));
         }
+        self.on_pre_vote(request.last_log_id.as_ref());
         let raft = self.raft().clone();
         Box::pin(self.scope(async move { raft.pre_vote(request).await.map_err(|error| error.to_string()) }))
     }
@@ -190,6 +193,10 @@ impl<M: Machine> Endpoint for Group<M> {
 
     fn is_unread(&self) -> bool {
         self.readers().are_absent()
+    }
+
+    fn spare_follower(&self) -> Arc<SpareFollower> {
+        Arc::clone(self.spare())
     }
 
     fn is_stalled(&self) -> bool {
@@ -247,6 +254,7 @@ impl<M: Machine> Endpoint for Group<M> {
             // A new leader refuses changes until a majority has acknowledged it.
             group.wait_for_leader().await;
             group.renew_lease().await.map_err(|error| error.to_string())?;
+            group.spare().release();
             drop(group);
             let ids = |set: BTreeSet<ReplicaId>| set.into_iter().map(ReplicaId::get).collect::<BTreeSet<u64>>();
             let done = match change {

@@ -4,5 +4,4 @@ mod commit_notices;
 pub(super) mod link;
 mod matched;
 pub(super) mod network;
-mod spare;
 mod unary;

@@ -25,7 +25,7 @@ use quipu_protocol::{LogId, NodeId, ReplicaId};
 use super::commit_notices::{Combined, CommitNotices};
 use super::link::CallError;
 use super::matched::{AppendReply, Contradiction, Matched};
-use super::spare::SparePace;
+use crate::group::SpareFollower;
 use crate::peers::Peers;
 use crate::peers::bounds::{
     FIRST_BACKOFF, MAX_APPEND_BYTES_IN_FLIGHT, MAX_APPENDS_IN_FLIGHT, MAX_BACKOFF, payload_bytes,
@@ -394,7 +394,7 @@ struct Appends<'s, S> {
     /// `None` once the input has ended.
     input: Option<S>,
     notices: CommitNotices,
-    pace: SparePace,
+    spare: Arc<SpareFollower>,
     under_way: FuturesOrdered<futures_util::future::BoxFuture<'static, Sent>>,
     bytes: usize,
     /// An answered append that comes after notices which are not answered yet.
@@ -422,7 +422,12 @@ where
             link,
             pipeline,
             input: Some(input),
-            pace: SparePace::default(),
+            spare: link
+                .peers
+                .registry()
+                .get(link.group)
+                .map(|local| local.endpoint.spare_follower())
+                .unwrap_or_default(),
             notices,
             under_way,
             bytes: 0,
@@ -439,8 +444,12 @@ where
         let clock = &state.link.peers.environment().clock;
         loop {
             state.notices.is_unread = state.link.is_unread.load(Ordering::Relaxed);
-            let pause = state.pace.paused_until();
-            let deadline = pause.or(state.notices.deadline());
+            let has_input = state.input.is_some();
+            let next = async {
+                state.spare.wait(state.link.to, &**clock).await;
+                next_of(&mut state.input).await
+            };
+            let deadline = state.notices.deadline();
             let is_due = async { clock.sleep(deadline.unwrap_or_default().saturating_sub(clock.monotonic())).await };
             let room = state.under_way.is_empty()
                 || (state.under_way.len() < MAX_APPENDS_IN_FLIGHT && state.bytes < MAX_APPEND_BYTES_IN_FLIGHT);
@@ -450,7 +459,7 @@ where
                     state.bytes -= sent.bytes;
                     return Some(state.answer(sent));
                 }
-                request = next_of(&mut state.input), if room && pause.is_none() && state.input.is_some() => match request {
+                request = next, if room && has_input => match request {
                     Some(request) => {
                         let appends = state.notices.on_append(request, clock.monotonic());
                         appends.into_iter().flatten().for_each(|append| state.send(append));
@@ -460,10 +469,7 @@ where
                         state.send_notice();
                     }
                 },
-                () = is_due, if deadline.is_some() => match pause {
-                    Some(_) => state.pace.resume(),
-                    None => state.send_notice(),
-                },
+                () = is_due, if deadline.is_some() => state.send_notice(),
                 else => return None,
             }
         }
@@ -480,14 +486,6 @@ where
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         self.bytes += bytes;
-        if self.notices.is_unread {
-            self.pace.on_append(
-                bytes,
-                request.leader_commit.map(|id| id.index),
-                self.link.peers.environment().clock.monotonic(),
-            );
-        }
-
         let answer = self.link.append(&request, self.pipeline);
         self.under_way.push_back(answer.map(move |answer| Sent { previous, last, bytes, replaces, answer }).boxed());
     }
@@ -513,11 +511,19 @@ where
             Ok(response) => {
                 // Appends after a partial success or a failure were refused as well.
                 let goes_on = response.is_success();
-                self.pace.on_acknowledged(sent.last.map(|id| id.index));
+                if let Some(last) = sent.last.filter(|_| goes_on) {
+                    self.spare.on_acknowledged(self.link.to, last.index, self.link.is_unread.load(Ordering::Relaxed));
+                }
                 (Ok(response.into_stream_result(sent.previous, sent.last)), goes_on.then_some(self))
             }
             Err(error) => (Err(error), None),
         }
+    }
+}
+
+impl<S> Drop for Appends<'_, S> {
+    fn drop(&mut self) {
+        self.spare.on_stream_end(self.link.to);
     }
 }
 

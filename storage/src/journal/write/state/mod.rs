@@ -14,15 +14,15 @@
 //! entry before it.
 
 mod commits;
+mod queries;
 mod replica;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quipu_protocol::{Incarnation, Index, LogId, ReplicaId};
+use quipu_protocol::{Incarnation, Index};
 
 pub(in crate::journal) use self::replica::Replica;
 use self::replica::UnindexedTruncation;
@@ -33,16 +33,16 @@ use super::tail_cache::{self, TailCache, Ticket};
 use super::zero_ahead::ZeroAhead;
 use crate::disk::AlignedBuffer;
 use crate::journal::config::{JournalConfig, MAX_ENTRY_BYTES};
-use crate::journal::entry::{Entry, EntryId, ReplicaKey, ReplicaState, Vote};
+use crate::journal::entry::{Entry, EntryId, ReplicaKey, Vote};
 use crate::journal::error::JournalError;
 use crate::journal::format::{DESCRIPTOR, segment_for};
 use crate::journal::frame::Frame;
-use crate::journal::index::{self, FileReplica, SealedSegment, StateBytes};
+use crate::journal::index::{FileReplica, SealedSegment, StateBytes};
 use crate::journal::manifest::Segment;
 use crate::journal::peers::{self, PeerCommit};
 use crate::journal::segment::SegmentFile;
 use crate::journal::{Counters, Done, Footprint};
-use crate::kv::{Kv, KvError};
+use crate::kv::KvError;
 
 /// Number of deleted replicas whose keys are remembered. Their writes are refused, in
 /// case one of their tasks still runs.
@@ -593,69 +593,6 @@ impl JournalState {
         self.closers.push(done);
         self.step(Event::Closing);
         Ok(())
-    }
-
-    /// State of a replica, as callers see it.
-    pub(in crate::journal) fn replica(&self, key: ReplicaKey) -> Option<ReplicaState> {
-        let replica = self.replicas.get(&key).filter(|replica| !replica.retired)?;
-        Some(ReplicaState {
-            vote: replica.vote,
-            purged: replica.purged,
-            last: replica.tail.last(),
-            durable: replica.tail.durable(self.synced),
-            committed: replica.committed,
-            snapshot: replica.snapshot.map(|snapshot| snapshot.at),
-        })
-    }
-
-    /// All replicas that callers see.
-    pub(in crate::journal) fn keys(&self) -> Vec<ReplicaKey> {
-        self.keys_in(..)
-    }
-
-    /// All replicas of one group that callers see.
-    pub(in crate::journal) fn keys_of(&self, group: LogId) -> Vec<ReplicaKey> {
-        let key = |replica| ReplicaKey { group, replica: ReplicaId::new(replica) };
-        self.keys_in(key(0)..=key(u64::MAX))
-    }
-
-    fn keys_in(&self, range: impl RangeBounds<ReplicaKey>) -> Vec<ReplicaKey> {
-        let kept = self.replicas.range(range).filter(|(_, replica)| !replica.retired);
-        kept.map(|(key, _)| *key).filter(peers::is_replica).collect()
-    }
-
-    /// Locates the id of the entry at `index`.
-    pub(in crate::journal) fn locate(&self, key: ReplicaKey, index: Index) -> Located {
-        let Some(replica) = self.replicas.get(&key).filter(|replica| !replica.retired) else {
-            return Located::Nowhere;
-        };
-        if replica.tail.last().is_none_or(|last| last.index < index) {
-            return Located::Nowhere;
-        }
-        if let Some(purged) = replica.purged.filter(|purged| index <= purged.index) {
-            return if purged.index == index { Located::Known(purged) } else { Located::Nowhere };
-        }
-        let known = replica.tail.entry_id(index);
-        let known = known.or_else(|| replica.file.frame_of(index).and_then(|frame| frame.entry_id(index)));
-        let known = known.or_else(|| replica.moved_frame_of(index).and_then(|frame| frame.entry_id(index)));
-        match known {
-            Some(id) => Located::Known(id),
-            None if replica.file.memory_start().is_some_and(|start| start <= index) => Located::Nowhere,
-            None => Located::Indexed,
-        }
-    }
-
-    pub(in crate::journal) fn entry_id(
-        &self,
-        key: ReplicaKey,
-        index: Index,
-        kv: &dyn Kv,
-    ) -> Result<Option<EntryId>, KvError> {
-        match self.locate(key, index) {
-            Located::Nowhere => Ok(None),
-            Located::Known(id) => Ok(Some(id)),
-            Located::Indexed => Ok(index::frame_of(kv, key, index)?.and_then(|frame| frame.entry_id(index))),
-        }
     }
 }
 
