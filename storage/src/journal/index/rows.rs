@@ -5,6 +5,7 @@ use bytes::BufMut;
 use quipu_protocol::{Index, ReplicaId, Term};
 
 use super::{FileReplica, FrameRef, HardStateSegments, SnapshotRef, Terms, keys};
+use crate::journal::config::MAX_SEGMENT_BYTES;
 use crate::journal::entry::{EntryId, ReplicaKey, Vote};
 use crate::journal::error::{Damage, DamagedPart};
 use crate::journal::format::Position;
@@ -127,6 +128,8 @@ pub(super) fn read_replica(row: &[u8]) -> Option<FileReplica> {
     })?;
     let id = |row: &mut Reader<'_>| Some(EntryId { term: Term::new(row.u64()?), index: Index::new(row.u64()?) });
     let (purged, last, committed) = (row.option(id)?, row.option(id)?, row.option(id)?);
+    // As when the purge was applied. Otherwise its next copy would move the end of the log.
+    let last = purged.into_iter().chain(last).max_by_key(|id| id.index);
     let damage = row.option(|row| {
         Some(Damage {
             segment: row.u64()?,
@@ -168,7 +171,9 @@ pub(super) fn usage(usage: SegmentUsage) -> Vec<u8> {
 
 pub(super) fn read_usage(row: &[u8]) -> Option<SegmentUsage> {
     let mut row = Reader(row);
-    Some(SegmentUsage { entry_bytes: row.u64()?, live_bytes: row.u64()? })
+    // The bound keeps sums from overflowing.
+    let mut bytes = || Some(row.u64()?.min(MAX_SEGMENT_BYTES));
+    Some(SegmentUsage { entry_bytes: bytes()?, live_bytes: bytes()? })
 }
 
 pub(super) fn sealed(first: Index, end: Index) -> Vec<u8> {
@@ -262,6 +267,15 @@ mod tests {
         for count in 1..=5 {
             assert!(read(count, Terms::Runs(runs.into())).is_some(), "{count}");
         }
+    }
+
+    #[test]
+    fn impossible_numbers_are_brought_into_their_bounds() {
+        let huge = read_usage(&[0xff; 16]).expect("it is long enough");
+        assert_eq!([huge.entry_bytes, huge.live_bytes], [MAX_SEGMENT_BYTES; 2]);
+        let id = |index| Some(EntryId { term: Term::new(1), index: Index::new(index) });
+        let row = replica(&FileReplica { purged: id(9), last: id(5), ..FileReplica::default() });
+        assert_eq!(read_replica(&row).and_then(|it| it.last), id(9));
     }
 
     #[test]

@@ -95,7 +95,9 @@ impl Replica {
         if self.retired || self.purged.is_some_and(|purged| frame.end() <= purged.index.next()) {
             return Some(false);
         }
-        if self.moved.contains_key(&frame.first) {
+        // The copy of a frame after the end of the log would move that end.
+        let is_after_end = self.tail.last().is_none_or(|last| last.index.get() < frame.end().get() - 1);
+        if is_after_end || self.moved.contains_key(&frame.first) {
             return None;
         }
         if self.truncation.as_ref().is_some_and(|truncation| truncation.lowest < frame.end()) {
@@ -111,6 +113,7 @@ impl Replica {
         match self.must_relocate(frame) {
             // If the replica is damaged, the copy may be the damaged one.
             None if self.damage().is_none()
+                && self.moved.contains_key(&frame.first)
                 && self.truncation.as_ref().is_none_or(|truncation| frame.end() <= truncation.lowest) =>
             {
                 Some(false)
