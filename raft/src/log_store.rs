@@ -385,7 +385,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             callback.io_completed(outcome.map_err(io::Error::other));
         });
+        let plug = self.journal.plug();
         self.journal.append(self.key, entries, done);
+        if plug.is_some() {
+            crate::runtime::gather().await;
+        }
         Ok(())
     }
 

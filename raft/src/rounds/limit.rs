@@ -13,8 +13,11 @@
 
 use std::time::Duration;
 
-/// Enough entries to keep one thread busy, and to share messages and syncs.
-const ENTRIES_PER_THREAD: usize = 6;
+/// Enough entries to keep one thread busy.
+const ENTRIES_PER_THREAD: usize = 4;
+/// A wave is this part of the queue. A larger one would leave the entries of the others no time to grow.
+const WAITING_PER_ADMITTED: usize = 3;
+const WAVE_PER_THREAD: usize = 48;
 const PIPELINED_PER_THREAD: usize = 2;
 pub(super) const MAX_ENTRIES: usize = 1_024;
 /// Each such part of the base allows one entry: about twice the processor time of an entry.
@@ -50,6 +53,11 @@ impl Limit {
 
     pub(super) fn entries(&self) -> usize {
         self.of_delay().max(self.threads * ENTRIES_PER_THREAD).min(MAX_ENTRIES)
+    }
+
+    /// Number of entries in flight at the start of a wave.
+    pub(super) fn wave(&self, waiting: usize) -> usize {
+        (waiting / WAITING_PER_ADMITTED).min(self.threads * WAVE_PER_THREAD).min(MAX_ENTRIES)
     }
 
     /// Number of entries below which a log may have several in flight.
@@ -104,6 +112,6 @@ mod tests {
             (0..10 * WINDOW_BEATS).for_each(|_| limit.on_beat());
             limit.entries()
         });
-        assert_eq!(after, [6, 6, 20, 80, 6]);
+        assert_eq!(after, [4, 5, 20, 80, 4]);
     }
 }

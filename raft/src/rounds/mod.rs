@@ -5,6 +5,8 @@
 //! arrival, and their appends become larger entries meanwhile. The [`limit`] follows from the observed delay. The
 //! catalog and the coordinators never wait.
 //!
+//! A long queue is admitted in waves, whose entries share messages and syncs. The next one begins below the limit.
+//!
 //! A round counts until it ends, or until the second beat after its start. So logs that have just lost their
 //! majority cannot use up the budget.
 
@@ -117,7 +119,12 @@ impl RoundBudget {
 
     /// Gives the free places to those that have waited longest.
     fn admit(&self, budget: &mut Budget, purpose: Purpose) {
-        while budget.has_room(purpose)
+        let wave = if purpose == Purpose::Entry && budget.has_room(purpose) {
+            budget.limit.wave(budget.rounds[purpose as usize].waiting.len())
+        } else {
+            0
+        };
+        while (budget.has_room(purpose) || budget.in_flight(purpose) < wave)
             && let Some(next) = budget.rounds[purpose as usize].waiting.pop_front()
         {
             if let Err(mut unwanted) = next.send(self.count(budget, purpose)) {
@@ -207,6 +214,21 @@ mod tests {
         assert_eq!(next.len(), stuck.len());
         drop(stuck);
         assert!(take_all(&budget).is_empty());
+    }
+
+    #[test]
+    fn long_queue_is_admitted_in_waves() {
+        let budget = RoundBudget::default();
+        take_all(&budget).into_iter().for_each(|round| round.end_committed(Duration::ZERO));
+        let mut rounds = take_all(&budget);
+        budget.0.lock().rounds[Purpose::Entry as usize].waiting.clear();
+        let mut waiting: Vec<_> = (0..60).map(|_| budget.begin(Purpose::Entry).boxed()).collect();
+        let mut in_flight_with = |kept| {
+            rounds.truncate(kept);
+            waiting.retain_mut(|turn| turn.now_or_never().map(|round| rounds.push(round)).is_none());
+            rounds.len()
+        };
+        assert_eq!([4, 3, 4, 3].map(&mut in_flight_with), [4, 20, 4, 14]);
     }
 
     #[test]

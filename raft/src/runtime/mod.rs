@@ -134,6 +134,21 @@ impl<T> Drop for Handle<T> {
     }
 }
 
+/// Lets the tasks run that are ready, and may add to a write. tokio runs a task that has just been woken
+/// before all others, which would give each task a write of its own. tokio's `yield_now` would
+/// also poll the network.
+pub(crate) async fn gather() {
+    let mut has_yielded = false;
+    std::future::poll_fn(|context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
+
 #[cfg(test)]
 mod tests {
     use parking_lot::Mutex;

@@ -67,6 +67,7 @@ pub use read::queue::{MAX_WAITING_CLIENT_READS, ReadTicket, WaitingReads};
 pub use repair::scrub::{ScrubDone, ScrubPosition, Scrubbed};
 pub use repair::{CorruptRange, RepairDone, RepairError, Survey, SurveyDone};
 pub use report::{Counters, Footprint, LastCommit, ReplayReport};
+pub use write::plug::Plug;
 pub use write::reserve_files::make_space_to_start;
 pub use write::space::{JournalBytes, LowSpace, Urgency};
 pub use write::stall::{CHECK_PROGRESS_EVERY, STALLED_AFTER};

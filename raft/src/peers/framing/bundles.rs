@@ -6,8 +6,6 @@
 //!
 //! A bundle is no message: the peer receives its frames one by one.
 
-use std::task::Poll;
-
 use futures_util::{Stream, StreamExt as _, stream};
 use quipu_formats::peer::{Frame, Piece, frame};
 use tokio::sync::mpsc;
@@ -41,21 +39,6 @@ pub(crate) fn collect(mut next: impl FnMut() -> Option<Piece>) -> Vec<Frame> {
         bundle.push(Frame { kind: Some(frame::Kind::Piece(piece)) });
     }
     bundle
-}
-
-/// Lets the tasks run that are ready, and may add pieces. tokio runs a task that has just been woken
-/// before all others, which would give each piece a write of its own. tokio's `yield_now` would
-/// also poll the network.
-pub(crate) async fn gather() {
-    let mut has_yielded = false;
-    std::future::poll_fn(|context| {
-        if std::mem::replace(&mut has_yielded, true) {
-            return Poll::Ready(());
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
 }
 
 #[cfg(test)]

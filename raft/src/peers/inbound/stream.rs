@@ -217,7 +217,7 @@ impl InboundStream {
             biased;
             permit = self.outbound.clone().reserve_owned(), if sending => {
                 let permit = permit.map_err(|_| "the peer is gone".to_owned())?;
-                bundles::gather().await;
+                crate::runtime::gather().await;
                 self.take_answers();
                 permit.send(bundles::collect(|| self.next_piece()));
             }

@@ -13,6 +13,7 @@
 pub(super) mod background;
 pub(super) mod committer;
 pub(super) mod packing;
+pub(super) mod plug;
 pub(super) mod reserve_files;
 pub(super) mod space;
 pub(super) mod stall;

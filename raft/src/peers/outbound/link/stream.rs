@@ -94,7 +94,7 @@ impl<'a> Stream<'a> {
             frame = self.inbound.next() => self.receive(frame),
             room = self.outbound.clone().reserve_owned(), if sending => {
                 let room = room.map_err(|_| "the stream was closed".to_owned())?;
-                bundles::gather().await;
+                crate::runtime::gather().await;
                 while self.pending.len() < MAX_CALLS && let Ok(call) = self.link.calls.try_recv() {
                     self.take(call);
                 }

@@ -1,0 +1,25 @@
+//! Lets appends that are staged within a moment share a commit, as the plug of a block device does.
+
+use super::committer::Event;
+use crate::journal::Journal;
+
+/// No commit begins while it exists.
+pub struct Plug<'a>(&'a Journal);
+
+impl Journal {
+    /// Delays the next commit until the plug is dropped. Returns `None` if frames have to wait anyway.
+    pub fn plug(&self) -> Option<Plug<'_>> {
+        let mut state = self.shared.lock();
+        state.committer.is_ready().then(|| {
+            state.step(Event::Plugged(true));
+            Plug(self)
+        })
+    }
+}
+
+impl Drop for Plug<'_> {
+    fn drop(&mut self) {
+        self.0.shared.lock().step(Event::Plugged(false));
+        self.0.shared.drive();
+    }
+}
