@@ -163,7 +163,7 @@ impl<M: Machine> Group<M> {
 
     /// True if this replica has granted no other vote since its election in `term`. A vote is
     /// in the journal before its grant is sent.
-    fn holds_own_vote(&self, term: Term) -> bool {
+    pub(super) fn holds_own_vote(&self, term: Term) -> bool {
         let vote = self.inner.journal.vote(self.inner.key);
         vote.is_some_and(|vote| vote.term == term && vote.voted_for == Some(self.inner.key.replica))
     }

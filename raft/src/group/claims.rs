@@ -18,9 +18,11 @@ use futures_util::FutureExt as _;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
+use parking_lot::Mutex;
 use quipu_formats::peer::{self, Claim};
 use quipu_protocol::{Index, NodeId, ReplicaId, Term, point};
 use quipu_storage::journal::{self, EntryId};
+use smallvec::SmallVec;
 use tokio::task::coop::unconstrained;
 
 use super::Group;
@@ -40,13 +42,23 @@ pub(crate) struct PendingClaim {
     request: Request,
 }
 
-/// Lower bounds of a replica's progress. With them, the beat of an idle replica reads little other memory.
+/// Lower bounds of a replica's progress, and its claims. With them, the beat of an idle replica reads little other memory.
 #[derive(Default)]
 pub(super) struct Seen {
     reach: AtomicU64,
     commit: AtomicU64,
     /// End of the group's log at the last beat.
     end: AtomicU64,
+    claims: Mutex<LastClaims>,
+}
+
+/// Claims of a leader's last beat, without their log end.
+#[derive(Default)]
+struct LastClaims {
+    made_at: Duration,
+    /// They hold as long as openraft's metrics have this version.
+    version: u64,
+    to: SmallVec<[(NodeId, Claim); 2]>,
 }
 
 impl PendingClaim {
@@ -60,7 +72,12 @@ impl<M: Machine> Group<M> {
     /// Passes a claim for each follower to `send`, as a leader. Returns false if it cannot make any yet. `now` is
     /// a present or past moment.
     pub(crate) fn make_claims(&self, now: Duration, mut send: impl FnMut(PendingClaim)) -> bool {
-        let confirmed = self.quorum_as_of(now);
+        let mut last = self.inner.seen.claims.lock();
+        let version = self.inner.metrics.version();
+        if last.version != version {
+            last.to.clear();
+        }
+        let confirmed = self.accepted_by_all(&last).or_else(|| self.quorum_as_of(now));
         self.check_quorum(now, confirmed);
         if self.is_stopped() || self.inner.acks.is_silent() || self.is_transferring() {
             return true;
@@ -70,10 +87,35 @@ impl<M: Machine> Group<M> {
         let end = self.view(M::reach);
         self.inner.seen.reach.store(end, Ordering::Relaxed);
         let request = self.inner.acks.on_send_at(now);
+        if last.to.is_empty() {
+            let Some(to) = self.current_claims() else { return false };
+            last.to = to;
+        }
+        (last.made_at, last.version) = (now, version);
+        for &(node, claim) in &last.to {
+            let acks = Arc::clone(&self.inner.acks);
+            send(PendingClaim { node, claim: Claim { end, ..claim }, majority_as_of, acks, request });
+        }
+        true
+    }
+
+    /// Time of the `last` claims, if every member has followed since. No majority has to be counted then.
+    fn accepted_by_all(&self, last: &LastClaims) -> Option<Duration> {
+        let term = Term::new(last.to.first()?.1.term);
+        let are_accepted = last.to.iter().all(|(_, it)| self.inner.acks.has_answered_since(last.made_at, term, it.to));
+        (are_accepted && self.holds_own_vote(term)).then_some(last.made_at)
+    }
+
+    /// Returns `None` if openraft does not replicate to exactly the members.
+    fn current_claims(&self) -> Option<SmallVec<[(NodeId, Claim); 2]>> {
         let metrics = self.inner.metrics.borrow_watched();
-        let followers = metrics.replication.iter().flatten().filter(|(to, _)| **to != metrics.id);
-        for (&to, &matched) in followers.filter(|_| metrics.state == ServerState::Leader) {
-            let Some(member) = metrics.membership_config.membership().get_node(&to) else { return false };
+        let replication = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader)?;
+        let members = metrics.membership_config.membership();
+        if !replication.keys().eq(members.nodes().map(|(id, _)| id)) {
+            return None;
+        }
+        let followers = members.nodes().zip(replication.values()).filter(|((to, _), _)| **to != metrics.id);
+        let claims = followers.map(|((&to, member), &matched)| {
             let claim = Claim {
                 group: self.key().group.get(),
                 from: metrics.id,
@@ -83,18 +125,11 @@ impl<M: Machine> Group<M> {
                 matched: matched
                     .min(metrics.local_committed)
                     .map(|id| peer::EntryId { term: id.leader_id.term, index: id.index }),
-                end,
-                further_ms: 0,
+                ..Claim::default()
             };
-            send(PendingClaim {
-                node: member.node,
-                claim,
-                majority_as_of,
-                acks: Arc::clone(&self.inner.acks),
-                request,
-            });
-        }
-        true
+            (member.node, claim)
+        });
+        Some(claims.collect())
     }
 
     /// Returns true if this replica follows the leader of `claim`. A majority did so at `majority_as_of` or later.

@@ -85,6 +85,11 @@ impl<T: Send + Sync> WatchSender<SmallWatch, T> for Sender<T> {
 }
 
 impl<T> Receiver<T> {
+    /// Grows with each change of the value.
+    pub(crate) fn version(&self) -> u64 {
+        self.channel.version.load(SeqCst)
+    }
+
     fn new(channel: &Arc<Channel<T>>, seen: u64) -> Self {
         channel.receivers.fetch_add(1, SeqCst);
         Self { channel: Arc::clone(channel), seen }

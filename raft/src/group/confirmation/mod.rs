@@ -45,6 +45,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quipu_protocol::environment::Clock;
 use quipu_protocol::{ReplicaId, Term};
+use smallvec::SmallVec;
 use tokio::sync::watch;
 
 pub(super) use network::AckNetwork;
@@ -67,7 +68,7 @@ pub(super) struct Acks {
     /// Term of the leader that was answered.
     term: Term,
     /// Latest request that each replica has answered.
-    latest: BTreeMap<u64, Request>,
+    latest: SmallVec<[(u64, Request); 2]>,
 }
 
 /// A request that was sent to a replica.
@@ -116,8 +117,13 @@ impl AckTracker {
 
     fn has_answered(&self, term: Term, replica: u64) -> bool {
         let Some(since) = *self.answered_since.lock() else { return false };
+        self.has_answered_since(since, term, replica)
+    }
+
+    /// True if `replica` has accepted a request that the leader of `term` sent at `since` or later.
+    pub(super) fn has_answered_since(&self, since: Duration, term: Term, replica: u64) -> bool {
         let answers = self.state.borrow();
-        answers.term == term && answers.latest.get(&replica).is_some_and(|request| request.sent >= since)
+        answers.term == term && answers.latest_of(replica).is_some_and(|request| request.sent >= since)
     }
 
     /// Numbers a request that is about to be sent.
@@ -182,6 +188,10 @@ impl AckTracker {
 }
 
 impl Acks {
+    fn latest_of(&self, replica: u64) -> Option<&Request> {
+        self.latest.iter().find(|(other, _)| *other == replica).map(|(_, request)| request)
+    }
+
     /// Records an answer. Returns false if it adds no information.
     fn record(&mut self, term: Term, replica: u64, request: Request) -> bool {
         if term < self.term {
@@ -191,19 +201,20 @@ impl Acks {
             self.term = term;
             self.latest.clear();
         }
-        let known = self.latest.get(&replica).copied();
+        let known = self.latest_of(replica).copied();
         let latest = known.map_or(request, |known| Request {
             number: known.number.max(request.number),
             sent: known.sent.max(request.sent),
         });
-        self.latest.insert(replica, latest);
+        self.latest.retain(|(other, _)| *other != replica);
+        self.latest.push((replica, latest));
         known != Some(latest)
     }
 
     /// Highest value that a majority reaches in each set of voters.
     fn value_of_majority<T: Copy + Ord>(&self, quorum: Quorum<'_>, own: T, value: impl Fn(&Request) -> T) -> Option<T> {
         let Quorum { leader, term, voters } = quorum;
-        let of = |replica: &u64| match self.latest.get(replica) {
+        let of = |replica: &u64| match self.latest_of(*replica) {
             _ if *replica == leader => Some(own),
             latest => latest.filter(|_| term == self.term).map(&value),
         };
