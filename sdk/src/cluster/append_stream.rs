@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use futures_util::stream::{BoxStream, SelectAll};
@@ -25,6 +26,9 @@ use tonic::{Request, Status};
 
 use super::binding::Channel;
 
+/// Number of unanswered requests from which on a stream is crowded.
+const CROWD: usize = 512;
+
 /// Bounded by the requests that its producer has in flight.
 type Answers = mpsc::UnboundedSender<AppendResponse>;
 type Requests = BoxStream<'static, (AppendRequest, Answers)>;
@@ -33,6 +37,7 @@ type Requests = BoxStream<'static, (AppendRequest, Answers)>;
 pub(crate) struct AppendStream {
     joining: mpsc::UnboundedSender<Requests>,
     state: Arc<State>,
+    is_suspected: AtomicBool,
     _task: Task,
 }
 
@@ -51,6 +56,16 @@ pub(crate) struct StreamMember {
     answers: mpsc::UnboundedReceiver<AppendResponse>,
 }
 
+/// Load of a stream. It does not keep the stream open.
+pub(crate) struct StreamLoad(Arc<State>);
+
+impl StreamLoad {
+    /// True if further requests would wait in the buffers of the connection, where they cannot grow.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.0.unanswered.lock().len() >= CROWD
+    }
+}
+
 impl AppendStream {
     pub(super) fn open(environment: &Environment, channel: Channel, trace: Option<TraceContext>) -> Arc<Self> {
         let (joining, joined) = mpsc::unbounded_channel();
@@ -61,11 +76,20 @@ impl AppendStream {
             call.metadata_mut().insert(TRACEPARENT, trace);
         }
         let task = environment.tasks.spawn("sdk-append-stream", Box::pin(Arc::clone(&state).run(channel, call)));
-        Arc::new(Self { joining, state, _task: task })
+        Arc::new(Self { joining, state, is_suspected: AtomicBool::new(false), _task: task })
     }
 
     pub(super) fn has_ended(&self) -> bool {
         self.state.ended.initialized()
+    }
+
+    /// Records that the connection may be dead. Returns false if another member has done so before.
+    pub(crate) fn suspect(&self) -> bool {
+        !self.is_suspected.swap(true, Ordering::Relaxed)
+    }
+
+    pub(crate) fn load(&self) -> StreamLoad {
+        StreamLoad(Arc::clone(&self.state))
     }
 
     /// Sends `requests` until they end.

@@ -51,7 +51,7 @@ use directory::Directory;
 use error_class::Failure;
 use silence::Unanswered;
 
-pub(crate) use append_stream::{AppendStream, StreamMember};
+pub(crate) use append_stream::{AppendStream, StreamLoad, StreamMember};
 pub(crate) use binding::Channel;
 pub(crate) use channels::{MAX_MESSAGE_BYTES, ReadingChannel};
 pub(crate) use directory::Target;

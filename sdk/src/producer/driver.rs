@@ -166,14 +166,22 @@ impl Driver {
         let number = self.shared.begin_stream(self.cluster.now());
         let clock = Arc::clone(&self.cluster.environment.clock);
         let (log, silence) = (self.log.to_string(), Arc::clone(&self.cluster.silence));
-        let requests = RequestStream::new(log, self.writer_epoch, Arc::clone(&self.shared), number, clock, silence);
-        let member = stream.join(requests);
+        let requests =
+            RequestStream::new(log, self.writer_epoch, Arc::clone(&self.shared), number, clock, silence, stream.load());
+        let member = Arc::clone(&stream).join(requests);
+        // The connection may be dead. All producers on it move to the same new one.
+        let leave = |failure| {
+            if stream.suspect() {
+                self.cluster.discard_channel(address);
+            }
+            StreamEnd::Failed(failure)
+        };
         let mut stalled = pin!(self.unanswered(address));
         let opened = tokio::select! {
             biased;
             opened = member.opened() => opened,
-            failure = stalled.as_mut() => return StreamEnd::Failed(failure),
-            failure = self.unopened(address) => return StreamEnd::Failed(failure),
+            failure = stalled.as_mut() => return leave(failure),
+            failure = self.unopened(address) => return leave(failure),
         };
         if let Err(status) = opened {
             let failure = error_class::of_status(address, &status);
@@ -186,7 +194,7 @@ impl Driver {
             biased;
             end = self.answers(member, address, retry) => end,
             () = self.shared.over() => StreamEnd::Over,
-            failure = stalled => StreamEnd::Failed(failure),
+            failure = stalled => leave(failure),
         }
     }
 
@@ -272,7 +280,6 @@ impl Driver {
         let patience = SEARCH_AFTER.saturating_sub(waited).max(MIN_SEARCH_AFTER);
         self.cluster.environment.clock.sleep(patience).await;
         let leader = Some(self.cluster.find_leader_elsewhere(&self.log, address).await);
-        self.cluster.discard_channel(address);
         Failure {
             class: ErrorClass::NotLeader { leader, others: Vec::new() },
             ..error_class::timed_out(address, patience)
@@ -283,16 +290,13 @@ impl Driver {
     /// leads by then.
     async fn unanswered(&self, address: &str) -> Failure {
         let limit = self.cluster.config.request_timeout;
-        let failure = match select(pin!(self.stalled(limit)), pin!(self.replaced(address))).await {
+        match select(pin!(self.stalled(limit)), pin!(self.replaced(address))).await {
             Either::Left(((), _)) => error_class::timed_out(address, limit),
             Either::Right((leader, _)) => Failure {
                 class: ErrorClass::NotLeader { leader: Some(leader), others: Vec::new() },
                 ..error_class::timed_out(address, SEARCH_AFTER)
             },
-        };
-        // The connection may be dead: open a new one next time.
-        self.cluster.discard_channel(address);
-        failure
+        }
     }
 
     /// Completes with the address of another leader while `address` does not respond.

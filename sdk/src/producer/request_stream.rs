@@ -15,7 +15,7 @@ use quipu_protocol::{LogId, Offset, WriterEpoch, v1};
 
 use super::send_queue::Next;
 use super::shared::Shared;
-use crate::cluster::SilenceTimer;
+use crate::cluster::{SilenceTimer, StreamLoad};
 
 pub(super) struct RequestStream {
     log: String,
@@ -24,6 +24,7 @@ pub(super) struct RequestStream {
     stream: u64,
     clock: Arc<dyn Clock>,
     silence: Arc<SilenceTimer>,
+    load: StreamLoad,
     /// Waits until the open batch has lingered long enough.
     linger_timer: Option<LingerTimer>,
 }
@@ -42,8 +43,9 @@ impl RequestStream {
         stream: u64,
         clock: Arc<dyn Clock>,
         silence: Arc<SilenceTimer>,
+        load: StreamLoad,
     ) -> Self {
-        Self { log, writer_epoch, shared, stream, clock, silence, linger_timer: None }
+        Self { log, writer_epoch, shared, stream, clock, silence, load, linger_timer: None }
     }
 }
 
@@ -53,7 +55,7 @@ impl Stream for RequestStream {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
             let now = self.clock.monotonic();
-            let at = match self.shared.next(self.stream, context, now) {
+            let at = match self.shared.next(self.stream, self.load.is_crowded(), context, now) {
                 None => return Poll::Ready(None),
                 Some(Next::Nothing) => return Poll::Pending,
                 Some(Next::Request { request, log, batch, expected_end, cursors }) => {

@@ -146,11 +146,12 @@ impl Shared {
 
     /// Returns the next step for `stream`; `None` if the stream ends. Unless it is a request, the
     /// task of `context` is woken when that may change.
-    pub(super) fn next(&self, stream: u64, context: &Context<'_>, now: Duration) -> Option<Next> {
+    pub(super) fn next(&self, stream: u64, is_crowded: bool, context: &Context<'_>, now: Duration) -> Option<Next> {
         let mut state = self.state.lock();
         if state.stream != stream || (state.closed.is_some() && state.queue.is_empty()) {
             return None;
         }
+        state.queue.set_crowded(is_crowded);
         let next = state.queue.next(now);
         let registered = |waker: &Waker| waker.will_wake(context.waker());
         if !matches!(next, Next::Request { .. }) && !state.stream_waker.as_ref().is_some_and(registered) {

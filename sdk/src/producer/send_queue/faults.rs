@@ -245,6 +245,7 @@ impl Run {
             self.ids += 1;
             self.queue.set_producer_id(ProducerId::new(self.ids));
         }
+        self.queue.set_crowded(self.next_value.is_multiple_of(5));
         if let Next::Request { request, batch, expected_end, .. } = self.queue.next(self.now) {
             self.stream.push_back((request, Letter { batch, expected_end }));
         }

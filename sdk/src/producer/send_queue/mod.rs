@@ -81,6 +81,8 @@ pub(super) struct SendQueue {
     identity: Option<Identity>,
     /// True after a batch on the stream was declined: no more are sent on it.
     paused: bool,
+    /// True if the stream was crowded when it last asked for a request.
+    is_crowded: bool,
     /// True if several batches may be in flight on the stream. With sequences, this requires that
     /// one was acknowledged on it.
     is_pipelined: bool,
@@ -140,6 +142,7 @@ impl SendQueue {
             cursor: 0,
             identity: None,
             paused: false,
+            is_crowded: false,
             is_pipelined: true,
             in_flight: 0,
             in_flight_bytes: 0,
@@ -241,10 +244,15 @@ impl SendQueue {
                 || (self.sent.len() < self.config.in_flight && (!self.ready.is_empty() || self.is_open_batch_due())))
     }
 
+    pub(super) const fn set_crowded(&mut self, is_crowded: bool) {
+        self.is_crowded = is_crowded;
+    }
+
     /// Behind two batches in flight, the open one grows until it has half of their bytes. So a steady load is
-    /// divided into about three batches, whatever its rate and the latency.
+    /// divided into about three batches, whatever its rate and the latency. On a crowded stream it grows behind any batch.
     fn is_open_batch_due(&self) -> bool {
         !self.open_batch.is_empty()
+            && (self.in_flight == 0 || !self.is_crowded)
             && (self.in_flight < 2 || 2 * self.open_batch.buffer_bytes() >= self.in_flight_bytes)
     }
 
