@@ -255,6 +255,25 @@ async fn records_share_a_batch_until_the_linger_time_or_a_flush() {
 }
 
 #[tokio::test]
+async fn batch_grows_behind_an_unanswered_one_only_on_a_crowded_stream() {
+    for (unanswered, sent_behind) in [(500, 1), (512, 0)] {
+        let cluster = FakeCluster::start(1).await;
+        let config = ClientConfig { request_timeout: Duration::from_secs(3600), ..cluster.client_config() };
+        let client = Client::new(config, system::environment()).expect("a good configuration");
+        cluster.on_append(vec![OnAppend::Hold; unanswered + sent_behind]);
+        let crowd: Vec<_> = (0..unanswered).map(|_| producer(&client, ProducerConfig::default())).collect();
+        for member in &crowd {
+            drop(enqueue(member, "a").await);
+        }
+        cluster.until(|cluster| cluster.appends() == unanswered).await;
+        drop(crowd[0].send(crowd[0].record("behind")).await.expect("room"));
+        let newcomer = producer(&client, ProducerConfig::default());
+        newcomer.send(newcomer.record("first")).await.expect("room").await.expect("acknowledged");
+        assert_eq!(cluster.appends(), unanswered + sent_behind + 1);
+    }
+}
+
+#[tokio::test]
 async fn flush_reports_the_first_failure_since_the_last_flush() {
     let cluster = FakeCluster::start(1).await;
     let refuse = |actual| OnAppend::Refuse(v1::Error::too_large("max_batch_bytes", 10, actual));
