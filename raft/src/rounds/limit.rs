@@ -37,6 +37,8 @@ pub(super) struct Limit {
     /// Lowest delay since the start of the last window.
     recent: Duration,
     window: Window,
+    /// True if an entry has outlasted the last heartbeat interval. Such entries wait for peers, not for this node.
+    has_slow_logs: bool,
 }
 
 #[derive(Debug, Default)]
@@ -52,7 +54,8 @@ impl Limit {
     }
 
     pub(super) fn entries(&self) -> usize {
-        self.of_delay().max(self.threads * ENTRIES_PER_THREAD).min(MAX_ENTRIES)
+        let per_thread = if self.has_slow_logs { WAVE_PER_THREAD } else { ENTRIES_PER_THREAD };
+        self.of_delay().max(self.threads * per_thread).min(MAX_ENTRIES)
     }
 
     /// Number of entries in flight at the start of a wave.
@@ -85,7 +88,8 @@ impl Limit {
         }
     }
 
-    pub(super) fn on_beat(&mut self) {
+    pub(super) fn on_beat(&mut self, has_slow_logs: bool) {
+        self.has_slow_logs = has_slow_logs;
         let Some(lowest) = self.window.lowest else { return };
         self.window.beats += 1;
         if self.window.beats == WINDOW_BEATS {
@@ -109,7 +113,7 @@ mod tests {
             if has_queue {
                 limit.on_wait();
             }
-            (0..10 * WINDOW_BEATS).for_each(|_| limit.on_beat());
+            (0..10 * WINDOW_BEATS).for_each(|_| limit.on_beat(false));
             limit.entries()
         });
         assert_eq!(after, [4, 5, 20, 80, 4]);

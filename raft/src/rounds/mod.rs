@@ -139,7 +139,8 @@ impl RoundBudget {
     pub(crate) fn on_beat(&self) {
         let mut budget = self.0.lock();
         budget.beat += 1;
-        budget.limit.on_beat();
+        let has_slow_logs = budget.rounds[Purpose::Entry as usize].old > 0;
+        budget.limit.on_beat(has_slow_logs);
         for purpose in [Purpose::Entry, Purpose::Question] {
             let rounds = &mut budget.rounds[purpose as usize];
             rounds.old = std::mem::take(&mut rounds.new);
@@ -229,6 +230,18 @@ mod tests {
             rounds.len()
         };
         assert_eq!([4, 3, 4, 3].map(&mut in_flight_with), [4, 20, 4, 14]);
+    }
+
+    #[test]
+    fn logs_with_slow_followers_leave_room_for_others() {
+        let budget = RoundBudget::default();
+        take_all(&budget).into_iter().for_each(|round| round.end_committed(Duration::ZERO));
+        let _slow = take_all(&budget);
+        let room = [(); 3].map(|()| {
+            budget.on_beat();
+            take_all(&budget).len()
+        });
+        assert_eq!(room, [0, 48, 4]);
     }
 
     #[test]
