@@ -101,6 +101,13 @@ async fn records_are_partitioned_by_key_and_read_from_all_partitions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn append_finds_a_topic_while_a_node_is_silent() {
+    let cluster = with_orders(3).await;
+    cluster.node(1).pause();
+    cluster.quipu(["append", "orders"]).input("a\n").succeeds().await.prints("appended 1 record to topic orders\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn records_without_keys_are_spread_in_runs() {
     let cluster = with_orders(1).await;
     let line = "x".repeat(1023) + "\n";

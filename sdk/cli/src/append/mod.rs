@@ -24,8 +24,8 @@ use clap::Args;
 use futures_util::FutureExt;
 use quipu_output::counted;
 use quipu_sdk::{
-    AppendError, Client, Compression, Consistency, Delivery, Denial, LogError, Offset, Producer, ProducerConfig,
-    Record, TraceContext, WriterEpoch,
+    AppendError, Client, Compression, Consistency, Delivery, Denial, FailedAttempt, LogError, Offset, Producer,
+    ProducerConfig, Record, TraceContext, WriterEpoch,
 };
 use tokio::io::{AsyncBufRead, BufReader};
 
@@ -139,8 +139,15 @@ pub(crate) async fn run(arguments: AppendArguments, timeout: Option<Duration>, c
     }
     let (appended, place) = match outcome {
         Ok(()) => (progress.appended, format!("at {}..{}", progress.first.unwrap_or(progress.end), progress.end)),
-        Err(failure @ Failure::Refused(_)) if progress.may_be_topic => {
-            let topic = partitions::find(&arguments.name, client).await?.ok_or(failure)?;
+        Err(failure)
+            if progress.may_be_topic
+                && progress.first.is_none()
+                && (matches!(failure, Failure::Refused(_)) || progress.unknown_until > 0) =>
+        {
+            let topic = match partitions::find(&arguments.name, client).await {
+                Err(_) if progress.unknown_until > 0 => return Err(failure),
+                found => found?.ok_or(failure)?,
+            };
             let flags = [("--expect-end", arguments.expect_end.is_some()), ("--epoch", arguments.epoch.is_some())];
             partitions::refuse_flags(&arguments.name, &flags)?;
             let appender = topic::TopicAppender::new(client.topic_producer(&topic, config)?);
@@ -297,8 +304,14 @@ impl Progress {
     }
 }
 
+/// After an attempt at a silent node, the refusal by another one leaves the outcome unknown.
 const fn may_be_topic(error: &AppendError) -> bool {
-    matches!(error, AppendError::UnknownLog { .. } | AppendError::Denied(Denial::PermissionDenied { .. }))
+    matches!(
+        error,
+        AppendError::UnknownLog { .. }
+            | AppendError::Denied(Denial::PermissionDenied { .. })
+            | AppendError::OutcomeUnknown { last: Some(FailedAttempt::Declined { .. }), .. }
+    )
 }
 
 /// Appends the input up to its end, the first failure or a signal. Returns once the outcome of
