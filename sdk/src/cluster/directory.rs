@@ -4,6 +4,7 @@
 //! that receives a request checks whether it is the leader.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quipu_protocol::{LogName, NodeId, ReaderGroupName, v1};
 
@@ -11,6 +12,8 @@ use quipu_protocol::{LogName, NodeId, ReaderGroupName, v1};
 const MAX_LEADERS: usize = 10_000;
 /// Maximum number of cached nodes.
 const MAX_NODES: usize = 1_024;
+/// Time for which a node is tried last after it has left a request unanswered.
+const AVOIDED_FOR: Duration = Duration::from_secs(10);
 
 /// The node that a request needs.
 #[derive(Clone, Debug)]
@@ -58,11 +61,13 @@ pub(super) struct Directory {
     bootstrap: Vec<String>,
     nodes: BTreeMap<NodeId, String>,
     leaders: BTreeMap<LeaderKey, String>,
+    /// Addresses that have not answered, and the times until which they are avoided.
+    silent: BTreeMap<String, Duration>,
 }
 
 impl Directory {
     pub(super) fn new(bootstrap: Vec<String>) -> Self {
-        Self { bootstrap, nodes: BTreeMap::new(), leaders: BTreeMap::new() }
+        Self { bootstrap, nodes: BTreeMap::new(), leaders: BTreeMap::new(), silent: BTreeMap::new() }
     }
 
     /// Returns the addresses to try, the known leader first. `turn` selects the first one of the
@@ -82,6 +87,24 @@ impl Directory {
         }
         let leader = target.leader_key().and_then(|key| self.leaders.get(&key));
         leader.into_iter().chain(known.into_iter().filter(|address| Some(*address) != leader)).cloned().collect()
+    }
+
+    /// Same as [`candidates`](Self::candidates), with silent nodes last. Otherwise a client would wait for such a node
+    /// once for each of its logs.
+    pub(super) fn responsive_first(&mut self, target: &Target, turn: u64, now: Duration) -> Vec<String> {
+        self.silent.retain(|_, until| now < *until);
+        let mut candidates = self.candidates(target, turn);
+        candidates.sort_by_key(|address| self.silent.contains_key(address));
+        candidates
+    }
+
+    pub(super) fn on_silence(&mut self, address: &str, now: Duration) {
+        self.silent.insert(address.to_owned(), now + AVOIDED_FOR);
+    }
+
+    pub(super) fn on_success(&mut self, target: &Target, address: &str) {
+        self.silent.remove(address);
+        self.set_leader(target, address);
     }
 
     pub(super) fn on_status(&mut self, status: &v1::StatusResponse) {
@@ -130,7 +153,7 @@ impl Directory {
 
 #[cfg(test)]
 mod tests {
-    use super::{Directory, LogName, NodeId, Target, v1};
+    use super::*;
 
     fn directory() -> (Directory, LogName) {
         let mut directory = Directory::new(vec!["b:1".into(), "n:2".into()]);
@@ -159,5 +182,16 @@ mod tests {
         let (directory, _) = directory();
         assert_eq!(directory.candidates(&Target::Node(NodeId::new(2)), 1), ["n:2"]);
         assert!(directory.candidates(&Target::Node(NodeId::new(9)), 1).is_empty());
+    }
+
+    #[test]
+    fn silent_node_is_tried_last_until_it_answers_or_time_has_passed() {
+        let mut directory = Directory::new(vec!["a".to_owned(), "b".to_owned()]);
+        directory.on_silence("a", Duration::ZERO);
+        assert_eq!(directory.responsive_first(&Target::Any, 0, AVOIDED_FOR / 2), ["b", "a"]);
+        assert_eq!(directory.responsive_first(&Target::Any, 0, AVOIDED_FOR), ["a", "b"]);
+        directory.on_silence("a", AVOIDED_FOR);
+        directory.on_success(&Target::Any, "a");
+        assert_eq!(directory.responsive_first(&Target::Any, 0, AVOIDED_FOR), ["a", "b"]);
     }
 }

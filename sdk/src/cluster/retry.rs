@@ -81,7 +81,7 @@ impl RetryLoop {
                     self.cluster.discover();
                 }
                 let turn = self.cluster.environment.random.next();
-                let candidates = self.cluster.directory.lock().candidates(&self.target, turn);
+                let candidates = self.cluster.directory.lock().responsive_first(&self.target, turn, self.cluster.now());
                 if let Some(address) = self.round.next(candidates) {
                     self.attempts += 1;
                     return Ok(address);
@@ -146,7 +146,7 @@ impl RetryLoop {
     /// Records that `address` has answered. The next failure starts a new round and a new time
     /// limit.
     pub(crate) fn succeeded(&mut self, address: &str) {
-        self.cluster.directory.lock().set_leader(&self.target, address);
+        self.cluster.directory.lock().on_success(&self.target, address);
         self.reset();
     }
 
@@ -162,6 +162,9 @@ impl RetryLoop {
             return Ok(());
         }
         let mut directory = self.cluster.directory.lock();
+        if matches!(failure.attempt, FailedAttempt::TimedOut { .. }) {
+            directory.on_silence(address, self.cluster.now());
+        }
         if !matches!(failure.class, ErrorClass::Later(_)) {
             directory.remove_leader(&self.target, address);
         }

@@ -137,10 +137,10 @@ impl Driver {
         let now = self.cluster.now();
         self.shared.change(|queue| match error {
             CallError::Refused { refusal, .. } => {
+                queue.note_failure(Some(refusal.attempt()));
                 if let Some(v1::error::Kind::UnknownLog(_)) = refusal.error.kind {
                     return queue.fail_unknown_log(now);
                 }
-                queue.note_failure(Some(refusal.attempt()));
                 queue.fail_all(&AppendError::refused(refusal), now);
             }
             // The retries of a producer have no time limit. Its batches have one.

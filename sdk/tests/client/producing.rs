@@ -260,16 +260,18 @@ async fn batch_grows_behind_an_unanswered_one_only_on_a_crowded_stream() {
         let cluster = FakeCluster::start(1).await;
         let config = ClientConfig { request_timeout: Duration::from_secs(3600), ..cluster.client_config() };
         let client = Client::new(config, system::environment()).expect("a good configuration");
-        cluster.on_append(vec![OnAppend::Hold; unanswered + sent_behind]);
         let crowd: Vec<_> = (0..unanswered).map(|_| producer(&client, ProducerConfig::default())).collect();
+        append(&crowd[0], "allows several in flight").await.expect("acknowledged");
+        cluster.on_append(vec![OnAppend::Hold; unanswered + sent_behind]);
         for member in &crowd {
             drop(enqueue(member, "a").await);
         }
-        cluster.until(|cluster| cluster.appends() == unanswered).await;
+        cluster.until(|cluster| cluster.appends() == 1 + unanswered).await;
         drop(crowd[0].send(crowd[0].record("behind")).await.expect("room"));
+        cluster.until(|cluster| cluster.appends() == 1 + unanswered + sent_behind).await;
         let newcomer = producer(&client, ProducerConfig::default());
         newcomer.send(newcomer.record("first")).await.expect("room").await.expect("acknowledged");
-        assert_eq!(cluster.appends(), unanswered + sent_behind + 1);
+        assert_eq!(cluster.appends(), 2 + unanswered + sent_behind);
     }
 }
 

@@ -86,7 +86,7 @@ async fn replicas_without_a_majority_do_not_keep_waking_each_other() {
 #[tokio::test(flavor = "multi_thread")]
 async fn logs_without_a_majority_do_not_block_the_others_of_their_client() {
     // They fill the window of the stream, too.
-    let cluster = Cluster::of(3).setting("server.append_stream_appends", 8).start().await;
+    let cluster = Cluster::of(3).internal("server.append_stream_appends", 8).start().await;
     let two = LogConfig { replicas: Some(2), ..LogConfig::default() };
     let pairs: Vec<LogName> =
         stream::iter(0..90).then(async |it| cluster.create_with(&format!("pairs/{it}"), two).await).collect().await;
