@@ -11,9 +11,8 @@ use quipu_formats::stored::log_command::Command;
 use quipu_protocol::environment::Clock;
 use quipu_protocol::{Offset, WriterEpoch};
 use quipu_storage::journal::Journal;
-use tokio::sync::oneshot;
 
-use super::waiting::{self, CommandResponder};
+use super::waiting::{self, CommandResponder, refuse};
 use super::{AppendConditions, AppendQueue, AppendResponder, LogOptions, QueuedAppend};
 use crate::group::{Group, ProposeError, Role};
 use crate::log::commands::Commands;
@@ -191,16 +190,6 @@ fn refused_for(group: &Group<LogMachine>, journal: &Journal, options: &LogOption
     }
     let limit = options.staged_bytes;
     (journal.staged_bytes() >= limit).then_some(CommandError::Overloaded { bound: "staged_bytes", limit })
-}
-
-/// Answers each command of an entry that was not proposed with `error`.
-pub(super) fn refuse<T, E: From<CommandError>>(
-    answers: impl IntoIterator<Item = oneshot::Sender<Result<T, E>>>,
-    error: &CommandError,
-) {
-    for answer in answers {
-        let _ = answer.send(Err(error.clone().into()));
-    }
 }
 
 /// Answers each append and each command of an entry with its outcome.

@@ -104,7 +104,7 @@ impl AppendQueue {
     ) {
         let waiting = std::mem::take(&mut self.lock().commands);
         let (mut kept, refused): (VecDeque<_>, VecDeque<_>) = waiting.into_iter().partition(|it| is_kept(&it.command));
-        super::proposer::refuse(refused.into_iter().map(|waiting| waiting.answer), error);
+        refuse(refused.into_iter().map(|waiting| waiting.answer), error);
         let mut queue = self.lock();
         kept.append(&mut queue.commands);
         queue.commands_due = kept.iter().fold(None, |due, waiting| earlier(due, waiting.due));
@@ -127,6 +127,16 @@ impl Queue {
     pub(in crate::log) fn commands_at(&self, turn: Duration) -> Option<Duration> {
         let is_one = !self.commands.is_empty();
         is_one.then(|| self.commands_due.map_or(turn, |due| due.min(turn)))
+    }
+}
+
+/// Answers each command of an entry that was not proposed with `error`.
+pub(super) fn refuse<T, E: From<CommandError>>(
+    answers: impl IntoIterator<Item = oneshot::Sender<Result<T, E>>>,
+    error: &CommandError,
+) {
+    for answer in answers {
+        let _ = answer.send(Err(error.clone().into()));
     }
 }
 
