@@ -70,3 +70,17 @@ async fn the_only_replica_is_always_fresh() {
     let now = cluster.now();
     assert!(replica.staleness().as_of >= Some(now));
 }
+
+#[tokio::test]
+async fn isolated_node_turns_new_producers_away() {
+    let cluster = Cluster::founded(3).await;
+    cluster.create_orders(3).await;
+    cluster.append("orders", "a").await;
+    cluster.fresh_as_of_now(&cluster.node(3).log(&log_name("orders")).await.expect("it is there")).await;
+    cluster.wires.cut(&address(3));
+    cluster
+        .eventually("the node knows that it is cut off", async || {
+            cluster.node(3).allocate_producer().await.err().filter(|error| error.to_string().contains("is cut off"))
+        })
+        .await;
+}

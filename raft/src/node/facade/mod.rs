@@ -428,7 +428,7 @@ impl RaftNode {
     pub async fn allocate_producer(&self) -> Result<(ProducerId, Timestamp), AllocateProducerError> {
         // With the id, the caller learns which log has the requested name. So the local copy
         // must be up to date.
-        match self.parts.catalog.change_and_wait(catalog::allocate_producers(1)).await? {
+        match self.parts.catalog.change_unless_cut_off(catalog::allocate_producers(1)).await? {
             Outcome::Producers(allotted) => {
                 Ok((ProducerId::new(allotted.first), Timestamp::new(allotted.allocated_at)))
             }
