@@ -577,6 +577,7 @@ fn node_config(config: &ServerConfig) -> NodeConfig {
 fn group_options(settings: &Settings) -> GroupOptions {
     GroupOptions {
         heartbeat: Duration::from_millis(settings.heartbeat_ms),
+        heartbeat_followers: usize::try_from(settings.heartbeat_followers).unwrap_or(usize::MAX),
         election_min: Duration::from_millis(settings.election_timeout_min_ms),
         election_max: Duration::from_millis(settings.election_timeout_max_ms),
         save_state_bytes: settings.save_state_bytes,

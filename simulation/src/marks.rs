@@ -79,6 +79,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("resync-planned-again", "the records or the checkpoint of a session were deleted meanwhile"),
     ("silent-leader-challenged", "a follower began a pre-vote in its turn, because its leader was silent"),
     ("transfer-repeated", "a leader asked its successor again, because nobody had taken over"),
+    ("beat-leaves-logs-out", "a node with many unread followers left out a heartbeat"),
     ("commit-learned-from-a-claim", "a follower without readers learned of a commit from the heartbeat of a node"),
     ("lease-renewed-by-claims", "the leader of an idle group prepared for a command without a message"),
     ("log-waits-for-its-turn", "a node had as many rounds in flight as it allows"),

@@ -77,8 +77,10 @@ impl<M: Machine> Group<M> {
         if last.version != version {
             last.to.clear();
         }
-        let confirmed = self.accepted_by_all(&last).or_else(|| self.quorum_as_of(now));
-        self.check_quorum(now, confirmed);
+        let accepted = self.accepted_by_all(&last);
+        let confirmed = accepted.or_else(|| self.quorum_as_of(now));
+        // Nobody is late while nobody has been asked.
+        self.check_quorum(now, accepted.map(|_| now).or(confirmed));
         if self.is_stopped() || self.inner.acks.is_silent() || self.is_transferring() {
             return true;
         }

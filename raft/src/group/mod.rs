@@ -77,6 +77,7 @@ pub(crate) use membership_change::MembershipChange;
 pub use options::{GroupOptions, OptionsError};
 pub(crate) use pacing::Standing;
 pub use peer_space::PeerSpace;
+pub(crate) use readers::Readers;
 pub(crate) use spare::SpareFollower;
 pub use staleness::Staleness;
 pub use status::{GroupStatus, Membership, Role};
@@ -116,7 +117,7 @@ struct Inner<M: Machine> {
     server_metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     acks: Arc<AckTracker>,
     lease: lease::Lease,
-    readers: readers::Readers,
+    readers: Readers,
     spare: Arc<SpareFollower>,
     seen: claims::Seen,
     leader_node: Mutex<pacing::LeaderNode>,
@@ -203,7 +204,7 @@ impl<M: Machine> Group<M> {
             acks,
             leader_wait: Mutex::default(),
             lease: lease::Lease::default(),
-            readers: readers::Readers::default(),
+            readers: Readers::default(),
             spare: Arc::default(),
             seen: claims::Seen::default(),
             leader_node: Mutex::default(),
@@ -233,7 +234,7 @@ impl<M: Machine> Group<M> {
         scope(&self.inner.environment, future)
     }
 
-    pub(crate) fn readers(&self) -> &readers::Readers {
+    pub(crate) fn readers(&self) -> &Readers {
         &self.inner.readers
     }
 

@@ -10,6 +10,9 @@ use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 pub struct GroupOptions {
     /// Interval between two heartbeats of a leader.
     pub heartbeat: Duration,
+    /// Followers that a node's heartbeats serve in one interval. With more, it sends only every second or third
+    /// heartbeat, unless a follower is read or late.
+    pub heartbeat_followers: usize,
     /// Shortest election timeout: time without a leader after which a follower campaigns.
     pub election_min: Duration,
     /// Longest election timeout. Each campaign draws one between the two.
@@ -30,6 +33,7 @@ impl GroupOptions {
     /// Default options. They are also the defaults of a node's settings.
     pub const DEFAULT: Self = Self {
         heartbeat: Duration::from_millis(150),
+        heartbeat_followers: 192,
         election_min: Duration::from_millis(500),
         election_max: Duration::from_millis(1000),
         save_state_bytes: 64 << 20,

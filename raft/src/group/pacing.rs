@@ -16,6 +16,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use openraft::ServerState;
@@ -91,6 +92,12 @@ impl MissedBeats {
         self.0.fetch_add(1, Ordering::Relaxed)
     }
 
+    /// Counts beats that were left out. If a heartbeat arrived among them, `since_heartbeat` have followed it.
+    fn on_skipped(&self, beats: u64, since_heartbeat: impl Fn() -> u64) {
+        let add = |missed| Some(if missed == 0 { beats.min(since_heartbeat()) } else { missed + beats });
+        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+    }
+
     /// Result of the last [`on_beat`](Self::on_beat); 0 after a heartbeat.
     fn counted(&self) -> u64 {
         self.0.load(Ordering::Relaxed).saturating_sub(1)
@@ -102,6 +109,11 @@ impl GroupOptions {
     pub(crate) fn beats_until_election(&self) -> u64 {
         let beats = (self.election_max + self.election_min).as_nanos().div_ceil(self.heartbeat.as_nanos());
         u64::try_from(beats).unwrap_or(u64::MAX)
+    }
+
+    /// Number of beats after this one at which a follower is not overdue yet, if it has `missed` so many.
+    pub(crate) fn beats_to_spare(&self, missed: u64) -> u64 {
+        self.beats_until_election().saturating_sub(missed + TIMER_LEAD_BEATS + 1)
     }
 
     /// Largest number of beats between two heartbeats of a leader. It is at least 2.
@@ -141,6 +153,14 @@ impl<M: Machine> Group<M> {
         }
         self.continue_transfer();
         Standing::Leading
+    }
+
+    /// Makes up for the last `beats` calls of [`count_beat`](Self::count_beat), which were due in each `interval`.
+    pub(crate) fn count_skipped_beats(&self, beats: u64, interval: Duration, now: Duration) {
+        self.inner.missed_beats.on_skipped(beats, || {
+            let silence = self.last_heartbeat().map_or(Duration::ZERO, |at| now.saturating_sub(at));
+            u64::try_from(silence.as_nanos() / interval.as_nanos()).unwrap_or(u64::MAX)
+        });
     }
 
     /// True if this replica leads, and `replica` is a member without a vote.
@@ -251,8 +271,19 @@ mod tests {
     }
 
     #[test]
+    fn skipped_beats_count_from_the_last_heartbeat() {
+        let missed = MissedBeats::at_start(&GroupOptions::DEFAULT);
+        missed.reset();
+        missed.on_skipped(2, || 1);
+        assert_eq!(missed.on_beat(), 1);
+        missed.on_skipped(2, || 50);
+        assert_eq!(missed.on_beat(), 4, "a pause of this node does not count");
+        assert_eq!([4, 7].map(|missed| GroupOptions::DEFAULT.beats_to_spare(missed)), [3, 0]);
+    }
+
+    #[test]
     fn followers_of_a_silent_leader_campaign_one_by_one_after_the_shortest_timeout() {
-        let options = GroupOptions { heartbeat: std::time::Duration::from_millis(140), ..GroupOptions::DEFAULT };
+        let options = GroupOptions { heartbeat: Duration::from_millis(140), ..GroupOptions::DEFAULT };
         assert_eq!([GroupOptions::DEFAULT.beats_until_election(), options.beats_until_election()], [10, 11]);
         let mut candidates = [0, 1, 2].map(|turn| candidate([4, 5, 6].into_iter(), 5, turn));
         candidates[..2].sort_unstable();

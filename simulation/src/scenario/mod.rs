@@ -347,6 +347,7 @@ fn settings(chance: &mut StdRng, timing: &Timing) -> BTreeMap<String, u64> {
     let election_max = election_min + heartbeat * chance.random_range(2..=5);
     let mut set = BTreeMap::from([
         ("raft.heartbeat_ms".to_owned(), heartbeat),
+        ("raft.heartbeat_followers".to_owned(), heartbeat_followers(heartbeat)),
         ("raft.election_timeout_min_ms".to_owned(), election_min),
         ("raft.election_timeout_max_ms".to_owned(), election_max),
         ("log.max_batch_bytes".to_owned(), MAX_BATCH_BYTES),
@@ -423,6 +424,11 @@ fn faults_of_messages(
         fault.number = number;
     }
     planned
+}
+
+/// In a third of the runs, a few logs are enough for a node to leave out heartbeats.
+fn heartbeat_followers(heartbeat_ms: u64) -> u64 {
+    if heartbeat_ms.is_multiple_of(3) { 1 } else { 192 }
 }
 
 fn lasts_ms(chance: &mut StdRng, kind: Kind, settings: &BTreeMap<String, u64>) -> u64 {

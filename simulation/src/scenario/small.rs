@@ -160,6 +160,7 @@ impl Scenario {
         let heartbeat_ms = chance.random_range(65..=80);
         let settings = [
             ("raft.heartbeat_ms", heartbeat_ms),
+            ("raft.heartbeat_followers", super::heartbeat_followers(heartbeat_ms)),
             ("raft.election_timeout_min_ms", 3 * heartbeat_ms),
             ("raft.election_timeout_max_ms", 5 * heartbeat_ms),
             ("raft.save_state_bytes", 1 << pick(chance, &[10, 12, 20])),

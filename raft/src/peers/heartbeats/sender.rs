@@ -21,6 +21,9 @@ use crate::peers::{Peers, StreamKind, convert};
 /// No replica has this flow.
 const FLOW: Flow = Flow(u64::MAX);
 
+/// Additional cost of a changed claim, in unchanged ones. Its follower tells openraft of a commit.
+const COST_OF_CHANGE: usize = 4;
+
 /// The heartbeats of one node. At most one is in flight to each peer.
 pub(crate) struct HeartbeatSender {
     peers: Arc<Peers>,
@@ -39,6 +42,10 @@ struct Receiver {
     /// Claims of the heartbeat that is being prepared, or is in flight.
     pending: Vec<PendingClaim>,
     is_in_flight: bool,
+    /// Work that the last heartbeat has caused, in unchanged claims.
+    cost: usize,
+    /// True if its answer has accepted all claims, and no follower is read.
+    can_wait: bool,
 }
 
 impl HeartbeatSender {
@@ -76,8 +83,13 @@ impl HeartbeatSender {
                 _ => (node, None),
             });
             self.in_flight.push(answer.boxed());
-            receiver.is_in_flight = true;
+            (receiver.is_in_flight, receiver.can_wait) = (true, false);
         }
+    }
+
+    /// Cost of the last heartbeats, in unchanged claims. `None` if a peer needs the next one without delay.
+    pub(crate) fn avoidable_cost(&self) -> Option<usize> {
+        self.receivers.values().map(|it| it.can_wait.then_some(it.cost)).sum()
     }
 
     /// Passes answers to the leaders. Never completes.
@@ -90,6 +102,7 @@ impl HeartbeatSender {
             let Some(answer) = answer else { continue };
             self.peers.space().record(node, answer.low_space.map(convert::receive_low_space));
             receiver.echo = answer.stamp;
+            receiver.can_wait = answer.refused.is_empty() && !answer.is_read;
             receiver.refused.extend(answer.refused);
             pending.filter(|it| !receiver.refused.contains(&it.claim.to)).for_each(|it| it.on_accepted());
         }
@@ -107,8 +120,9 @@ impl Receiver {
         claims.sort_unstable_by_key(|claim| claim.to);
         let echo = std::mem::take(&mut self.echo);
         let known = if echo == 0 { &[][..] } else { &self.sent };
-        let changed = claims.iter().filter(|claim| find(known, claim.to) != Some(**claim)).copied().collect();
+        let changed: Vec<_> = claims.iter().filter(|claim| find(known, claim.to) != Some(**claim)).copied().collect();
         let withdrawn = known.iter().map(|claim| claim.to).filter(|to| find(&claims, *to).is_none()).collect();
+        self.cost = claims.len() + COST_OF_CHANGE * changed.len();
         self.sent = claims;
         NodeHeartbeat { echo, majority_ms: millis_up(now.saturating_sub(usual)), changed, withdrawn }
     }

@@ -24,7 +24,7 @@ use quipu_storage::journal::{EntryId, LowSpace, ReplicaKey};
 use tokio::sync::watch;
 
 use super::appends;
-use crate::group::{ElectionState, Group, GroupStatus, MembershipChange, SpareFollower};
+use crate::group::{ElectionState, Group, GroupStatus, MembershipChange, Readers, SpareFollower};
 use crate::machine::Machine;
 use crate::peers::bounds::UNKNOWN_GROUP_WAIT;
 use crate::peers::framing::convert::RaftSnapshot;
@@ -56,8 +56,8 @@ pub(crate) trait Endpoint: Send + Sync {
     fn on_heartbeat(&self, heartbeat: Heartbeat, commit: u64);
     /// See [`Group::accept_claim`].
     fn accept_claim(&self, claim: &Claim, majority_as_of: Option<Duration>, now: Duration) -> bool;
-    /// True if no reader waits for the replica's commits.
-    fn is_unread(&self) -> bool;
+    /// Those who wait for the replica's commits.
+    fn readers(&self) -> &Readers;
     /// Pace of its followers, as a leader.
     fn spare_follower(&self) -> Arc<SpareFollower>;
     /// True while the replica's disk completes no writes.
@@ -191,8 +191,8 @@ impl<M: Machine> Endpoint for Group<M> {
         Self::accept_claim(self, claim, majority_as_of, now)
     }
 
-    fn is_unread(&self) -> bool {
-        self.readers().are_absent()
+    fn readers(&self) -> &Readers {
+        Self::readers(self)
     }
 
     fn spare_follower(&self) -> Arc<SpareFollower> {

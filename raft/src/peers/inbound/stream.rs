@@ -466,7 +466,7 @@ fn lane(
                 let local = Arc::downgrade(&endpoint);
                 let kind = move |answer| match answer {
                     Ok(answer) => reply::Kind::Appended(peer::Appended {
-                        is_unread: local.upgrade().is_some_and(|it| it.is_unread()),
+                        is_unread: local.upgrade().is_some_and(|it| it.readers().are_absent()),
                         ..convert::send_appended(answer)
                     }),
                     Err(why) => reply::Kind::Refusal(stopped(why)),

@@ -877,6 +877,9 @@ pub struct NodeHeartbeatReply {
     /// Set while the receiver's disk is nearly full.
     #[prost(message, optional, tag = "3")]
     pub low_space: ::core::option::Option<::quipu_protocol::v1::LowSpace>,
+    /// True if clients read one of the followers. The sender leaves out no heartbeat then.
+    #[prost(bool, tag = "4")]
+    pub is_read: bool,
 }
 /// Data that a log still needs, as applied by its leader. A follower without space for the
 /// entries up to there frees everything else.
