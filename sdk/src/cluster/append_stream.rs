@@ -13,12 +13,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures_util::stream::{BoxStream, SelectAll};
 use futures_util::{Stream, StreamExt as _};
 use parking_lot::Mutex;
-use quipu_protocol::environment::{Environment, Task};
+use quipu_protocol::environment::{Clock, Environment, Task};
 use quipu_protocol::trace::{TRACEPARENT, TraceContext};
+use quipu_protocol::v1::append_response::Outcome;
 use quipu_protocol::v1::records_client::RecordsClient;
 use quipu_protocol::v1::{AppendRequest, AppendResponse};
 use tokio::sync::{SetOnce, mpsc};
@@ -28,6 +30,9 @@ use super::binding::Channel;
 
 /// Number of unanswered requests from which on a stream is crowded.
 const CROWD: usize = 512;
+
+/// Time for which the latency of an append says something about the others.
+const LATENCY_COUNTS_FOR: Duration = Duration::from_secs(1);
 
 /// Bounded by the requests that its producer has in flight.
 type Answers = mpsc::UnboundedSender<AppendResponse>;
@@ -41,13 +46,34 @@ pub(crate) struct AppendStream {
     _task: Task,
 }
 
-#[derive(Default)]
 struct State {
+    clock: Arc<dyn Clock>,
     opened: SetOnce<Result<(), Status>>,
     /// Set after all answers were passed on.
     ended: SetOnce<Result<(), Status>>,
-    /// Each request without an answer: its producer, and the number that it has there.
-    unanswered: Mutex<BTreeMap<u64, (Answers, u64)>>,
+    /// Each request without an answer: its producer, the number that it has there, and the time at which it was sent.
+    unanswered: Mutex<BTreeMap<u64, (Answers, u64, Duration)>>,
+    slowest: Mutex<Slowest>,
+}
+
+/// The highest latency among the appends that were acknowledged lately.
+#[derive(Default)]
+struct Slowest {
+    latency: Duration,
+    at: Duration,
+}
+
+impl Slowest {
+    fn record(&mut self, sent: Duration, now: Duration) {
+        let latency = now.saturating_sub(sent);
+        if latency >= self.latency || now >= self.at + LATENCY_COUNTS_FOR / 2 {
+            *self = Self { latency, at: now };
+        }
+    }
+
+    fn grace(&self, overdue_for: Duration, now: Duration) -> Duration {
+        (2 * self.latency).saturating_sub(overdue_for).min((self.at + LATENCY_COUNTS_FOR).saturating_sub(now))
+    }
 }
 
 /// A producer's place on a stream.
@@ -64,12 +90,24 @@ impl StreamLoad {
     pub(crate) fn is_crowded(&self) -> bool {
         self.0.unanswered.lock().len() >= CROWD
     }
+
+    /// Further time to wait for an answer that is `overdue_for` so long. It is 0 unless the node acknowledges other
+    /// appends about as late: then it is overloaded, and a search or a repetition would add to that.
+    pub(crate) fn grace(&self, overdue_for: Duration) -> Duration {
+        self.0.slowest.lock().grace(overdue_for, self.0.clock.monotonic())
+    }
 }
 
 impl AppendStream {
     pub(super) fn open(environment: &Environment, channel: Channel, trace: Option<TraceContext>) -> Arc<Self> {
         let (joining, joined) = mpsc::unbounded_channel();
-        let state = Arc::<State>::default();
+        let state = Arc::new(State {
+            clock: Arc::clone(&environment.clock),
+            opened: SetOnce::new(),
+            ended: SetOnce::new(),
+            unanswered: Mutex::default(),
+            slowest: Mutex::default(),
+        });
         let mut call =
             Request::new(Outbound { joined, members: SelectAll::new(), last_number: 0, state: Arc::clone(&state) });
         if let Some(trace) = trace.and_then(|trace| trace.to_string().parse().ok()) {
@@ -109,7 +147,10 @@ impl State {
             let mut answers = opened?.into_inner();
             while let Some(answer) = answers.message().await? {
                 let asked = self.unanswered.lock().remove(&answer.request);
-                if let Some((producer, request)) = asked {
+                if let Some((producer, request, sent)) = asked {
+                    if let Some(Outcome::Appended(_)) = answer.outcome {
+                        self.slowest.lock().record(sent, self.clock.monotonic());
+                    }
                     // It may have left.
                     let _ = producer.send(AppendResponse { request, ..answer });
                 }
@@ -140,7 +181,10 @@ impl Stream for Outbound {
             return Poll::Pending;
         };
         self.last_number += 1;
-        self.state.unanswered.lock().insert(self.last_number, (producer, request.request));
+        self.state
+            .unanswered
+            .lock()
+            .insert(self.last_number, (producer, request.request, self.state.clock.monotonic()));
         Poll::Ready(Some(AppendRequest { request: self.last_number, ..request }))
     }
 }
@@ -159,5 +203,21 @@ impl StreamMember {
             Some(answer) = self.answers.recv() => Ok(Some(answer)),
             ended = state.ended.wait() => self.answers.try_recv().map(Some).or_else(|_| ended.clone().map(|()| None)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn late_answer_gets_more_time_only_while_others_arrive_as_late() {
+        let (mut slowest, ms) = (Slowest::default(), Duration::from_millis);
+        slowest.record(ms(7_000), ms(10_000));
+        slowest.record(ms(10_090), ms(10_100));
+        assert_eq!([0, 5_800, 6_000].map(|overdue| slowest.grace(ms(overdue), ms(10_100))), [900, 200, 0].map(ms));
+        assert_eq!(slowest.grace(ms(0), ms(11_000)), ms(0), "the node has fallen silent");
+        slowest.record(ms(10_990), ms(11_000));
+        assert_eq!(slowest.grace(ms(20), ms(11_000)), ms(0), "the other logs are fast");
     }
 }

@@ -92,14 +92,22 @@ impl Cluster {
         ClusterClient::new(channel).status(contact::addresses_only()).await.is_ok()
     }
 
-    /// Completes with the address of a node other than `silent`, once a majority confirms that it
-    /// leads `log`. Never completes if there is none.
-    pub(crate) async fn find_new_leader(&self, log: &LogName, silent: &str) -> String {
-        let others = self.directory.lock().other_nodes(silent);
-        self.find_leader_among(log, others).await
+    /// Returns the address of a node other than `silent`, if a majority confirms within `limit` that it leads `log`.
+    ///
+    /// The limit counts from the search's turn. Otherwise each of a long queue would send requests, and cancel them at once.
+    pub(crate) async fn find_new_leader(
+        &self,
+        log: &LogName,
+        silent: &str,
+        limit: Duration,
+        is_needed: impl Fn() -> bool,
+    ) -> Option<String> {
+        let _permit = self.searches.acquire().await;
+        let others = is_needed().then(|| self.directory.lock().other_nodes(silent))?;
+        self.environment.clock.timeout(limit, self.probe_all(log, others)).await.ok()
     }
 
-    /// Same as [`find_new_leader`](Self::find_new_leader), but the result may be another address of the
+    /// Like [`find_new_leader`](Self::find_new_leader) without a limit. The result may be another address of the
     /// same node.
     pub(crate) async fn find_leader_elsewhere(&self, log: &LogName, silent: &str) -> String {
         let mut others = self.directory.lock().candidates(&Target::Any, 0);
@@ -109,6 +117,10 @@ impl Cluster {
 
     async fn find_leader_among(&self, log: &LogName, others: Vec<String>) -> String {
         let _permit = self.searches.acquire().await;
+        self.probe_all(log, others).await
+    }
+
+    async fn probe_all(&self, log: &LogName, others: Vec<String>) -> String {
         let mut probes: FuturesUnordered<_> = others.into_iter().map(|address| self.probe(log, address)).collect();
         while let Some(found) = probes.next().await {
             if let Some(leader) = found {

@@ -24,7 +24,7 @@ use super::request_stream::RequestStream;
 use super::send_queue::SendQueue;
 use super::shared::{Shared, Work};
 use crate::cluster::error_class::{self, ErrorClass, Failure};
-use crate::cluster::{CallError, Cluster, RetryLoop, StreamMember, Target};
+use crate::cluster::{CallError, Cluster, RetryLoop, StreamLoad, StreamMember, Target};
 use crate::{AppendError, FailedAttempt, ProducerConfig, RequestError, SendError};
 
 /// Time without a response after which the other nodes are asked for a new leader. With the
@@ -176,7 +176,7 @@ impl Driver {
             }
             StreamEnd::Failed(failure)
         };
-        let mut stalled = pin!(self.unanswered(address));
+        let mut stalled = pin!(self.unanswered(address, stream.load()));
         let opened = tokio::select! {
             biased;
             opened = member.opened() => opened,
@@ -288,9 +288,9 @@ impl Driver {
 
     /// Completes if `address` does not respond within `request_timeout`, or earlier if another node
     /// leads by then.
-    async fn unanswered(&self, address: &str) -> Failure {
+    async fn unanswered(&self, address: &str, load: StreamLoad) -> Failure {
         let limit = self.cluster.config.request_timeout;
-        match select(pin!(self.stalled(limit)), pin!(self.replaced(address))).await {
+        match select(pin!(self.stalled(limit, &load)), pin!(self.replaced(address, &load))).await {
             Either::Left(((), _)) => error_class::timed_out(address, limit),
             Either::Right((leader, _)) => Failure {
                 class: ErrorClass::NotLeader { leader: Some(leader), others: Vec::new() },
@@ -300,9 +300,14 @@ impl Driver {
     }
 
     /// Completes with the address of another leader while `address` does not respond.
-    async fn replaced(&self, address: &str) -> String {
+    async fn replaced(&self, address: &str, load: &StreamLoad) -> String {
         let clock = &self.cluster.environment.clock;
-        let time_left = || SEARCH_AFTER.saturating_sub(self.shared.change(|queue| queue.silent_for(clock.monotonic())));
+        let time_left = || {
+            let silence = self.shared.change(|queue| queue.silent_for(clock.monotonic()));
+            silence
+                .checked_sub(SEARCH_AFTER)
+                .map_or(SEARCH_AFTER.saturating_sub(silence), |overdue| load.grace(overdue))
+        };
         loop {
             let left = time_left();
             if !left.is_zero() {
@@ -310,7 +315,8 @@ impl Driver {
                 continue;
             }
             // Limited, so that the search ends soon after responses arrive again.
-            if let Ok(leader) = clock.timeout(SEARCH_AFTER, self.cluster.find_new_leader(&self.log, address)).await
+            if let Some(leader) =
+                self.cluster.find_new_leader(&self.log, address, SEARCH_AFTER, || time_left().is_zero()).await
                 && time_left().is_zero()
             {
                 return leader;
@@ -319,10 +325,12 @@ impl Driver {
     }
 
     /// Completes if the response to a batch is overdue.
-    async fn stalled(&self, limit: Duration) {
+    async fn stalled(&self, limit: Duration, load: &StreamLoad) {
         loop {
             let now = self.cluster.now();
-            let time_until_stalled = self.shared.change(|queue| queue.time_until_stalled(limit, now));
+            let (left, silence) =
+                self.shared.change(|queue| (queue.time_until_stalled(limit, now), queue.silent_for(now)));
+            let time_until_stalled = if left.is_zero() { load.grace(silence.saturating_sub(limit)) } else { left };
             if time_until_stalled.is_zero() {
                 return;
             }
