@@ -237,6 +237,8 @@ impl Server {
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_frame_size(MAX_FRAME_BYTES)
             .max_concurrent_streams(MAX_STREAMS_PER_CONNECTION)
+            // Clients give up many calls at once while a node is slow. By default, 20 would end their connection.
+            .http2_max_pending_accept_reset_streams(Some(MAX_STREAMS_PER_CONNECTION as usize))
             .http2_keepalive_interval(Some(KEEP_ALIVE))
             .http2_keepalive_timeout(Some(KEEP_ALIVE))
             .layer(InterceptorLayer::new(ClusterCheck::new(Arc::clone(&shared))))

@@ -8,7 +8,7 @@ use quipu_protocol::v1::error::Kind;
 use quipu_protocol::v1::read_request::{From, Start};
 use quipu_server::Server;
 use quipu_storage::MemoryDisk;
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 
@@ -127,4 +127,28 @@ async fn failed_sync_ends_the_node_with_the_next_step() {
     assert!(!status.message().is_empty());
     let failure = within(node.server.failed()).await;
     assert!(failure.reason.contains("disk"), "{failure}");
+}
+
+#[tokio::test]
+async fn connection_outlives_many_calls_that_are_cancelled_before_they_begin() {
+    // Frames of RFC 9113. The headers are those of `POST http://n/`.
+    const HEADERS: u8 = 1;
+    let frame = |kind, flags, stream, payload: &[u8]| {
+        [&[0, 0, u8::try_from(payload.len()).expect("short"), kind, flags, 0, 0, 0, stream], payload].concat()
+    };
+    let call = |stream| frame(HEADERS, 5, stream, b"\x83\x86\x84\x01\x01n");
+    let (settings, cancel) = (frame(4, 0, 0, &[]), |stream| frame(3, 0, stream, &[0, 0, 0, 8]));
+    let mut frames = vec![b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), settings];
+    frames.extend((1..201).step_by(2).flat_map(|stream| [call(stream), cancel(stream)]));
+    frames.push(call(201));
+
+    let node = Node::start().await;
+    let mut connection = node.environment.network.connect("node:1").await.expect("the node listens");
+    connection.write_all(&frames.concat()).await.expect("is sent");
+    let mut head = [0; 9];
+    while (head[3], head[8]) != (HEADERS, 201) {
+        within(connection.read_exact(&mut head)).await.expect("the last call is answered");
+        let mut payload = vec![0; u16::from_be_bytes([head[1], head[2]]).into()];
+        within(connection.read_exact(&mut payload)).await.expect("a whole frame");
+    }
 }
