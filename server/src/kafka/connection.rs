@@ -27,6 +27,7 @@ use super::call::Call;
 use super::failure::Close;
 use super::frames::{self, FrameReader};
 use super::sasl::Login;
+use super::unconfirmed::Unconfirmed;
 use super::{committed, configs, fetch, groups, metadata, offsets, produce, topics};
 use crate::security::{Accepted, Traffic};
 use crate::services::read_buffers::{SendQueue, Unsent};
@@ -72,6 +73,7 @@ struct Requests<'a> {
     frames: FrameReader,
     login: Login,
     fetches: fetch::Session,
+    unconfirmed: Arc<Unconfirmed>,
 }
 
 /// Serves a connection until it ends, and its batches are committed.
@@ -86,8 +88,14 @@ pub(super) async fn serve(services: Services, incoming: Incoming) -> Result<(), 
         ended: shared.shutdown.child_token(),
     };
     let (reading, writing) = tokio::io::split(accepted);
-    let requests =
-        Requests { link: &link, from, frames: FrameReader::new(reading), login, fetches: fetch::Session::default() };
+    let requests = Requests {
+        link: &link,
+        from,
+        frames: FrameReader::new(reading),
+        login,
+        fetches: fetch::Session::default(),
+        unconfirmed: Arc::default(),
+    };
     // The window bounds it.
     let (responses, pending) = mpsc::unbounded_channel();
     let (read, written) = join(requests.read(responses), link.write(writing, pending)).await;
@@ -197,7 +205,7 @@ impl Requests<'_> {
                 .iter()
                 .fold(*bytes, |sum, it| sum + OUTCOME_BYTES * (1 + it.partition_data.len()))
                 .min(MAX_BATCH_BYTES);
-            let pieces = produce::produce(call, request).await;
+            let pieces = produce::produce(call, request, &self.unconfirmed).await;
             return Ok(Some(pieces.map(|pieces| Ok(Response { pieces: pieces?, _memory: None })).boxed()));
         }
         let may_wait = matches!(key, ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup);

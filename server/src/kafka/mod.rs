@@ -25,6 +25,7 @@ mod offsets;
 mod produce;
 mod sasl;
 mod topics;
+mod unconfirmed;
 
 use std::sync::Arc;
 

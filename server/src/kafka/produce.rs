@@ -1,5 +1,6 @@
 //! Produce, and the ids of idempotent producers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,10 +10,12 @@ use quipu_kafka::{ErrorCode, Records, Uuid, encode_response, init_producer_id, p
 use quipu_protocol::access::Action;
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::{Offset, v1};
+use quipu_raft::Appended;
 
 use super::call::{Call, TopicKey};
 use super::failure::{Close, Failure};
-use crate::services::PendingAppend;
+use super::unconfirmed::{BatchId, Unconfirmed};
+use crate::services::{PendingAppend, Position};
 
 /// The answer to every request of a transactional producer.
 pub(super) const NO_TRANSACTIONS: &str =
@@ -22,24 +25,33 @@ pub(super) const NO_TRANSACTIONS: &str =
 const TIMEOUT_MS: (i32, i32) = (1_000, 300_000);
 
 /// Proposes the batches of a request. Returns the future of its response, which is empty with `acks=0`.
-pub(super) async fn produce(call: Call, request: produce::Request) -> BoxFuture<'static, Result<Vec<Bytes>, Close>> {
+pub(super) async fn produce(
+    call: Call,
+    request: produce::Request,
+    unconfirmed: &Arc<Unconfirmed>,
+) -> BoxFuture<'static, Result<Vec<Bytes>, Close>> {
     let refusal = match (request.acks, &request.transactional_id) {
         (_, Some(id)) if !id.is_empty() => Some(Failure::new(ErrorCode::UNSUPPORTED_VERSION, NO_TRANSACTIONS)),
         (-1..=1, _) => None,
         (acks, _) => Some(Failure::new(ErrorCode::INVALID_REQUIRED_ACKS, format!("acks={acks}: expected 0, 1 or all"))),
     };
     let timeout = Duration::from_millis(request.timeout_ms.clamp(TIMEOUT_MS.0, TIMEOUT_MS.1).unsigned_abs().into());
-    let (refusal, deadline) = (&refusal, call.clock().monotonic() + timeout);
+    let (refusal, now) = (&refusal, call.clock().monotonic());
     let batches = request.topic_data.into_iter().map(|topic| {
-        (
-            TopicKey { name: topic.name, id: topic.topic_id.0 },
-            topic.partition_data.into_iter().map(|it| (it.index, it.records)).collect(),
-        )
+        let key = TopicKey { name: topic.name, id: topic.topic_id.0 };
+        let receive = |produce::RequestPartition { index, records: Records(mut batch) }| {
+            let batch = batch.pop().unwrap_or_default();
+            let id = BatchId::of(&key, index, &batch);
+            (index, (batch, id, id.map_or(Position::Oldest, |id| unconfirmed.on_received(id, now))))
+        };
+        let partitions = topic.partition_data.into_iter().map(receive).collect();
+        (key, partitions)
     });
-    let proposed = call.for_partitions(&[Action::Append], batches.collect(), |partition, Records(mut batch)| {
+    let proposed = call.for_partitions(&[Action::Append], batches.collect(), |partition, (batch, id, position)| {
         Box::pin(async move {
             refusal.clone().map_or(Ok(()), Err)?;
-            Ok(partition.append(batch.pop().unwrap_or_default(), deadline).await?)
+            let (start, pending) = partition.append(batch, position, now + timeout).await?;
+            Ok((start, confirm(pending, id, position, Arc::clone(unconfirmed))))
         })
     });
     let topics = join_all(proposed.await.into_iter().map(|(topic, partitions)| {
@@ -66,9 +78,31 @@ pub(super) async fn produce(call: Call, request: produce::Request) -> BoxFuture<
     }))
 }
 
-async fn outcome_of(index: i32, proposed: Result<(Offset, PendingAppend), Failure>) -> produce::ResponsePartition {
+async fn confirm(
+    pending: PendingAppend,
+    id: Option<BatchId>,
+    position: Position,
+    unconfirmed: Arc<Unconfirmed>,
+) -> Result<Appended, Failure> {
+    match (pending.await.map_err(Failure::from), id) {
+        (Ok(appended), Some(id)) => {
+            unconfirmed.on_stored(id);
+            Ok(appended)
+        }
+        // With this code, clients repeat the batch after the earlier one.
+        (Err(Failure { code: ErrorCode::UNKNOWN_PRODUCER_ID, .. }), _) if position == Position::Later => {
+            Err(Failure::new(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, "an earlier batch is not stored: send it first"))
+        }
+        (outcome, _) => outcome,
+    }
+}
+
+async fn outcome_of(
+    index: i32,
+    proposed: Result<(Offset, impl Future<Output = Result<Appended, Failure>>), Failure>,
+) -> produce::ResponsePartition {
     let log_start_offset = proposed.as_ref().map_or(-1, |(start, _)| start.get().cast_signed());
-    let outcome = async { Ok(proposed?.1.await?) }.await;
+    let outcome = async { proposed?.1.await }.await;
     let Failure { code: error_code, message: error_message } = Failure::of(&outcome);
     let base_offset = outcome.map_or(-1, |appended| appended.range.start().get().cast_signed());
     produce::ResponsePartition { index, error_code, error_message, base_offset, log_start_offset, ..Default::default() }

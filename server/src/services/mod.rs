@@ -67,7 +67,7 @@ pub(crate) use consumer_groups::{GroupError, GroupHandle, group_lags};
 pub(crate) use directory::Directory;
 pub(crate) use log::PendingAppend;
 pub(crate) use metrics::Metrics;
-pub(crate) use partition::Partition;
+pub(crate) use partition::{Partition, Position};
 pub use permit::Sender;
 pub use read::Reader;
 pub use read_buffers::Buffered;

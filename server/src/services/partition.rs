@@ -38,6 +38,14 @@ pub(crate) struct Partition {
     ahead: Mutex<Option<Box<(Offset, ReadAhead)>>>,
 }
 
+/// Position of a batch among those of its producer that are not known to be stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Position {
+    /// A forgotten producer may resume with it.
+    Oldest,
+    Later,
+}
+
 impl Partition {
     pub(super) fn new(permit: Permit, id: LogId, resumes_below: ProducerId, turn: Arc<tokio::sync::Mutex<()>>) -> Self {
         Self { permit, id, resumes_below, turn, ahead: Mutex::default() }
@@ -53,9 +61,14 @@ impl Partition {
 
     /// Proposes a batch after all that were proposed before. Returns the log's start, and the outcome, which is
     /// known or given up by the monotonic time `deadline`.
-    pub(crate) async fn append(&self, batch: Bytes, deadline: Duration) -> Result<(Offset, PendingAppend), v1::Error> {
+    pub(crate) async fn append(
+        &self,
+        batch: Bytes,
+        position: Position,
+        deadline: Duration,
+    ) -> Result<(Offset, PendingAppend), v1::Error> {
         let (shared, id, bytes) = (Arc::clone(self.permit.shared()), self.id, batch.len());
-        let proposed = self.propose(batch, deadline).await;
+        let proposed = self.propose(batch, position, deadline).await;
         let (start, outcome) = proposed.inspect_err(|error| shared.metrics.append_errors.add(error))?;
         let busy = shared.active_requests.token();
         let outcome = async move {
@@ -77,7 +90,12 @@ impl Partition {
         Ok((start, outcome.boxed()))
     }
 
-    async fn propose(&self, batch: Bytes, deadline: Duration) -> Result<(Offset, PendingAppend), v1::Error> {
+    async fn propose(
+        &self,
+        batch: Bytes,
+        position: Position,
+        deadline: Duration,
+    ) -> Result<(Offset, PendingAppend), v1::Error> {
         let permit = self.permit.for_need(Need::Log(&[Action::Append], self.name().clone())).await?;
         permit.caller().store(self.name(), batch.len() as u64)?;
         let batch = self.inspect(batch).await?;
@@ -91,7 +109,11 @@ impl Partition {
         };
         log.replica()?.wait_for_first_leader(ELECTION_WAIT).await;
         let start = log.replica()?.range().start();
-        Ok((start, log.append_for_kafka(batch, Newcomers::Resuming { below: self.resumes_below })?))
+        let newcomers = match position {
+            Position::Oldest => Newcomers::Resuming { below: self.resumes_below },
+            Position::Later => Newcomers::Strict,
+        };
+        Ok((start, log.append_for_kafka(batch, newcomers)?))
     }
 
     /// Checks a batch. Its log checks its size.

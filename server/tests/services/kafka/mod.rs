@@ -149,6 +149,18 @@ async fn topic_that_is_created_again_accepts_its_producers_and_has_no_committed_
 }
 
 #[tokio::test]
+async fn forgotten_producer_does_not_resume_past_a_refused_batch() {
+    let (_node, mut kafka) = with_topic(1).await;
+    let producer = kafka.new_producer().await;
+    let numbered = |sequence| batch_with(&[(1, None)], producer(sequence));
+    assert_eq!(kafka.delete().await, ErrorCode::NONE);
+    assert_eq!(kafka.produce(0, numbered(6)).await, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
+    assert_eq!(kafka.create(1, &[]).await, ErrorCode::NONE);
+    assert_eq!(kafka.produce(0, numbered(7)).await, Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER));
+    assert_eq!([kafka.produce(0, numbered(6)).await, kafka.produce(0, numbered(7)).await], [Ok(0), Ok(1)]);
+}
+
+#[tokio::test]
 async fn silent_member_expires_and_the_group_continues_without_it() {
     let (_node, mut kafka) = with_topic(1).await;
     kafka.commit(0).await;

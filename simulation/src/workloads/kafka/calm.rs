@@ -141,7 +141,12 @@ async fn use_group(client: &Client<'_>) -> Option<()> {
 async fn produce(client: &Client<'_>) {
     let idle = client.context.shared.kafka.lock().idle_producer.take();
     let mut producer = match idle {
-        Some(producer) => producer,
+        Some(mut producer) => {
+            if client.once_in(2) {
+                producer.send_damaged(client).await;
+            }
+            producer
+        }
         None => client.retry(|| Idempotent::start(client)).await,
     };
     producer.deliver(client, &mut None).await;

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use quipu_kafka::{ErrorCode, Records, init_producer_id, produce};
 use quipu_protocol::batch::{BatchBuilder, Compression, EXPECTED_OFFSET_HEADER, Header, Producer};
 use quipu_protocol::{ProducerEpoch, ProducerId, Sequence};
@@ -99,17 +100,37 @@ impl Idempotent {
         })
     }
 
+    /// Sends two new batches, of which the first is damaged on its way. [`deliver`](Self::deliver) repeats both.
+    pub(super) async fn send_damaged(&mut self, client: &Client<'_>) -> Option<()> {
+        let mut connection = Connection::to_leader(client, self.partition).await?;
+        for damage in [1, 0] {
+            self.add_batch(client);
+            let (batch, producer) = self.unacknowledged.back()?;
+            let mut encoded = connection.encode(batch, Some(*producer)).to_vec();
+            *encoded.last_mut()? ^= damage;
+            connection.send_encoded(self.partition, batch, encoded.into(), Acks::All).await?;
+        }
+        for (batch, _) in &self.unacknowledged {
+            connection.receive_outcome(self.partition, batch).await?;
+        }
+        Some(())
+    }
+
+    fn add_batch(&mut self, client: &Client<'_>) {
+        let batch = new_batch(client, self.stream);
+        let count = batch.values.len().try_into().expect("a small batch");
+        self.unacknowledged.push_back((batch, self.next));
+        self.next.sequence = self.next.sequence.advance(count);
+    }
+
     /// Sends some new batches until they are acknowledged, or a promise is broken.
     pub(super) async fn deliver<'a>(&mut self, client: &'a Client<'a>, connection: &mut Option<Connection<'a>>) {
-        if client.once_in(10) {
+        if client.once_in(10) && self.unacknowledged.is_empty() {
             // A client raises its own epoch (KIP-360).
             (self.next.epoch, self.next.sequence) = (ProducerEpoch::new(self.next.epoch.get() + 1), Sequence::new(0));
         }
         for _ in 0..=client.position(IN_FLIGHT) {
-            let batch = new_batch(client, self.stream);
-            let count = batch.values.len().try_into().expect("a small batch");
-            self.unacknowledged.push_back((batch, self.next));
-            self.next.sequence = self.next.sequence.advance(count);
+            self.add_batch(client);
         }
         loop {
             *connection = self.attempt(client, connection.take()).await;
@@ -158,6 +179,10 @@ impl Connection<'_> {
         producer: Option<Producer>,
         acks: Acks,
     ) -> Option<()> {
+        self.send_encoded(partition, batch, self.encode(batch, producer), acks).await
+    }
+
+    fn encode(&self, batch: &Batch, producer: Option<Producer>) -> Bytes {
         let mut builder = BatchBuilder::new(if self.client.once_in(8) { Compression::Lz4 } else { Compression::None });
         for (position, value) in (0..).zip(&batch.values) {
             // A response shares large batches, and copies small ones.
@@ -169,7 +194,11 @@ impl Connection<'_> {
             }));
             builder.push(&record).expect("a small batch");
         }
-        let records = Records(vec![builder.finish(producer).expect("it has records")]);
+        builder.finish(producer).expect("it has records")
+    }
+
+    async fn send_encoded(&mut self, partition: usize, batch: &Batch, encoded: Bytes, acks: Acks) -> Option<()> {
+        let records = Records(vec![encoded]);
         let (name, topic_id, index) = self.client.address_of(partition);
         let partition_data = vec![produce::RequestPartition { index, records }];
         let topic_data = vec![produce::RequestTopic { name, topic_id, partition_data }];
