@@ -26,6 +26,11 @@ demo-cache: build ## kill a cache of 200 MB, delete its disk, and watch it resyn
 	$(CARGO) build --release --bin quipu --example cache
 	scripts/demo-cache "$(QUIPU)" "$(TARGET)/release/examples/cache"
 
+.PHONY: demo-locks
+demo-locks: build ## run a lock service that is its own cluster, and kill its leader
+	$(CARGO) build --release --bin quipu --bin quipu-locks
+	scripts/demo-locks "$(QUIPU)" "$(TARGET)/release/quipu-locks"
+
 .PHONY: demo-postgres
 demo-postgres: build ## destroy a PostgreSQL primary under load, rebuild it from Quipu, and compare the commits
 	@QUIPU_REQUIRE_POSTGRES=1 scripts/set-up postgresql

@@ -27,6 +27,8 @@ use quipu_protocol::environment::{Environment, Span, Spans};
 use quipu_protocol::transport::{AddressError, ChannelOptions, channel};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
+
+use crate::telemetry::APPEND;
 use tonic::transport::Channel;
 
 /// Maximum number of queued spans. An append has about ten.
@@ -216,9 +218,6 @@ fn exported(span: Span, epoch: Duration) -> Exported {
         ..Exported::default()
     }
 }
-
-/// Span of a client's append, from its arrival to its answer.
-pub(crate) const APPEND: &str = "append";
 
 fn word(key: &'static str, text: String) -> KeyValue {
     attribute(key, Value::StringValue(text))

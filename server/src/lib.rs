@@ -15,14 +15,19 @@
 //! the [`NodeEnvironment`] that they pass in. This crate contains neither consensus nor storage of
 //! its own.
 #![forbid(unsafe_code)]
+#![cfg_attr(not(feature = "default"), allow(unused, reason = "the services also have calls for the optional parts"))]
 
 pub mod config;
+#[cfg(feature = "otlp")]
 mod exporter;
 mod grpc;
 mod health;
+#[cfg(feature = "http")]
 mod http;
+#[cfg(feature = "kafka")]
 mod kafka;
 mod listener;
+mod metrics;
 mod reflection;
 mod security;
 mod server;
@@ -30,6 +35,7 @@ mod services;
 pub mod system;
 pub mod telemetry;
 
+pub use metrics::MetricsSnapshot;
 pub use quipu_raft::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode};
 pub use security::SecurityError;
 pub use server::{Failure, KvFactory, NodeEnvironment, Server, StartError, recover};

@@ -1,38 +1,44 @@
 //! The real environment of a node: the operating system's clock, randomness,
-//! network and disk, and RocksDB.
+//! network and disk, and a metadata store.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use quipu_storage::disk::OpenDiskError;
-use quipu_storage::{Kv, RocksKv, SystemDisk};
+use quipu_storage::{LsmKv, SystemDisk};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::NodeEnvironment;
+use crate::config::Settings;
 
-/// Directory of RocksDB inside a data directory.
+/// Directory of the metadata store inside a data directory.
 const METADATA: &str = "metadata";
 
 /// Opens `data_directory` for this process only. Creates it if it does not exist.
 ///
 /// # Errors
 /// [`OpenDiskError::InUse`] while another process uses it.
-pub fn environment(data_directory: &Path) -> Result<NodeEnvironment, OpenDiskError> {
+pub fn environment(data_directory: &Path, settings: &Settings) -> Result<NodeEnvironment, OpenDiskError> {
     let disk = SystemDisk::open(data_directory)?;
-    let metadata = data_directory.join(METADATA);
+    let (metadata, prefers_rocksdb) = (data_directory.join(METADATA), settings.rocksdb == 1);
     Ok(NodeEnvironment {
         environment: quipu_sdk::system::environment(),
         disk: Arc::new(disk),
         cpu_micros: Arc::new(cpu_micros),
         log_filter: None,
-        // RocksDB is a cache of the journal. If it cannot be opened, a scan rebuilds it.
-        kv: Arc::new(move || RocksKv::open_or_recreate(&metadata).map(|kv| Arc::new(kv) as Arc<dyn Kv>)),
-        max_descriptors: max_descriptors(),
+        kv: Arc::new(move || {
+            #[cfg(feature = "rocksdb")]
+            if prefers_rocksdb {
+                return Ok(Arc::new(quipu_storage::RocksKv::open(&metadata)?));
+            }
+            Ok(Arc::new(LsmKv::open(&metadata)?))
+        }),
+        max_descriptors: getrlimit(Resource::Nofile).current,
     })
 }
 
 /// Raises the limit of open files as far as the process may, and returns it.
-fn max_descriptors() -> Option<u64> {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+pub fn raise_descriptor_limit() -> Option<u64> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_ok() { maximum } else { current }
 }
@@ -48,7 +54,7 @@ fn cpu_micros() -> u64 {
 mod tests {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-    use super::max_descriptors;
+    use super::raise_descriptor_limit;
 
     #[test]
     fn limit_of_open_files_is_raised_as_far_as_possible() {
@@ -56,7 +62,7 @@ mod tests {
         // Lowered by one only: other tests of this process open files as well.
         let lowered = Rlimit { current: maximum.map(|maximum| maximum - 1), maximum };
         setrlimit(Resource::Nofile, lowered).expect("a limit may be lowered");
-        assert_eq!(max_descriptors(), maximum);
+        assert_eq!(raise_descriptor_limit(), maximum);
         assert_eq!(getrlimit(Resource::Nofile).current, maximum);
     }
 }

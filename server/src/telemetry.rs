@@ -15,6 +15,9 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Registry, reload};
 
+/// Span of a client's append, from its arrival to its answer.
+pub(crate) const APPEND: &str = "append";
+
 /// Maximum length of a filter, bytes.
 pub const MAX_FILTER_BYTES: usize = 1024;
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];

@@ -67,7 +67,7 @@ fn program() -> String {
 }
 
 /// Path, quoted for a shell if necessary.
-fn quoted(path: &Path) -> String {
+pub(crate) fn quoted(path: &Path) -> String {
     let text = path.display().to_string();
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+".contains(&byte);
     if text.bytes().all(plain) { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
@@ -92,7 +92,7 @@ impl Bundle<'_> {
         fs::write(directory.join("timeline.html"), page)
     }
 
-    fn heading(&self, replay: String) -> Heading {
+    pub(crate) fn heading(&self, replay: String) -> Heading {
         Heading {
             seed: self.scenario.seed,
             commit: self.commit.unwrap_or("unknown").to_owned(),

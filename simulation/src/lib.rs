@@ -13,13 +13,9 @@
 //! random numbers, tasks, network, disk) is the simulator's. The same scenario gives the same run,
 //! byte for byte.
 //!
-//! This is the only crate that names turmoil, and nothing imports it.
-#![forbid(unsafe_code)]
-
-#[cfg(not(tokio_unstable))]
-compile_error!(
-    "simulated runs repeat only with `--cfg tokio_unstable`; RUSTFLAGS in the environment replace those of .cargo/config.toml"
-);
+//! This is the only crate that names turmoil. [`Simulation`] runs **your** program under its faults. The modules
+//! serve the command line.
+#![deny(unsafe_code)]
 
 pub mod bundle;
 pub mod checkers;
@@ -34,7 +30,10 @@ pub mod history;
 mod hosts;
 mod links;
 pub mod marks;
+pub mod outside;
+pub mod panics;
 pub mod points;
+mod program;
 pub mod promises;
 pub mod recorder;
 pub mod run;
@@ -46,3 +45,7 @@ mod sources;
 pub mod timeline;
 pub mod violation;
 mod workloads;
+
+pub use program::{Failure, Simulation};
+pub use quipu_sdk as sdk;
+pub use workloads::program::{Model, Process};

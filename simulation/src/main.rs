@@ -4,8 +4,12 @@
 //! not do its work.
 #![deny(unsafe_code)]
 
+#[cfg(not(tokio_unstable))]
+compile_error!(
+    "simulated runs repeat only with `--cfg tokio_unstable`; RUSTFLAGS in the environment replace those of .cargo/config.toml"
+);
+
 mod cli;
-mod outside;
 
 use std::process::ExitCode;
 
@@ -14,5 +18,6 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    quipu_simulation::outside::fix_random_numbers();
     cli::run()
 }

@@ -4,11 +4,12 @@
 //! Hash maps of libraries take their keys from `getrandom`, and their order of iteration is
 //! visible. Runtimes with a paused clock start it at the real time, whose fraction of a millisecond
 //! decides which of two timers ends first. Both functions are replaced here, for the whole program:
-//! the numbers are always the same, and the clocks stand still for the thread that executes a run.
+//! on request, the numbers are always the same, and the clocks stand still for the thread that executes a run.
 #![allow(unsafe_code, reason = "symbols of the C library are replaced")]
 
 use std::cell::Cell;
 use std::ffi::c_int;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use libc::{CLOCK_BOOTTIME, CLOCK_MONOTONIC, CLOCK_REALTIME, clockid_t, size_t, ssize_t, timespec};
 
@@ -16,14 +17,22 @@ thread_local! {
     static STANDS_STILL: Cell<bool> = const { Cell::new(false) };
 }
 
+static IS_FIXED: AtomicBool = AtomicBool::new(false);
+
+/// Makes the random numbers of this process predictable, for good.
+pub fn fix_random_numbers() {
+    IS_FIXED.store(true, Ordering::Relaxed);
+}
+
 /// Time that a stopped clock shows: long after any duration that is subtracted from it.
 const SHOWN: timespec = timespec { tv_sec: 1_767_225_600, tv_nsec: 0 };
 
 /// Stops the clocks for this thread until it is dropped.
-pub(crate) struct StoppedClocks(());
+pub struct StoppedClocks(());
 
 /// Stops the clocks for this thread, except those of processor time.
-pub(crate) fn stop_clocks() -> StoppedClocks {
+#[inline(never)]
+pub fn stop_clocks() -> StoppedClocks {
     STANDS_STILL.set(true);
     StoppedClocks(())
 }
@@ -35,14 +44,18 @@ impl Drop for StoppedClocks {
 }
 
 /// Fills `length` bytes at `buffer` with the same sequence of numbers in every process (SplitMix64,
-/// by Steele, Lea and Flood).
+/// by Steele, Lea and Flood), after [`fix_random_numbers`].
 ///
 /// # Safety
 /// Same contract as the C library's function: `buffer` is writable for `length` bytes.
 // SAFETY: the symbol replaces the C library's function of the same name, with
 // its signature and its contract: all of the buffer is filled.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn getrandom(buffer: *mut u8, length: size_t, _flags: u32) -> ssize_t {
+unsafe extern "C" fn getrandom(buffer: *mut u8, length: size_t, flags: u32) -> ssize_t {
+    if !IS_FIXED.load(Ordering::Relaxed) {
+        // SAFETY: the system call has the same contract.
+        return isize::try_from(unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) }).unwrap_or(-1);
+    }
     for at in 0..length {
         let mut mixed = (at as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -75,15 +75,14 @@ pub(crate) fn stop_listening() {
 /// Installs the subscriber that receives points; with `log`, also one that prints log messages of
 /// the code under test. Called once in a process.
 pub fn install(log: Option<Targets>) {
-    let points = tracing_subscriber::registry().with(PointLayer { alone: log.is_none() });
     // A subscriber that was installed before stays: in tests, several runs share a process.
-    let _ = match log {
-        None => tracing::subscriber::set_global_default(points),
-        Some(filter) => {
-            let printed = tracing_subscriber::fmt::layer().without_time().with_writer(std::io::stderr);
-            tracing::subscriber::set_global_default(points.with(printed.with_filter(filter)))
-        }
-    };
+    let _ = tracing::dispatcher::set_global_default(subscriber(log));
+}
+
+pub(crate) fn subscriber(log: Option<Targets>) -> tracing::Dispatch {
+    let points = tracing_subscriber::registry().with(PointLayer { alone: log.is_none() });
+    let Some(filter) = log else { return points.into() };
+    points.with(tracing_subscriber::fmt::layer().without_time().with_writer(std::io::stderr).with_filter(filter)).into()
 }
 
 /// Filters events itself, instead of being a filtered layer: an event that comes after one that a

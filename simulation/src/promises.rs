@@ -285,6 +285,16 @@ pub const ALL: &[(&str, &str)] = &[
         "A recovered copy issues higher log ids and writer epochs than its original, and than an earlier copy.",
     ),
     ("survived-records-are-the-same", "Records that a recovered copy claims to share with its original are the same."),
+    // Of a user's program.
+    (
+        "program-is-linearizable",
+        "The model explains all answers, with each call taking effect between its request and its answer.",
+    ),
+    ("program-can-be-judged", "The search for an order of the calls ends."),
+    ("program-gets-answers", "A run with a model has an answer to judge."),
+    ("program-recovers", "The steps of each process succeed again once the faults are over."),
+    ("program-ends", "Each process returns Ok once it has no next step."),
+    ("program-is-deterministic", "Two runs of one seed are equal."),
     // Of the process that ran it.
     ("no-panic", "No assertion fails, and nothing panics."),
     ("no-hang", "A run ends within its limit of processor time."),

@@ -135,6 +135,25 @@ impl Record {
     }
 }
 
+/// Shows the first line in which two traces differ.
+pub fn first_difference(one: &str, other: &str) -> Option<String> {
+    if one == other {
+        return None;
+    }
+    let (mut first, mut second) = (one.lines(), other.lines());
+    for number in 1_u64.. {
+        let (left, right) = (first.next(), second.next());
+        if left != right {
+            let text = |line: Option<&str>| line.map_or_else(|| "(ended)".to_owned(), ToOwned::to_owned);
+            return Some(format!("the traces differ in line {number}:\n  {}\n  {}", text(left), text(right)));
+        }
+        if left.is_none() {
+            break;
+        }
+    }
+    Some("the traces differ in how their lines end".to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use std::io;
@@ -153,6 +172,16 @@ mod tests {
         fn flush(&mut self) -> io::Result<()> {
             Ok(())
         }
+    }
+
+    #[test]
+    fn first_differing_line_is_reported() {
+        assert_eq!(first_difference("a\nb\n", "a\nb\n"), None);
+        let found = first_difference("a\nb\nc\n", "a\nx\ny\n").expect("they differ");
+        assert_eq!(found, "the traces differ in line 2:\n  b\n  x");
+        let found = first_difference("a\n", "a\nb\n").expect("they differ");
+        assert_eq!(found, "the traces differ in line 2:\n  (ended)\n  b");
+        assert!(first_difference("a\n", "a").is_some());
     }
 
     #[test]

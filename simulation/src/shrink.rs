@@ -5,11 +5,66 @@
 
 use crate::cluster::node_config;
 use crate::scenario::{ClientPlan, Job, LogPlan, Scenario};
+use crate::violation::Violation;
 
 /// Minimum length of the phase with faults, in milliseconds.
 const MIN_CHAOS_MS: u64 = 500;
 /// Time from the end of the last fault to the end of that phase, in milliseconds.
 const AFTER_LAST_MS: u64 = 500;
+
+/// A search for the smallest scenario that still fails.
+pub trait Shrinker {
+    /// The smallest one so far.
+    fn best(&self) -> &Scenario;
+
+    /// Makes the first failing scenario the best one. Returns false if there is none, or if the search is to end.
+    fn take_first_that_fails(&mut self, proposed: Vec<Scenario>, what: &str) -> anyhow::Result<bool>;
+
+    /// Reduces the faults and these `parts`, as long as anything gets smaller.
+    fn shrink(&mut self, parts: &[Part]) -> anyhow::Result<()> {
+        loop {
+            let before = self.best().clone();
+            self.shrink_faults()?;
+            for part in parts {
+                while self.take_first_that_fails(part.reduced(self.best()), part.name())? {}
+            }
+            if *self.best() == before {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Reduces the faults by delta debugging (ddmin, by Zeller and Hildebrandt).
+    fn shrink_faults(&mut self) -> anyhow::Result<()> {
+        if self.take_first_that_fails(fewer_faults(self.best(), &[Vec::new()]), "faults")? {
+            return Ok(());
+        }
+        let mut granularity = 2;
+        while self.best().faults.len() >= 2 {
+            let count = self.best().faults.len();
+            granularity = granularity.min(count);
+            let chunks = chunks(count, granularity);
+            let rests: Vec<Vec<usize>> = chunks.iter().map(|chunk| complement(count, chunk)).collect();
+            if self.take_first_that_fails(fewer_faults(self.best(), &chunks), "faults")? {
+                granularity = 2;
+            } else if self.take_first_that_fails(fewer_faults(self.best(), &rests), "faults")? {
+                granularity = (granularity - 1).max(2);
+            } else if granularity >= count {
+                return Ok(());
+            } else {
+                granularity *= 2;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns true if two violations are likely to have one cause.
+pub fn is_the_same(one: &Violation, other: &Violation) -> bool {
+    // A panic's details begin with its place, and one place is one assertion.
+    let place = |violation: &Violation| violation.details.split(": ").next().map(ToOwned::to_owned);
+    one.promise == other.promise && (one.promise != "no-panic" || place(one) == place(other))
+}
 
 /// Parts of a scenario that can be reduced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +97,7 @@ impl Part {
             Self::Clients => "clients",
             Self::Jobs => "jobs",
             Self::Logs => "logs",
+
             Self::Chaos => "chaos",
             Self::Nodes => "nodes",
             Self::Settings => "settings",
@@ -56,6 +112,7 @@ impl Part {
                 .collect(),
             Self::Clients => clients(scenario),
             Self::Jobs => jobs(scenario),
+
             Self::Logs => (0..scenario.logs.len()).map(|log| without_log(scenario, log)).collect(),
             Self::Chaos => chaos(scenario),
             Self::Nodes => (1..scenario.nodes).map(|nodes| with_nodes(scenario, nodes)).collect(),
@@ -71,8 +128,22 @@ pub fn with_faults(scenario: &Scenario, kept: &[usize]) -> Scenario {
     Scenario { faults, ..scenario.clone() }
 }
 
+fn fewer_faults(scenario: &Scenario, kept: &[Vec<usize>]) -> Vec<Scenario> {
+    kept.iter().map(|kept| with_faults(scenario, kept)).filter(|smaller| smaller != scenario).collect()
+}
+
+/// Splits the positions `0..count` into this many runs of about the same length.
+fn chunks(count: usize, granularity: usize) -> Vec<Vec<usize>> {
+    let bound = |chunk: usize| chunk * count / granularity;
+    (0..granularity).map(|chunk| (bound(chunk)..bound(chunk + 1)).collect()).collect()
+}
+
+fn complement(count: usize, chunk: &[usize]) -> Vec<usize> {
+    (0..count).filter(|position| !chunk.contains(position)).collect()
+}
+
 fn can_be_run(scenario: &Scenario) -> bool {
-    !scenario.logs.is_empty() && node_config(scenario, 1).is_ok()
+    (scenario.has_program() || !scenario.logs.is_empty()) && node_config(scenario, 1).is_ok()
 }
 
 fn clients(scenario: &Scenario) -> Vec<Scenario> {
@@ -139,6 +210,7 @@ fn logs_of(job: &mut Job) -> [Option<&mut usize>; 2] {
         | Job::Group { .. }
         | Job::Kafka { .. }
         | Job::RevokeKeys
+        | Job::Program { .. }
         | Job::Operate { .. } => [None, None],
     }
 }
@@ -228,6 +300,21 @@ fn append(job: &mut Job) -> Option<(&mut u8, &mut u64, &mut usize, &mut usize, &
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn chunks_cover_everything_once() {
+        assert_eq!(chunks(5, 2), [vec![0, 1], vec![2, 3, 4]]);
+        assert_eq!(chunks(3, 3), [vec![0], vec![1], vec![2]]);
+        assert_eq!(complement(5, &[2, 3]), [0, 1, 4]);
+    }
+
+    #[test]
+    fn panics_are_distinguished_by_their_location() {
+        let at = |line: u32| Violation::new("no-panic", format!("raft/src/group.rs:{line}:5: applied 7 passed 6"));
+        assert!(is_the_same(&at(1), &at(1)));
+        assert!(!is_the_same(&at(1), &at(2)));
+        assert!(is_the_same(&Violation::new("no-lost-record", "a"), &Violation::new("no-lost-record", "b")));
+    }
 
     #[test]
     fn reduced_scenarios_are_smaller_and_valid() {

@@ -66,6 +66,9 @@ const CRATES: &[(&str, &str, &[&str])] = &[
         "quipu-fuzz",
         &["quipu-kafka", "quipu-protocol", "quipu-formats", "quipu-storage", "quipu-raft", "quipu-sdk", "quipu-server"],
     ),
+    ("server/embedded", "quipu-embedded", &["quipu-storage", "quipu-server", "quipu-sdk"]),
+    ("server/test-kit", "quipu-test", &["quipu-storage", "quipu-server", "quipu-sdk"]),
+    ("integrations/locks", "quipu-locks", &["quipu-embedded"]),
     // Tests use the public interfaces of real processes.
     ("tests", "quipu-tests", &["quipu-protocol", "quipu-sdk", "quipu-postgres"]),
     ("tests/bench", "quipu-bench", &["quipu", "quipu-protocol", "quipu-sdk", "quipu-cli", "quipu-output"]),
@@ -74,6 +77,7 @@ const CRATES: &[(&str, &str, &[&str])] = &[
 /// Engines and the directory that may name them.
 const ENGINES: &[(&str, &str)] = &[
     ("rocksdb", "storage"),
+    ("lsm_tree", "storage"),
     ("openraft", "raft"),
     ("openraft_rt", "raft"),
     ("openraft_rt_tokio", "raft"),
@@ -170,9 +174,11 @@ fn every_crate_forbids_unsafe_code() {
         let root = ["src/lib.rs", "src/main.rs"].map(|file| repository().join(directory).join(file));
         let root = root.into_iter().find(|file| file.exists()).expect("the crate's root");
         let source = fs::read_to_string(&root).expect("readable source");
+        // The simulator replaces two functions of the C library, in one file.
+        let level = if *directory == "simulation" { "deny" } else { "forbid" };
         assert!(
-            source.contains("#![forbid(unsafe_code)]"),
-            "{name} lacks #![forbid(unsafe_code)] in {}",
+            source.contains(&format!("#![{level}(unsafe_code)]")),
+            "{name} lacks #![{level}(unsafe_code)] in {}",
             root.display()
         );
     }

@@ -14,20 +14,19 @@ mod fenced_writer;
 #[path = "../../examples/follow.rs"]
 mod follow;
 
-use crate::fake::FakeCluster;
 use fenced_writer::{Primary, State, Written};
 use quipu_sdk::{LogName, Offset, OffsetRange, ProducerConfig};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn append_and_read_prints_what_it_appended() {
-    let cluster = FakeCluster::start(3).await;
+    let cluster = quipu_test::cluster(3).await;
     let greetings = append_and_read::run(&cluster.client()).await.expect("works");
     assert_eq!(greetings, ["0: hello, Ada", "1: hello, Grace", "2: hello, Radia"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn example_follow_continues_where_it_stopped() {
-    let cluster = FakeCluster::start(3).await;
+    let cluster = quipu_test::cluster(3).await;
     let client = cluster.client();
     let jobs: LogName = "jobs".parse().expect("a name");
     client.create_log(&jobs, quipu_sdk::LogConfig::default()).await.expect("created");
@@ -44,32 +43,32 @@ async fn example_follow_continues_where_it_stopped() {
     assert_eq!(seen, ["a", "b"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn example_atomic_batch_is_stored_as_one() {
-    let cluster = FakeCluster::start(3).await;
+    let cluster = quipu_test::cluster(3).await;
     let range = atomic_batch::run(&cluster.client()).await.expect("works");
     assert_eq!(range, OffsetRange::new(Offset::ZERO, Offset::new(2)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn example_barrier_read_sees_its_append_on_any_replica() {
-    let cluster = FakeCluster::start(3).await;
+    let cluster = quipu_test::cluster(3).await;
     for price in ["17.50", "18.25"] {
         let newest = barrier_read::run(&cluster.client(), price).await.expect("works");
         assert_eq!(newest.as_deref(), Some(price));
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn example_compare_and_append_lets_one_of_two_withdraw() {
-    let cluster = FakeCluster::start(3).await;
+    let cluster = quipu_test::cluster(3).await;
     let withdrawn = compare_and_append::run(&cluster.client()).await.expect("works");
     assert_eq!(withdrawn.iter().filter(|withdrawn| **withdrawn).count(), 1, "{withdrawn:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn example_fenced_writer_stops_after_another_one_took_over() {
-    let cluster = FakeCluster::start(3).await;
+    let cluster = quipu_test::cluster(3).await;
     let client = cluster.client();
     let mut first = Primary::take_over(&client, "db-1").await.expect("works");
     assert_eq!(first.state, State::new());

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use crate::fake::{FakeCluster, log};
+use crate::scripted::{ScriptedCluster, log};
 use quipu_sdk::{Cursor, HoldState, Offset, TrimError};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// A log with four records, and one of its cursors.
-async fn start() -> (FakeCluster, Cursor) {
-    let cluster = FakeCluster::start(3).await;
-    cluster.fill(&["a", "b", "c", "d"]);
+async fn start() -> (ScriptedCluster, Cursor) {
+    let cluster = ScriptedCluster::start(3).await;
+    cluster.fill(&["a", "b", "c", "d"]).await;
     let cursor = cluster.client().cursor(&log(), &"replica-7".parse().expect("a name"));
     (cluster, cursor)
 }
@@ -20,7 +20,7 @@ async fn state(cursor: &Cursor) -> (u64, HoldState) {
     (found.position.expect("committed").get(), found.hold.expect("it had one").state)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn refused_trim_names_the_holding_cursors_and_a_forced_one_the_ended_holds() {
     let (cluster, cursor) = start().await;
     let client = cluster.client();
@@ -36,10 +36,10 @@ async fn refused_trim_names_the_holding_cursors_and_a_forced_one_the_ended_holds
     assert!(!cursor.release().await.expect("nothing to release"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn renewing_hold_commits_without_being_moved_and_reports_its_end() {
     let (cluster, cursor) = start().await;
-    let hold = cursor.hold_and_renew(Offset::new(1), Duration::from_millis(40)).await.expect("held");
+    let hold = cursor.hold_and_renew(Offset::new(1), Duration::from_secs(4)).await.expect("held");
     let renewals = async |count| {
         let before = cluster.changes();
         cluster.until(|cluster| cluster.changes() >= before + count).await;
@@ -55,7 +55,7 @@ async fn renewing_hold_commits_without_being_moved_and_reports_its_end() {
     assert!(!hold.release().await.expect("it has not begun again"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn closed_hold_stays_active_at_its_last_position() {
     let (_cluster, cursor) = start().await;
     let hold = cursor.hold_and_renew(Offset::new(1), MINUTE).await.expect("held");

@@ -9,7 +9,7 @@ use quipu_sdk::{
     Record, Timestamp, system,
 };
 
-use crate::fake::log;
+use crate::scripted::log;
 
 #[test]
 fn errors_of_different_operations_share_one_trait() {

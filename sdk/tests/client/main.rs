@@ -1,14 +1,14 @@
-//! Guarantees of the client, tested over the wire against a scripted cluster.
+//! Guarantees of the client, tested over the wire against real nodes in memory, with scripted faults.
 //!
 //! One program for all of them: each further one would link the same code again.
 
 mod deleted_logs;
 mod examples;
-mod fake;
 mod frozen;
 mod holds;
 mod interface;
 mod producing;
 mod reading;
 mod requests;
+mod scripted;
 mod writers;

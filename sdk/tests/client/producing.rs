@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::fake::{FakeCluster, OnAppend, log};
+use crate::scripted::{OnAppend, ScriptedCluster, log};
 use futures_util::FutureExt;
 use quipu_protocol::v1;
 use quipu_sdk::{
@@ -26,17 +26,17 @@ fn range(start: u64, end: u64) -> OffsetRange {
     OffsetRange::new(Offset::new(start), Offset::new(end))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn appends_are_stored_once_and_in_order_through_leader_changes() {
-    let cluster = FakeCluster::start(3).await;
+    let cluster = ScriptedCluster::start(3).await;
     let mut script = vec![OnAppend::Land; 400];
-    script[20] = OnAppend::MoveLeader(1);
+    script[20] = OnAppend::MoveLeader(2);
     script[60] = OnAppend::LandAndBreak;
-    script[150] = OnAppend::MoveLeader(2);
+    script[150] = OnAppend::MoveLeader(3);
     script[200] = OnAppend::Break;
     script[230] = OnAppend::Refuse(v1::Error::outcome_unknown("lost the lead"));
     script[280] = OnAppend::Refuse(v1::Error::overloaded("append_queue_bytes", 1));
-    script[350] = OnAppend::MoveLeader(0);
+    script[350] = OnAppend::MoveLeader(1);
     cluster.on_append(script);
 
     let producer = producer(&cluster.client(), ProducerConfig::default());
@@ -48,23 +48,23 @@ async fn appends_are_stored_once_and_in_order_through_leader_changes() {
         assert_eq!(append.await.expect("acknowledged"), range(offset, offset + 1));
     }
     let expect: Vec<String> = (0..300).map(|value: i32| value.to_string()).collect();
-    assert_eq!(cluster.values(), expect);
+    assert_eq!(cluster.values().await, expect);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn retry_after_a_lost_answer_is_stored_once() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     cluster.on_append([OnAppend::LandAndBreak]);
     let producer = producer(&cluster.client(), ProducerConfig::default());
     assert_eq!(append(&producer, "a").await.expect("acknowledged"), range(0, 1));
     assert_eq!(append(&producer, "b").await.expect("acknowledged"), range(1, 2));
-    assert_eq!(cluster.values(), ["a", "b"]);
+    assert_eq!(cluster.values().await, ["a", "b"]);
     assert_eq!(cluster.appends(), 3, "the first one came twice");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn answers_are_matched_to_appends_in_any_order() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let producer = producer(&cluster.client(), ProducerConfig::default());
     append(&producer, "the node leads").await.expect("acknowledged");
     cluster.on_append([OnAppend::LandAndAnswerLate, OnAppend::LandAndAnswerLate, OnAppend::Land]);
@@ -75,9 +75,9 @@ async fn answers_are_matched_to_appends_in_any_order() {
     assert_eq!(cluster.appends(), 4);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn refused_batch_fails_alone_and_leaves_no_gap() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let too_large = v1::Error::too_large("max_batch_bytes", 10, 20);
     // The batches after it are out of sequence, as a real log finds them.
     cluster.on_append([OnAppend::Land, OnAppend::Refuse(too_large), OnAppend::Land]);
@@ -99,12 +99,12 @@ async fn refused_batch_fails_alone_and_leaves_no_gap() {
     for (offset, outcome) in (0..).zip(outcomes) {
         assert_eq!(outcome.expect("acknowledged"), range(offset, offset + 1));
     }
-    assert_eq!(cluster.values(), ["a", "c", "d"]);
+    assert_eq!(cluster.values().await, ["a", "c", "d"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn gapless_producer_appends_nothing_after_a_refused_batch() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let too_large = v1::Error::too_large("max_batch_bytes", 10, 20);
     cluster.on_append([OnAppend::Land, OnAppend::Refuse(too_large)]);
     let producer = producer(&cluster.client(), ProducerConfig { gapless: true, ..ProducerConfig::default() });
@@ -128,16 +128,16 @@ async fn gapless_producer_appends_nothing_after_a_refused_batch() {
     assert_eq!(after.err(), Some(SendError::EarlierFailure));
     let first = producer.close().await.expect_err("a batch was refused");
     assert!(matches!(first, AppendError::TooLarge { .. }), "{first}");
-    assert_eq!(cluster.values(), ["a"]);
+    assert_eq!(cluster.values().await, ["a"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn expired_append_has_an_unknown_outcome_and_is_never_stored_after_later_ones() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     cluster.on_append(vec![OnAppend::Hold; 20]);
     let client = Client::new(
         ClientConfig { request_timeout: Duration::from_millis(40), ..cluster.client_config() },
-        system::environment(),
+        cluster.environment(),
     );
     let config = ProducerConfig { delivery_timeout: Duration::from_millis(200), ..ProducerConfig::default() };
     let producer = producer(&client.expect("a good configuration"), config);
@@ -148,8 +148,8 @@ async fn expired_append_has_an_unknown_outcome_and_is_never_stored_after_later_o
 
     cluster.on_append_clear();
     append(&producer, "next").await.expect("acknowledged");
-    assert_eq!(cluster.let_stragglers_land(), 0, "the old epoch is fenced");
-    assert_eq!(cluster.values(), ["next"]);
+    assert_eq!(cluster.let_stragglers_land().await, 0, "the old epoch is fenced");
+    assert_eq!(cluster.values().await, ["next"]);
 }
 
 #[tokio::test]
@@ -168,9 +168,9 @@ async fn nobody() -> String {
     listener.local_address().expect("an address").to_string()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn send_waits_while_the_buffer_is_full() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     cluster.on_append([OnAppend::LandAndAnswerLate, OnAppend::Land]);
     let config = ProducerConfig { buffer_bytes: 2_000, ..ProducerConfig::default() };
     let producer = producer(&cluster.client(), config);
@@ -190,9 +190,9 @@ async fn send_waits_while_the_buffer_is_full() {
     assert!(matches!(large, Some(SendError::TooLarge { bound: "buffer_bytes", limit: 2_000, .. })), "{large:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn answered_batch_frees_its_buffer_space() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let config = ProducerConfig { buffer_bytes: 2_000, ..ProducerConfig::default() };
     let producer = producer(&cluster.client(), config);
     for offset in 0..20 {
@@ -203,9 +203,9 @@ async fn answered_batch_frees_its_buffer_space() {
     assert_eq!(cluster.most_in_flight(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn number_of_unanswered_batches_is_limited() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let producer = producer(&cluster.client(), ProducerConfig { in_flight: 4, ..ProducerConfig::default() });
     append(&producer, "the node leads").await.expect("acknowledged");
     for _ in 0..10 {
@@ -222,9 +222,9 @@ async fn number_of_unanswered_batches_is_limited() {
     assert_eq!(cluster.most_in_flight(), 4);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn records_are_batched_while_a_request_is_in_flight() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let config = ProducerConfig { in_flight: 1, batch_records: 50, ..ProducerConfig::default() };
     let producer = producer(&cluster.client(), config);
     let mut deliveries = Vec::new();
@@ -237,13 +237,14 @@ async fn records_are_batched_while_a_request_is_in_flight() {
         assert_eq!(delivered, Offset::new(offset));
     }
     let expect: Vec<String> = (0..100).map(|value: i32| value.to_string()).collect();
-    assert_eq!(cluster.values(), expect);
-    assert!((2..=4).contains(&cluster.batches()), "{} batches of at most 50", cluster.batches());
+    assert_eq!(cluster.values().await, expect);
+    let batches = cluster.batches().await.len();
+    assert!((2..=4).contains(&batches), "{batches} batches of at most 50");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn records_share_a_batch_until_the_linger_time_or_a_flush() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let config = ProducerConfig { linger: Duration::from_secs(60), ..ProducerConfig::default() };
     let producer = producer(&cluster.client(), config);
     let first = producer.send(producer.record("a")).await.expect("room");
@@ -251,15 +252,15 @@ async fn records_share_a_batch_until_the_linger_time_or_a_flush() {
     producer.flush().await.expect("acknowledged");
     assert_eq!(first.await.expect("acknowledged"), Offset::new(0));
     assert_eq!(second.await.expect("acknowledged"), Offset::new(1));
-    assert_eq!(cluster.batches(), 1);
+    assert_eq!(cluster.batches().await.len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn batch_grows_behind_an_unanswered_one_only_on_a_crowded_stream() {
     for (unanswered, sent_behind) in [(500, 1), (512, 0)] {
-        let cluster = FakeCluster::start(1).await;
+        let cluster = ScriptedCluster::start(1).await;
         let config = ClientConfig { request_timeout: Duration::from_secs(3600), ..cluster.client_config() };
-        let client = Client::new(config, system::environment()).expect("a good configuration");
+        let client = Client::new(config, cluster.environment()).expect("a good configuration");
         let crowd: Vec<_> = (0..unanswered).map(|_| producer(&client, ProducerConfig::default())).collect();
         append(&crowd[0], "allows several in flight").await.expect("acknowledged");
         cluster.on_append(vec![OnAppend::Hold; unanswered + sent_behind]);
@@ -275,9 +276,9 @@ async fn batch_grows_behind_an_unanswered_one_only_on_a_crowded_stream() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn flush_reports_the_first_failure_since_the_last_flush() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let refuse = |actual| OnAppend::Refuse(v1::Error::too_large("max_batch_bytes", 10, actual));
     cluster.on_append([OnAppend::Land, refuse(20), refuse(30), OnAppend::Land]);
     let producer = producer(&cluster.client(), ProducerConfig { in_flight: 1, ..ProducerConfig::default() });
@@ -287,7 +288,7 @@ async fn flush_reports_the_first_failure_since_the_last_flush() {
     assert!(producer.flush().now_or_never().is_none(), "a dropped flush reports nothing");
     let first = producer.flush().await.expect_err("two batches were refused");
     assert!(matches!(first, AppendError::TooLarge { actual: 20, .. }), "{first}");
-    assert_eq!(cluster.values(), ["a", "d"]);
+    assert_eq!(cluster.values().await, ["a", "d"]);
     producer.flush().await.expect("both failures are covered");
 
     cluster.on_append([refuse(40)]);
@@ -296,9 +297,9 @@ async fn flush_reports_the_first_failure_since_the_last_flush() {
     assert!(matches!(last, AppendError::TooLarge { actual: 40, .. }), "{last}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn batch_is_sent_after_the_linger_time() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let config = ProducerConfig { linger: Duration::from_millis(5), ..ProducerConfig::default() };
     let producer = producer(&cluster.client(), config);
     append(&producer, "opens the stream").await.expect("acknowledged");
@@ -306,9 +307,9 @@ async fn batch_is_sent_after_the_linger_time() {
     assert_eq!(delivery.await.expect("acknowledged"), Offset::new(1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn append_keeps_its_order_after_records_sent_before() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let config = ProducerConfig { linger: Duration::from_secs(60), ..ProducerConfig::default() };
     let producer = producer(&cluster.client(), config);
     let sent = producer.send(producer.record("a")).await.expect("room");
@@ -317,19 +318,20 @@ async fn append_keeps_its_order_after_records_sent_before() {
     assert_eq!(sent.await.expect("acknowledged"), Offset::new(0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn forgotten_producer_continues_under_a_new_id() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let producer = producer(&cluster.client(), ProducerConfig::default());
     append(&producer, "a").await.expect("acknowledged");
     cluster.forget_producers();
     assert_eq!(append(&producer, "b").await.expect("acknowledged"), range(1, 2));
-    assert_eq!(cluster.values(), ["a", "b"]);
+    assert_eq!(cluster.appends(), 3, "the old id was refused");
+    assert_eq!(cluster.values().await, ["a", "b"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn fenced_producer_accepts_no_more_records() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let fenced = v1::Error::producer_fenced(quipu_protocol::ProducerId::new(1), quipu_protocol::ProducerEpoch::new(9));
     cluster.on_append([OnAppend::Refuse(fenced)]);
     let producer = producer(&cluster.client(), ProducerConfig::default());
@@ -339,45 +341,45 @@ async fn fenced_producer_accepts_no_more_records() {
     assert!(matches!(error, AppendError::NotSent(SendError::Fenced { current_epoch: 9 })), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn log_is_unknown_only_if_every_node_says_so() {
-    let cluster = FakeCluster::start(3).await;
-    cluster.lead(2);
-    cluster.let_nodes_be_behind(&[0, 1]);
+    let cluster = ScriptedCluster::start(3).await;
+    cluster.lead(3).await;
+    cluster.let_nodes_be_behind(&[1, 2]);
     let producer = producer(&cluster.client(), ProducerConfig::default());
     append(&producer, "a").await.expect("the third node knows the log");
 
-    cluster.drop_log();
+    cluster.drop_log().await;
     let error = append(&producer, "b").await.expect_err("it is gone");
-    assert!(matches!(&error, AppendError::UnknownLog { log } if *log == crate::fake::log()), "{error}");
+    assert!(matches!(&error, AppendError::UnknownLog { log } if *log == crate::scripted::log()), "{error}");
     assert!(error.has_no_side_effects() && !error.is_retryable());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn producer_switches_away_from_a_stalled_leader() {
-    let cluster = FakeCluster::start(2).await;
+    let cluster = ScriptedCluster::start(2).await;
     cluster.on_append([OnAppend::Hold, OnAppend::Hold, OnAppend::Land]);
     let producer = producer(&cluster.client(), ProducerConfig::default());
     assert_eq!(append(&producer, "a").await.expect("acknowledged"), range(0, 1));
-    assert_eq!(cluster.let_stragglers_land(), 2, "both are found to be repeats");
-    assert_eq!(cluster.values(), ["a"]);
+    assert_eq!(cluster.let_stragglers_land().await, 2, "both are found to be repeats");
+    assert_eq!(cluster.values().await, ["a"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_idempotence_a_lost_answer_is_an_unknown_outcome_and_nothing_is_resent() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     cluster.on_append([OnAppend::Refuse(v1::Error::overloaded("append_queue_bytes", 1)), OnAppend::LandAndBreak]);
     let producer = producer(&cluster.client(), ProducerConfig { idempotent: false, ..ProducerConfig::default() });
     // The first attempt is declined and retried. The answer to the second one is lost.
     let error = append(&producer, "a").await.expect_err("the answer is lost");
     assert!(matches!(error, AppendError::OutcomeUnknown { .. }), "{error}");
     append(&producer, "b").await.expect("acknowledged");
-    assert_eq!(cluster.values(), ["a", "b"]);
+    assert_eq!(cluster.values().await, ["a", "b"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn close_waits_for_all_accepted_records() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let producer = producer(&cluster.client(), ProducerConfig::default());
     let clone = producer.clone();
     let delivery = producer.send(producer.record("a")).await.expect("room");
@@ -387,25 +389,25 @@ async fn close_waits_for_all_accepted_records() {
     assert!(matches!(error, AppendError::NotSent(SendError::Closed)), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn accepted_records_are_sent_after_the_producer_is_dropped() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let producer = producer(&cluster.client(), ProducerConfig::default());
     let append = enqueue(&producer, "a").await;
     drop(producer);
     assert_eq!(append.await.expect("acknowledged"), range(0, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn empty_append_is_refused() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let error = producer(&cluster.client(), ProducerConfig::default()).append(Vec::new()).await.expect_err("empty");
     assert!(matches!(error, AppendError::NotSent(SendError::Empty)), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn configuration_beyond_a_limit_is_refused() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let refused = |config, field| match cluster.client().producer(&log(), config).err() {
         Some(ConfigError::OutOfBounds { field: found, .. } | ConfigError::TooShort { field: found, .. }) => {
             assert_eq!(found, field);
@@ -427,45 +429,45 @@ async fn configuration_beyond_a_limit_is_refused() {
     assert_eq!(error, Some(ConfigError::GaplessWithoutIdempotence));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn producer_of_a_deleted_log_never_reaches_a_new_log_of_the_same_name() {
     for idempotent in [true, false] {
-        let cluster = FakeCluster::start(3).await;
+        let cluster = ScriptedCluster::start(3).await;
         let config = ProducerConfig { idempotent, ..ProducerConfig::default() };
         let producer = cluster.client().producer(&log(), config).expect("a good configuration");
         producer.append(vec![producer.record("old")]).await.expect("lands");
-        cluster.replace_log();
+        cluster.replace_log().await;
         for _ in 0..2 {
             let error = producer.append(vec![producer.record("late")]).await.expect_err("the log is gone");
             assert!(matches!(&error, AppendError::UnknownLog { log: gone } if *gone == log()), "{error}");
             assert!(error.has_no_side_effects());
         }
-        assert_eq!(cluster.values(), Vec::<String>::new(), "idempotent: {idempotent}");
+        assert_eq!(cluster.values().await, Vec::<String>::new(), "idempotent: {idempotent}");
         let other = cluster.client().producer(&log(), ProducerConfig::default()).expect("a good configuration");
         other.append(vec![other.record("new")]).await.expect("the new log takes it");
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn producer_stays_with_the_log_that_existed_when_it_got_its_id() {
-    let cluster = FakeCluster::start(3).await;
+    let cluster = ScriptedCluster::start(3).await;
     // No append succeeds before the log is replaced.
     cluster.on_append(std::iter::repeat_n(OnAppend::Break, 1_000));
     let producer = cluster.client().producer(&log(), ProducerConfig::default()).expect("a good configuration");
     let pending = producer.enqueue(vec![producer.record("old")]).await.expect("taken");
     cluster.until(|cluster| cluster.appends() > 0).await;
-    cluster.replace_log();
+    cluster.replace_log().await;
     cluster.on_append_clear();
     pending.await.expect_err("the log that it was for is gone");
-    assert_eq!(cluster.values(), Vec::<String>::new());
+    assert_eq!(cluster.values().await, Vec::<String>::new());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn producer_finds_the_successor_of_a_silent_leader_before_its_timeout() {
-    let cluster = FakeCluster::start(3).await;
+    let cluster = ScriptedCluster::start(3).await;
     // Longer than the time after which an append fails.
     let config = ClientConfig { request_timeout: Duration::from_secs(3600), ..cluster.client_config() };
-    let client = Client::new(config, system::environment()).expect("a good configuration");
+    let client = Client::new(config, cluster.environment()).expect("a good configuration");
     let producer = producer(&client, ProducerConfig::default());
     append(&producer, "a").await.expect("the leader is found");
     let before = cluster.appends();
@@ -473,8 +475,8 @@ async fn producer_finds_the_successor_of_a_silent_leader_before_its_timeout() {
     let unanswered = enqueue(&producer, "b").await;
     cluster.until(|cluster| cluster.appends() > before).await;
 
-    cluster.lead(2);
+    cluster.lead(3).await;
     assert_eq!(unanswered.await.expect("acknowledged"), range(1, 2));
-    cluster.let_stragglers_land();
-    assert_eq!(cluster.values(), ["a", "b"]);
+    cluster.let_stragglers_land().await;
+    assert_eq!(cluster.values().await, ["a", "b"]);
 }

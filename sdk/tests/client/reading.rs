@@ -1,17 +1,18 @@
 //! Tests of readers, against a cluster that fails as scripts say.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::fake::{FakeCluster, OnRead, log, text};
 use crate::frozen::Freezer;
+use crate::scripted::{OnRead, ScriptedCluster, log, text};
 use futures_util::{FutureExt, TryStreamExt};
 use quipu_protocol::v1;
 use quipu_sdk::{
-    Client, ClientConfig, Consistency, NodeId, Offset, OffsetAt, OnTrimmed, ReadError, ReadFrom, Reader, ReaderConfig,
-    RequestError, Timestamp, system,
+    Client, ClientConfig, Consistency, Environment, NodeId, Offset, OffsetAt, OnTrimmed, ReadError, ReadFrom, Reader,
+    ReaderConfig, RequestError, Timestamp,
 };
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn error_of_a_requested_replica_that_is_behind_or_too_old_has_both_values() {
     let cluster = filled(3).await;
     let client = cluster.client();
@@ -20,7 +21,7 @@ async fn error_of_a_requested_replica_that_is_behind_or_too_old_has_both_values(
     let config = ReaderConfig {
         node: Some(NodeId::new(2)),
         after: Some(barrier),
-        max_age: Some(Duration::from_millis(50)),
+        max_age: Some(Duration::from_millis(500)),
         ..ReaderConfig::default()
     };
     let mut chosen = reader(&client, config);
@@ -28,10 +29,10 @@ async fn error_of_a_requested_replica_that_is_behind_or_too_old_has_both_values(
     let error = chosen.next().await.expect_err("it is behind");
     assert!(matches!(error, ReadError::NotYetApplied { at_least, end, .. } if (at_least.get(), end.get()) == (10, 7)));
     assert!(error.is_retryable());
-    let stale = v1::TooStale { node: 2, max_age_ms: 50, age_ms: Some(700), end: 7, leader_end: 10 };
+    let stale = v1::TooStale { node: 2, max_age_ms: 500, age_ms: Some(700), end: 7, leader_end: 10 };
     cluster.on_read([OnRead::Refuse(v1::Error::too_stale(stale))]);
     let error = chosen.next().await.expect_err("it is too old");
-    let figures = (Duration::from_millis(50), Some(Duration::from_millis(700)), Offset::new(7), Offset::new(10));
+    let figures = (Duration::from_millis(500), Some(Duration::from_millis(700)), Offset::new(7), Offset::new(10));
     assert!(matches!(
         error,
         ReadError::TooStale { max_age, age, end, leader_end, .. } if (max_age, age, end, leader_end) == figures
@@ -40,7 +41,7 @@ async fn error_of_a_requested_replica_that_is_behind_or_too_old_has_both_values(
     assert_eq!(read_all(chosen).await.expect("readable"), ALL);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reader_leaves_a_replica_that_is_behind_a_barrier_or_too_old() {
     let cluster = filled(3).await;
     let client = cluster.client();
@@ -51,7 +52,7 @@ async fn reader_leaves_a_replica_that_is_behind_a_barrier_or_too_old() {
     assert_eq!(read_all(reader(&client, config)).await.expect("readable"), ALL);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_options_of_a_read_are_refused_before_any_request() {
     let cluster = filled(1).await;
     let client = cluster.client();
@@ -75,17 +76,17 @@ async fn next(reader: &mut Reader) -> (u64, String) {
     (record.offset.get(), text(record.value))
 }
 
-async fn filled(nodes: usize) -> FakeCluster {
-    let cluster = FakeCluster::start(nodes).await;
+async fn filled(nodes: u64) -> ScriptedCluster {
+    let cluster = ScriptedCluster::start(nodes).await;
     for batch in [&["a", "b", "c"][..], &["d"], &["e", "f"], &["g", "h", "i", "j"]] {
-        cluster.fill(batch);
+        cluster.fill(batch).await;
     }
     cluster
 }
 
 const ALL: [&str; 10] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"];
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_start_and_count_yields_exactly_the_records_between() {
     let cluster = filled(1).await;
     let client = cluster.client();
@@ -103,7 +104,7 @@ async fn every_start_and_count_yields_exactly_the_records_between() {
     assert_eq!(read_all(reader(&client, ReaderConfig::default())).await.expect("readable"), ALL);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reader_resumes_at_the_next_offset_after_any_failure() {
     let cluster = filled(3).await;
     cluster.on_read([
@@ -120,7 +121,7 @@ async fn reader_resumes_at_the_next_offset_after_any_failure() {
     assert_eq!(offsets.last(), Some(&at(6)), "{offsets:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reader_retries_at_a_node_that_was_overloaded() {
     let cluster = filled(1).await;
     let overloaded = || OnRead::Refuse(v1::Error::overloaded("waiting_client_reads", 8192));
@@ -128,7 +129,7 @@ async fn reader_retries_at_a_node_that_was_overloaded() {
     assert_eq!(read_all(reader(&cluster.client(), ReaderConfig::default())).await.expect("readable"), ALL);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn following_reader_gets_later_appends() {
     let cluster = filled(1).await;
     let config = ReaderConfig { from: ReadFrom::End, follow: true, ..ReaderConfig::default() };
@@ -144,12 +145,12 @@ async fn following_reader_gets_later_appends() {
             record = &mut waiting => panic!("there is nothing yet: {record:?}"),
         }
     }
-    cluster.fill(&["k", "l"]);
+    cluster.fill(&["k", "l"]).await;
     assert_eq!(next(&mut reader).await, (10, "k".to_owned()));
     assert_eq!(next(&mut reader).await, (11, "l".to_owned()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn end_of_a_bounded_read_does_not_move_after_a_lost_stream() {
     let cluster = filled(1).await;
     let config = ReaderConfig { from: ReadFrom::End, follow: true, ..ReaderConfig::default() };
@@ -164,15 +165,17 @@ async fn end_of_a_bounded_read_does_not_move_after_a_lost_stream() {
             record = &mut waiting => panic!("there is nothing yet: {record:?}"),
         }
     }
-    cluster.fill(&["k"]);
+    cluster.fill(&["k"]).await;
     assert_eq!(next(&mut reader).await, (10, "k".to_owned()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cancelled_call_of_a_reader_loses_no_record() {
     let cluster = filled(1).await;
     let mut reader = reader(&cluster.client(), ReaderConfig::default());
     let mut read = Vec::new();
+    // Paused time would stand still during the busy loop.
+    tokio::time::resume();
     while read.len() < ALL.len() {
         // Each call is given up after its first poll, again and again.
         if let Some(record) = reader.next().now_or_never() {
@@ -183,10 +186,10 @@ async fn cancelled_call_of_a_reader_loses_no_record() {
     assert_eq!(read, ALL);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn offset_outside_of_the_log_is_an_error_with_the_range() {
     let cluster = filled(1).await;
-    cluster.trim(4);
+    cluster.trim(4).await;
     let read = async |offset| {
         let config = ReaderConfig { from: ReadFrom::Offset(Offset::new(offset)), ..ReaderConfig::default() };
         reader(&cluster.client(), config).next().await
@@ -203,7 +206,7 @@ async fn offset_outside_of_the_log_is_an_error_with_the_range() {
     assert_eq!(from_start.expect("readable"), Some(first));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn gap_between_records_is_an_error() {
     let cluster = filled(1).await;
     cluster.on_read([OnRead::SkipAfter(1)]);
@@ -215,7 +218,7 @@ async fn gap_between_records_is_an_error() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn damage_in_transit_is_an_error() {
     let cluster = filled(1).await;
     cluster.on_read([OnRead::CorruptAfter(2)]);
@@ -223,13 +226,13 @@ async fn damage_in_transit_is_an_error() {
     assert!(matches!(error, ReadError::Corrupt { offset, .. } if offset == Offset::new(4)), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_the_requested_node_is_asked() {
     let cluster = filled(3).await;
     let config = |node| ReaderConfig { node: Some(NodeId::new(node)), ..ReaderConfig::default() };
     assert_eq!(read_all(reader(&cluster.client(), config(3))).await.expect("readable"), ALL);
     for (node, request) in cluster.reads() {
-        assert_eq!((node, request.consistency()), (2, v1::Consistency::Local));
+        assert_eq!((node, request.consistency()), (3, v1::Consistency::Local));
     }
     let error = reader(&cluster.client(), config(9)).next().await.expect_err("there are three");
     assert!(matches!(error, ReadError::UnknownNode { node } if node == NodeId::new(9)), "{error}");
@@ -240,18 +243,18 @@ async fn only_the_requested_node_is_asked() {
     assert!(matches!(&error, ReadError::NoSuchReplica { replicas, .. } if *replicas == [NodeId::new(1)]), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn linearizable_read_uses_the_leader_and_a_local_one_any_replica() {
     let cluster = filled(3).await;
-    cluster.lead(1);
+    cluster.lead(2).await;
     let client = cluster.client();
     assert_eq!(read_all(reader(&client, ReaderConfig::default())).await.expect("readable"), ALL);
-    assert_eq!(cluster.reads().last().map(|(node, _)| *node), Some(1));
+    assert_eq!(cluster.reads().last().map(|(node, _)| *node), Some(2));
     let config = ReaderConfig { consistency: Consistency::Local, ..ReaderConfig::default() };
     assert_eq!(read_all(reader(&client, config)).await.expect("readable"), ALL);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reader_waits_for_its_replica_once_it_has_begun() {
     let cluster = filled(1).await;
     let range = |end| quipu_sdk::OffsetRange::new(Offset::ZERO, Offset::new(end));
@@ -260,12 +263,12 @@ async fn reader_waits_for_its_replica_once_it_has_begun() {
     assert_eq!(read_all(reader(&cluster.client(), ReaderConfig::default())).await.expect("readable"), ALL);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reader_continues_after_an_error_if_it_is_called_again() {
     let cluster = filled(1).await;
     cluster.on_read(std::iter::once(OnRead::BreakAfter(1)).chain(unavailable().take(200)));
     let config = ClientConfig { retry_timeout: Duration::from_millis(20), ..cluster.client_config() };
-    let client = Client::new(config, system::environment()).expect("a good configuration");
+    let client = Client::new(config, cluster.environment()).expect("a good configuration");
     let mut reader = reader(&client, ReaderConfig::default());
     let mut read = Vec::new();
     let mut failures = 0;
@@ -287,17 +290,17 @@ async fn reader_continues_after_an_error_if_it_is_called_again() {
 }
 
 /// Returns a client whose operations give up after one round of attempts.
-fn impatient(cluster: &FakeCluster) -> Client {
+fn impatient(cluster: &ScriptedCluster) -> Client {
     let config = ClientConfig { retry_timeout: Duration::ZERO, ..cluster.client_config() };
-    Client::new(config, system::environment()).expect("a good configuration")
+    Client::new(config, cluster.environment()).expect("a good configuration")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn following_reader_retries_without_a_time_limit_and_waits_between_attempts() {
     let cluster = filled(1).await;
     cluster.on_read(unavailable().take(10).chain([OnRead::BreakAfter(1)]).chain(unavailable().take(10)));
     let mut reader = reader(&impatient(&cluster), ReaderConfig { follow: true, ..ReaderConfig::default() });
-    let clock = system::environment().clock;
+    let clock = cluster.environment().clock;
     let began = clock.monotonic();
     for value in ALL {
         assert_eq!(next(&mut reader).await.1, value);
@@ -305,7 +308,7 @@ async fn following_reader_retries_without_a_time_limit_and_waits_between_attempt
     assert!(clock.monotonic() - began >= Duration::from_millis(200), "20 waits of at least 10 ms");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn following_reader_finds_its_start_after_an_outage() {
     for (from, first) in [(ReadFrom::End, "k"), (ReadFrom::Time(Timestamp::new(0)), "a")] {
         let cluster = filled(1).await;
@@ -313,14 +316,14 @@ async fn following_reader_finds_its_start_after_an_outage() {
         let mut reader = reader(&impatient(&cluster), ReaderConfig { from, follow: true, ..ReaderConfig::default() });
         let more = async {
             cluster.until(|cluster| !cluster.reads().is_empty()).await;
-            cluster.fill(&["k"]);
+            cluster.fill(&["k"]).await;
         };
         let ((_, value), ()) = futures_util::future::join(next(&mut reader), more).await;
         assert_eq!(value, first);
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn following_reader_reports_that_its_chosen_node_is_too_old() {
     let cluster = filled(1).await;
     let (node, max_age) = (Some(NodeId::new(1)), Some(Duration::from_millis(50)));
@@ -331,7 +334,7 @@ async fn following_reader_reports_that_its_chosen_node_is_too_old() {
     assert_eq!(next(&mut reader).await, (0, "a".to_owned()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reader_knows_the_end_of_the_log_from_its_responses() {
     let cluster = filled(1).await;
     let mut reader = reader(&cluster.client(), ReaderConfig { follow: true, ..ReaderConfig::default() });
@@ -340,7 +343,7 @@ async fn reader_knows_the_end_of_the_log_from_its_responses() {
         next(&mut reader).await;
         assert_eq!(reader.end(), Some(Offset::new(10)));
     }
-    cluster.fill(&["k", "l"]);
+    cluster.fill(&["k", "l"]).await;
     next(&mut reader).await;
     assert_eq!(reader.end(), Some(Offset::new(12)));
 }
@@ -349,24 +352,21 @@ fn unavailable() -> impl Iterator<Item = OnRead> {
     std::iter::repeat_with(|| OnRead::Refuse(v1::Error::unavailable("an election")))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unknown_log_is_an_error_with_its_name() {
-    let cluster = FakeCluster::start(2).await;
-    cluster.drop_log();
+    let cluster = ScriptedCluster::start(2).await;
+    cluster.drop_log().await;
     let error = reader(&cluster.client(), ReaderConfig::default()).next().await.expect_err("it is gone");
-    assert!(matches!(&error, ReadError::UnknownLog { log } if *log == crate::fake::log()), "{error}");
+    assert!(matches!(&error, ReadError::UnknownLog { log } if *log == crate::scripted::log()), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn following_reader_detects_a_dead_connection() {
     let cluster = filled(1).await;
-    let freezer = Freezer::before(&cluster.addresses[0]).await;
-    let config = ClientConfig {
-        bootstrap: vec![freezer.address.clone()],
-        keep_alive: Duration::from_millis(50),
-        ..cluster.client_config()
-    };
-    let client = Client::new(config, system::environment()).expect("a good configuration");
+    let freezer = Arc::new(Freezer::around(cluster.environment()));
+    let environment = Environment { network: freezer.clone(), ..cluster.environment() };
+    let config = ClientConfig { keep_alive: Duration::from_millis(50), ..cluster.client_config() };
+    let client = Client::new(config, environment).expect("a good configuration");
     let config = ReaderConfig { follow: true, consistency: Consistency::Local, ..ReaderConfig::default() };
     let mut reader = reader(&client, config);
     for value in ALL {
@@ -374,16 +374,17 @@ async fn following_reader_detects_a_dead_connection() {
     }
     // The open connection transfers nothing any more. A new one works.
     freezer.freeze();
-    cluster.fill(&["k"]);
+    cluster.fill(&["k"]).await;
     assert_eq!(next(&mut reader).await, (10, "k".to_owned()));
+    assert_eq!(cluster.reads().len(), 2, "it has opened another stream");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reader_of_a_deleted_log_never_reaches_a_new_log_of_the_same_name() {
     for from in [ReadFrom::Start, ReadFrom::End, ReadFrom::Offset(Offset::new(1))] {
-        let cluster = FakeCluster::start(3).await;
-        cluster.fill(&["a"]);
-        cluster.fill(&["b"]);
+        let cluster = ScriptedCluster::start(3).await;
+        cluster.fill(&["a"]).await;
+        cluster.fill(&["b"]).await;
         let config = ReaderConfig { from, follow: true, ..ReaderConfig::default() };
         let mut reader = cluster.client().reader(&log(), config).expect("a good configuration");
         if from == ReadFrom::End {
@@ -391,17 +392,17 @@ async fn reader_of_a_deleted_log_never_reaches_a_new_log_of_the_same_name() {
             let next = reader.next();
             let more = async {
                 cluster.until(|cluster| !cluster.reads().is_empty()).await;
-                cluster.fill(&["c"]);
+                cluster.fill(&["c"]).await;
             };
             futures_util::future::join(next, more).await.0.expect("a record").expect("one");
         } else {
             reader.next().await.expect("a record").expect("one");
         }
-        cluster.replace_log();
+        cluster.replace_log().await;
         for value in ["x", "y", "z", "w"] {
-            cluster.fill(&[value]);
+            cluster.fill(&[value]).await;
         }
-        let mut after = Vec::new();
+        let (mut after, reads) = (Vec::new(), cluster.reads().len());
         let error = loop {
             match reader.next().await {
                 Ok(record) => after.push(text(record.expect("it follows").value)),
@@ -410,14 +411,15 @@ async fn reader_of_a_deleted_log_never_reaches_a_new_log_of_the_same_name() {
         };
         assert!(matches!(&error, ReadError::UnknownLog { log: gone } if *gone == log()), "{error}");
         assert!(after.iter().all(|value| ["a", "b", "c"].contains(&value.as_str())), "{after:?} after {from:?}");
+        assert!(cluster.reads().len() > reads, "it has tried again while the new log existed");
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reader_can_begin_at_the_first_record_of_a_time() {
-    let cluster = FakeCluster::start(3).await;
+    let cluster = ScriptedCluster::start(3).await;
     for (timestamp, value) in [(10, "a"), (30, "b"), (20, "c"), (40, "d")] {
-        cluster.fill_at(timestamp, &[value]);
+        cluster.fill_at(timestamp, &[value]).await;
     }
     for (at, offset, timestamp) in [(5, 0, Some(10)), (20, 1, Some(30)), (31, 3, Some(40)), (41, 4, None)] {
         let found = cluster.client().offset_at(&log(), Timestamp::new(at), Consistency::Linearizable).await;
@@ -435,13 +437,13 @@ async fn reader_can_begin_at_the_first_record_of_a_time() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reader_handles_trimmed_records_as_configured() {
-    let cluster = FakeCluster::start(3).await;
+    let cluster = ScriptedCluster::start(3).await;
     for value in ["a", "b", "c", "d", "e"] {
-        cluster.fill(&[value]);
+        cluster.fill(&[value]).await;
     }
-    cluster.trim(3);
+    cluster.trim(3).await;
     let read = async |on_trimmed| {
         let from = ReadFrom::Offset(Offset::new(1));
         let config = ReaderConfig { from, on_trimmed, max_records: Some(2), ..ReaderConfig::default() };

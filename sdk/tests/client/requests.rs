@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use crate::fake::{FakeCluster, OnAppend, log};
+use crate::scripted::{OnAppend, ScriptedCluster, log};
 use futures_util::StreamExt as _;
 use quipu_protocol::v1;
 use quipu_sdk::{
     AlterLogError, Client, ClientConfig, Codecs, Compression, ConfigError, Consistency, CreateLogError, DeleteLogError,
-    LogAlteration, LogConfig, LogError, LogName, NodeId, Offset, OffsetRange, ProducerConfig, RequestError, TrimError,
-    system,
+    GroupConfig, LogAlteration, LogConfig, LogError, LogName, NodeId, Offset, OffsetRange, ProducerConfig,
+    RequestError, TrimError, system,
 };
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn log_is_created_once_and_found_again() {
-    let cluster = FakeCluster::start(3).await;
+    let cluster = ScriptedCluster::start(3).await;
     let client = cluster.client();
     let name: LogName = "invoices".parse().expect("a name");
     let config = LogConfig {
@@ -30,7 +30,8 @@ async fn log_is_created_once_and_found_again() {
 
     let error = client.create_log(&name, LogConfig::default()).await.expect_err("another configuration");
     assert!(matches!(&error, CreateLogError::Exists { config: found, .. } if *found == config), "{error}");
-    let error = client.create_log(&log(), LogConfig { replicas: Some(4), ..config }).await.expect_err("three nodes");
+    let wide = "wide".parse().expect("a name");
+    let error = client.create_log(&wide, LogConfig { replicas: Some(4), ..config }).await.expect_err("three nodes");
     assert!(matches!(error, CreateLogError::TooFewNodes { replicas: 4, nodes: 3 }), "{error}");
     assert!(error.has_no_side_effects() && !error.is_retryable());
 
@@ -46,12 +47,13 @@ async fn log_is_created_once_and_found_again() {
     assert!(client.logs(Some("*x*".parse().expect("a pattern"))).next().await.expect("listed").is_none());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn alteration_changes_only_the_given_settings_and_reports_if_they_were_new() {
-    let cluster = FakeCluster::start(3).await;
+    let cluster = ScriptedCluster::start(3).await;
     let client = cluster.client();
     let name: LogName = "invoices".parse().expect("a name");
-    let config = LogConfig { replicas: Some(3), retention_bytes: Some(5), ..LogConfig::default() };
+    let config =
+        LogConfig { replicas: Some(3), max_batch_bytes: Some(4096), retention_bytes: Some(5), ..LogConfig::default() };
     client.create_log(&name, config).await.expect("created");
     let change = LogAlteration { retention_bytes: Some(None), retention_ms: Some(Some(9)), ..LogAlteration::default() };
     let altered = client.alter_log(&name, change).await.expect("altered");
@@ -66,9 +68,9 @@ async fn alteration_changes_only_the_given_settings_and_reports_if_they_were_new
     assert!(error.has_no_side_effects() && !error.is_retryable());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn error_about_a_missing_log_has_its_name() {
-    let cluster = FakeCluster::start(2).await;
+    let cluster = ScriptedCluster::start(2).await;
     let client = cluster.client();
     let name: LogName = "nothing".parse().expect("a name");
     let described = client.describe_log(&name).await.err();
@@ -80,21 +82,21 @@ async fn error_about_a_missing_log_has_its_name() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn end_of_a_log_is_requested_from_its_leader() {
-    let cluster = FakeCluster::start(3).await;
-    cluster.fill(&["a", "b"]);
-    cluster.lead(2);
+    let cluster = ScriptedCluster::start(3).await;
+    cluster.fill(&["a", "b"]).await;
+    cluster.lead(3).await;
     let range = cluster.client().offsets(&log(), Consistency::Linearizable).await.expect("answered");
     assert_eq!(range, OffsetRange::new(Offset::ZERO, Offset::new(2)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn client_learns_all_nodes_from_one() {
-    let cluster = FakeCluster::start(3).await;
-    let bootstrap = [nobody().await, cluster.addresses[1].clone()];
+    let cluster = ScriptedCluster::start(3).await;
+    let bootstrap = ["nobody:1".to_owned(), cluster.addresses[1].clone()];
     let config = ClientConfig { bootstrap: bootstrap.into(), ..cluster.client_config() };
-    let client = Client::new(config, system::environment()).expect("a good configuration");
+    let client = Client::new(config, cluster.environment()).expect("a good configuration");
     let status = client.status().await.expect("answered");
     let nodes: Vec<_> = status.nodes.iter().map(|node| (node.id.get(), node.address.clone())).collect();
     assert_eq!(nodes, (1..).zip(cluster.addresses.clone()).collect::<Vec<_>>());
@@ -115,9 +117,9 @@ async fn error_without_an_answer_lists_the_addresses_and_excludes_side_effects()
     assert!(last.expect("an attempt").to_string().contains(&address));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn silence_is_reported_from_a_request_to_the_next_answer() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let client = cluster.client();
     assert!(client.silence().is_none(), "nothing was asked");
     cluster.on_change(std::iter::repeat_n(v1::Error::unavailable("there is no leader"), 10_000));
@@ -163,12 +165,14 @@ async fn silence_is_reported_while_a_batch_waits_for_a_cluster() {
     clock.timeout(Duration::from_secs(10), silence).await.expect("the batch waits for an answer");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lost_heartbeat_is_repeated_without_a_wait() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let client = cluster.client();
-    let (group, pattern) = ("billing".parse().expect("a name"), "orders".parse().expect("a pattern"));
-    let _member = client.reader_group(&group, &pattern).join().await.expect("joined");
+    let (group, pattern) = ("billing".parse().expect("a name"), "no-log".parse().expect("a pattern"));
+    cluster.fail_heartbeat();
+    let config = GroupConfig { wait_for_logs: true, ..GroupConfig::default() };
+    let _member = client.reader_group(&group, &pattern).config(config).join().await.expect("joined");
     // The first one fails. A wait for the answer to the second one would look like an outage.
     cluster.until(|cluster| cluster.heartbeats().len() > 2).await;
     let is_answered_at_once: Vec<bool> = cluster.heartbeats()[..3].iter().map(Duration::is_zero).collect();
@@ -176,9 +180,9 @@ async fn lost_heartbeat_is_repeated_without_a_wait() {
     assert!(client.silence().is_none(), "it was answered");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn refusal_after_a_possibly_executed_attempt_is_no_definite_failure() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let client = cluster.client();
     let script = |unclear: bool, refusal: &v1::Error| {
         cluster.on_change(unclear.then(|| v1::Error::outcome_unknown("the leader was lost")));
@@ -234,9 +238,9 @@ async fn nobody() -> String {
     listener.local_address().expect("an address").to_string()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn deleted_log_is_unknown_and_its_name_is_free() {
-    let cluster = FakeCluster::start(3).await;
+    let cluster = ScriptedCluster::start(3).await;
     let client = cluster.client();
     let before = client.describe_log(&log()).await.expect("there").log;
     assert_eq!(client.delete_log(&log()).await.expect("deleted"), before);

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::fake::{FakeCluster, OnAppend, log};
+use crate::scripted::{OnAppend, ScriptedCluster, log};
 use futures_util::FutureExt;
 use futures_util::future::join;
 use quipu_protocol::v1;
 use quipu_sdk::{
     AppendError, AppendId, Client, ClientConfig, Offset, OffsetRange, Producer, ProducerConfig, Resolution,
-    WriterEpoch, WriterError, system,
+    WriterEpoch, WriterError,
 };
 
 fn producer(client: &Client, config: ProducerConfig) -> Producer {
@@ -29,7 +29,7 @@ fn range(start: u64, end: u64) -> OffsetRange {
 
 /// Makes an append that is not answered before its producer gives up. `script` determines whether
 /// it is appended.
-async fn unanswered(cluster: &FakeCluster, client: &Client, script: OnAppend) -> AppendId {
+async fn unanswered(cluster: &ScriptedCluster, client: &Client, script: OnAppend) -> AppendId {
     cluster.on_append(std::iter::once(script).chain(vec![OnAppend::Hold; 1_000]));
     let config = ProducerConfig { delivery_timeout: Duration::from_millis(800), ..ProducerConfig::default() };
     let outcome = append(&producer(client, config), "in doubt").await;
@@ -40,11 +40,11 @@ async fn unanswered(cluster: &FakeCluster, client: &Client, script: OnAppend) ->
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn acquisition_goes_to_the_leader_and_returns_the_end() {
-    let cluster = FakeCluster::start(3).await;
-    cluster.fill(&["a", "b"]);
-    cluster.lead(2);
+    let cluster = ScriptedCluster::start(3).await;
+    cluster.fill(&["a", "b"]).await;
+    cluster.lead(3).await;
     let client = cluster.client();
     let first = client.acquire_writer(&log(), "db-1").await.expect("acquired");
     assert_eq!((first.epoch, first.end), (WriterEpoch::new(1), Offset::new(2)));
@@ -60,14 +60,14 @@ async fn acquisition_goes_to_the_leader_and_returns_the_end() {
     assert!(matches!(error, WriterError::UnknownLog { .. }), "{error:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn producer_appends_under_its_epoch_until_it_is_fenced() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let client = cluster.client();
     let writer = client.acquire_writer(&log(), "db-1").await.expect("acquired");
     let producer = producer(&client, under(writer.epoch));
     assert_eq!(append(&producer, "a").await.expect("acknowledged"), range(0, 1));
-    let current = cluster.acquire_writer("db-2");
+    let current = cluster.acquire_writer("db-2").await;
     for _ in 0..2 {
         match append(&producer, "b").await {
             Err(AppendError::WriterFenced { current: reported, holder }) => {
@@ -76,102 +76,102 @@ async fn producer_appends_under_its_epoch_until_it_is_fenced() {
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!(cluster.values(), ["a"]);
+    assert_eq!(cluster.values().await, ["a"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn conditional_append_is_stored_at_the_expected_end_only() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let producer = producer(&cluster.client(), ProducerConfig::default());
     let record = |value: &str| vec![producer.record(value.to_owned())];
     // An append whose first answer is lost is acknowledged by the retry.
     cluster.on_append([OnAppend::LandAndBreak]);
     assert_eq!(producer.append_at(Offset::ZERO, record("a")).await.expect("acknowledged"), range(0, 1));
-    cluster.fill(&["somebody else's"]);
+    cluster.fill(&["somebody else's"]).await;
     match producer.append_at(Offset::new(1), record("b")).await {
         Err(AppendError::OffsetMismatch { expected, end }) => assert_eq!((expected.get(), end.get()), (1, 2)),
         other => panic!("{other:?}"),
     }
     assert_eq!(producer.append_at(Offset::new(2), record("c")).await.expect("acknowledged"), range(2, 3));
-    assert_eq!(cluster.values(), ["a", "somebody else's", "c"]);
+    assert_eq!(cluster.values().await, ["a", "somebody else's", "c"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn append_resolved_as_not_stored_is_refused_when_it_arrives() {
-    let cluster = FakeCluster::start(1).await;
+    let cluster = ScriptedCluster::start(1).await;
     let client = cluster.client();
     let append = unanswered(&cluster, &client, OnAppend::Hold).await;
     for _ in 0..2 {
         assert_eq!(client.resolve(&log(), append).await.expect("resolved"), Resolution::NotAppended);
     }
-    assert_eq!(cluster.let_stragglers_land(), 0, "its epoch is over");
-    assert_eq!(cluster.values(), [""; 0]);
+    assert_eq!(cluster.let_stragglers_land().await, 0, "its epoch is over");
+    assert_eq!(cluster.values().await, [""; 0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unanswered_append_is_resolved_to_its_offsets() {
-    let cluster = FakeCluster::start(1).await;
-    cluster.fill(&["a"]);
+    let cluster = ScriptedCluster::start(1).await;
+    cluster.fill(&["a"]).await;
     let client = cluster.client();
     let append = unanswered(&cluster, &client, OnAppend::LandAndAnswerLate).await;
     assert_eq!(client.resolve(&log(), append).await.expect("resolved"), Resolution::Appended(range(1, 2)));
     cluster.forget_producers();
     assert_eq!(client.resolve(&log(), append).await.expect("resolved"), Resolution::Forgotten);
-    assert_eq!(cluster.values(), ["a", "in doubt"]);
+    assert_eq!(cluster.values().await, ["a", "in doubt"]);
 }
 
 /// Makes a settled append that is not answered in time. `script` determines whether it is appended.
 /// `meanwhile` runs after several calls of `resolve` have failed, and later ones succeed. Also returns
 /// the producer.
 async fn settled(
-    cluster: &FakeCluster,
+    cluster: &ScriptedCluster,
     script: OnAppend,
-    meanwhile: impl FnOnce(),
+    meanwhile: impl AsyncFnOnce(),
 ) -> (Result<OffsetRange, AppendError>, Producer) {
     cluster.on_append(std::iter::once(script).chain(vec![OnAppend::Hold; 1_000]));
     cluster.on_change(vec![v1::Error::unavailable("an election"); 1_000]);
     // Each call gives up after one attempt.
     let config = ClientConfig { retry_timeout: Duration::ZERO, ..cluster.client_config() };
-    let client = Client::new(config, system::environment()).expect("a good configuration");
+    let client = Client::new(config, cluster.environment()).expect("a good configuration");
     let config = ProducerConfig { delivery_timeout: Duration::from_millis(800), ..ProducerConfig::default() };
     let producer = producer(&client, config);
     let recovery = async {
         cluster.until(|cluster| cluster.changes() >= 5).await;
+        meanwhile().await;
         cluster.on_append_clear();
         cluster.on_change_clear();
-        meanwhile();
     };
     // `boxed` requires a future that may move between threads.
     let (outcome, ()) = join(producer.append_settled(vec![producer.record("in doubt")]).boxed(), recovery).await;
     (outcome, producer)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn settled_append_returns_the_offsets_of_an_unanswered_batch() {
-    let cluster = FakeCluster::start(1).await;
-    let (outcome, producer) = settled(&cluster, OnAppend::LandAndAnswerLate, || {}).await;
+    let cluster = ScriptedCluster::start(1).await;
+    let (outcome, producer) = settled(&cluster, OnAppend::LandAndAnswerLate, async || {}).await;
     assert_eq!(outcome.expect("resolved"), range(0, 1));
     assert_eq!(append(&producer, "next").await.expect("the producer continues"), range(1, 2));
-    assert_eq!(cluster.values(), ["in doubt", "next"]);
+    assert_eq!(cluster.values().await, ["in doubt", "next"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn settled_append_that_was_not_stored_may_be_repeated() {
-    let cluster = FakeCluster::start(1).await;
-    let (outcome, producer) = settled(&cluster, OnAppend::Hold, || {}).await;
+    let cluster = ScriptedCluster::start(1).await;
+    let (outcome, producer) = settled(&cluster, OnAppend::Hold, async || {}).await;
     let error = outcome.expect_err("it was not stored");
     assert!(error.is_retryable() && error.has_no_side_effects(), "{error}");
-    assert_eq!(cluster.let_stragglers_land(), 0, "its epoch is over");
+    assert_eq!(cluster.let_stragglers_land().await, 0, "its epoch is over");
     assert_eq!(append(&producer, "again").await.expect("the producer continues"), range(0, 1));
-    assert_eq!(cluster.values(), ["again"]);
+    assert_eq!(cluster.values().await, ["again"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn settled_append_stays_unknown_if_its_producer_is_forgotten_or_its_log_deleted() {
-    let losses: [fn(&FakeCluster); 2] = [FakeCluster::forget_producers, FakeCluster::replace_log];
-    for lose in losses {
-        let cluster = FakeCluster::start(1).await;
-        let (outcome, _) = settled(&cluster, OnAppend::LandAndAnswerLate, || lose(&cluster)).await;
+    for is_deleted in [false, true] {
+        let cluster = ScriptedCluster::start(1).await;
+        let lose = async || if is_deleted { cluster.replace_log().await } else { cluster.forget_producers() };
+        let (outcome, _) = settled(&cluster, OnAppend::LandAndAnswerLate, lose).await;
         assert!(matches!(outcome, Err(AppendError::OutcomeUnknown { append: Some(_), .. })), "{outcome:?}");
     }
 }

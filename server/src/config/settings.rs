@@ -155,6 +155,8 @@ settings! {
             "Memory for the newest entries, for followers and for readers at the end of logs.";
         staged_bytes = "journal.staged_bytes", Bytes, LogOptions::STAGED_BYTES, 64 * KIB => 64 * GIB,
             "Maximum amount of data that waits for this node's disk. Beyond it, the node's logs reject appends as overloaded: a majority of other nodes may be faster than this disk.";
+        rocksdb = "storage.rocksdb", Switch, 1, 0 => 1,
+            "Keep the metadata in RocksDB, if the program was built with it. Otherwise a store in Rust is used. After a change, the next start reads the whole journal.";
         low_space_bytes = "storage.low_space_bytes", Bytes, JOURNAL.low_space_bytes, 0 => 1024 * GIB,
             "Free disk space to reserve, in addition to one journal file. While there is less, the node hands over its leaderships, and logs that need it for a majority reject appends. Reads, trims and deletions continue. Checkpoints need a quarter more, and a second journal file.";
         scrub_bytes_per_second = "storage.scrub_bytes_per_second", Bytes, NodeConfig::SCRUB_BYTES_PER_SECOND, 0 => 16 * GIB,

@@ -8,7 +8,7 @@ use quipu_protocol::{LogName, v1};
 use quipu_raft::Appended;
 
 use super::Shared;
-use crate::exporter::APPEND;
+use crate::telemetry::APPEND;
 
 /// Denominator of `telemetry.sample_per_million`.
 const MILLION: u64 = 1_000_000;

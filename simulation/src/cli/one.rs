@@ -6,21 +6,19 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
 use quipu_simulation::bundle::{self, Bundle};
 use quipu_simulation::history::{History, Operation};
-use quipu_simulation::points;
 use quipu_simulation::recorder::{Record, Recorder};
 use quipu_simulation::run::run_into;
 use quipu_simulation::scenario::Scenario;
-use quipu_simulation::violation::Violation;
+use quipu_simulation::{outside, panics, points};
 use rustix::process::{Resource, Rlimit, Signal};
 use rustix::time::{ClockId, clock_gettime};
 use twox_hash::XxHash3_64;
@@ -123,16 +121,16 @@ impl FinishedRun {
 /// Runs a scenario and records it in `recorder`. Works once in a process. The first panic is
 /// written to `note` as soon as it happens.
 pub(crate) fn execute(scenario: &Scenario, recorder: &Recorder, note: Option<PathBuf>) -> FinishedRun {
-    listen_for_panics(note);
+    panics::listen(note);
     let history = History::default();
-    let stopped = crate::outside::stop_clocks();
+    let stopped = outside::stop_clocks();
     let finished = catch_unwind(AssertUnwindSafe(|| run_into(scenario, recorder, &history)));
     drop(stopped);
     let record = recorder.record();
     let mut violations = record.violations.clone();
-    if let Some(panic) = FIRST_PANIC.get() {
+    if let Some(panic) = panics::first() {
         // Violations after a panic are only its consequences.
-        violations.insert(0, panicked(panic));
+        violations.insert(0, panic);
     }
     let trace = record.trace();
     let operations = history.snapshot();
@@ -154,35 +152,6 @@ pub(crate) fn execute(scenario: &Scenario, recorder: &Recorder, note: Option<Pat
         bundle: None,
     };
     FinishedRun { outcome, record, operations, groups }
-}
-
-/// The promise that a panic breaks.
-pub(crate) fn panicked(first: &str) -> Violation {
-    Violation::new("no-panic", first)
-}
-
-static FIRST_PANIC: OnceLock<String> = OnceLock::new();
-
-fn listen_for_panics(note: Option<PathBuf>) {
-    let print = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |info| {
-        if FIRST_PANIC.set(described(info)).is_ok()
-            && let (Some(note), Some(panic)) = (&note, FIRST_PANIC.get())
-        {
-            // A failure to write it cannot be reported to anyone.
-            let _ = fs::write(note, panic);
-        }
-        print(info);
-    }));
-}
-
-/// Place and message of a panic.
-fn described(info: &PanicHookInfo<'_>) -> String {
-    let payload = info.payload();
-    let message = payload.downcast_ref::<String>().map(String::as_str);
-    let message = message.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("no message");
-    let place = info.location().map_or_else(|| "somewhere".to_owned(), ToString::to_string);
-    format!("{place}: {message}")
 }
 
 /// Processor time that this process has used.

@@ -20,10 +20,11 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use clap::Args;
 use quipu_simulation::bundle::{self, BUG_VARIABLE, Bundle};
+use quipu_simulation::panics::panicked;
 use quipu_simulation::violation::Violation;
 use rustix::process::Signal;
 
-use super::one::{load, panicked};
+use super::one::load;
 use super::outcome::Outcome;
 use super::place;
 

@@ -20,7 +20,7 @@ use clap::Args;
 use owo_colors::OwoColorize as _;
 use quipu_simulation::bundle;
 use quipu_simulation::scenario::Scenario;
-use quipu_simulation::shrink::{Part, with_faults};
+use quipu_simulation::shrink::{Part, Shrinker, is_the_same};
 use quipu_simulation::violation::Violation;
 
 use super::one::load;
@@ -62,7 +62,7 @@ pub(crate) fn run(arguments: ShrinkArguments) -> anyhow::Result<ExitCode> {
     };
     writeln!(output, "{violation}\n  {}", size(&shrinking.best))?;
     shrinking.broken = Some(violation);
-    shrinking.shrink()?;
+    shrinking.shrink(Part::ALL)?;
 
     let smallest = shrinking.best.clone();
     let kept = shrinking.run(vec![smallest.clone()], true)?.pop().context("a run has an outcome")?;
@@ -92,47 +92,9 @@ struct Shrinking {
     runs: u64,
 }
 
-impl Shrinking {
-    fn shrink(&mut self) -> anyhow::Result<()> {
-        loop {
-            let before = self.best.clone();
-            self.shrink_faults()?;
-            for part in Part::ALL {
-                while self.take_first_that_fails(part.reduced(&self.best), part.name())? {}
-            }
-            if self.best == before || self.is_over() {
-                return Ok(());
-            }
-        }
-    }
-
-    /// Reduces the faults by delta debugging (ddmin, by Zeller and Hildebrandt).
-    fn shrink_faults(&mut self) -> anyhow::Result<()> {
-        if self.take_first_that_fails(self.with_faults(&[Vec::new()]), "faults")? {
-            return Ok(());
-        }
-        let mut granularity = 2;
-        while self.best.faults.len() >= 2 && !self.is_over() {
-            let count = self.best.faults.len();
-            granularity = granularity.min(count);
-            let chunks = chunks(count, granularity);
-            let rests: Vec<Vec<usize>> = chunks.iter().map(|chunk| complement(count, chunk)).collect();
-            if self.take_first_that_fails(self.with_faults(&chunks), "faults")? {
-                granularity = 2;
-            } else if self.take_first_that_fails(self.with_faults(&rests), "faults")? {
-                granularity = (granularity - 1).max(2);
-            } else if granularity >= count {
-                return Ok(());
-            } else {
-                granularity *= 2;
-            }
-        }
-        Ok(())
-    }
-
-    fn with_faults(&self, kept: &[Vec<usize>]) -> Vec<Scenario> {
-        let proposed = kept.iter().map(|kept| with_faults(&self.best, kept));
-        proposed.filter(|smaller| *smaller != self.best).collect()
+impl Shrinker for Shrinking {
+    fn best(&self) -> &Scenario {
+        &self.best
     }
 
     /// Runs the proposed scenarios, as many at a time as allowed, until one fails as it should, and
@@ -150,7 +112,9 @@ impl Shrinking {
         }
         Ok(false)
     }
+}
 
+impl Shrinking {
     fn run(&mut self, scenarios: Vec<Scenario>, keep: bool) -> anyhow::Result<Vec<Outcome>> {
         let mut tasks = Vec::new();
         for scenario in scenarios {
@@ -172,47 +136,10 @@ impl Shrinking {
     }
 }
 
-/// Returns true if two violations are likely to have one cause.
-fn is_the_same(one: &Violation, other: &Violation) -> bool {
-    // A panic's details begin with its place, and one place is one assertion.
-    let place = |violation: &Violation| violation.details.split(": ").next().map(ToOwned::to_owned);
-    one.promise == other.promise && (one.promise != "no-panic" || place(one) == place(other))
-}
-
 fn size(scenario: &Scenario) -> String {
     let jobs: usize = scenario.clients.iter().map(|client| client.jobs.len()).sum();
     let (nodes, logs) = (counted(scenario.nodes, "node", "nodes"), scenario.logs.len() as u64);
     let faults = counted((scenario.faults.len() + scenario.chain.len()) as u64, "fault", "faults");
     let (jobs, logs) = (counted(jobs as u64, "job", "jobs"), counted(logs, "log", "logs"));
     format!("{faults}, {jobs}, {logs}, {nodes}, {} ms", scenario.timing.chaos_ms)
-}
-
-/// Splits the positions `0..count` into this many runs of about the same length.
-fn chunks(count: usize, granularity: usize) -> Vec<Vec<usize>> {
-    let bound = |chunk: usize| chunk * count / granularity;
-    (0..granularity).map(|chunk| (bound(chunk)..bound(chunk + 1)).collect()).collect()
-}
-
-fn complement(count: usize, chunk: &[usize]) -> Vec<usize> {
-    (0..count).filter(|position| !chunk.contains(position)).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn chunks_cover_everything_once() {
-        assert_eq!(chunks(5, 2), [vec![0, 1], vec![2, 3, 4]]);
-        assert_eq!(chunks(3, 3), [vec![0], vec![1], vec![2]]);
-        assert_eq!(complement(5, &[2, 3]), [0, 1, 4]);
-    }
-
-    #[test]
-    fn panics_are_distinguished_by_their_location() {
-        let at = |line: u32| Violation::new("no-panic", format!("raft/src/group.rs:{line}:5: applied 7 passed 6"));
-        assert!(is_the_same(&at(1), &at(1)));
-        assert!(!is_the_same(&at(1), &at(2)));
-        assert!(is_the_same(&Violation::new("no-lost-record", "a"), &Violation::new("no-lost-record", "b")));
-    }
 }

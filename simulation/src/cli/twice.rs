@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::Args;
 use owo_colors::OwoColorize as _;
+use quipu_simulation::recorder::first_difference;
 
 use super::output::{for_people, grouped};
 use super::pool::{FinishedTask, Pool, PoolArguments, Task};
@@ -67,37 +68,4 @@ fn difference(one: &FinishedTask, other: &FinishedTask) -> Option<String> {
     (one.outcome.violations != other.outcome.violations).then(|| {
         format!("the same trace is judged twice: {:?} and {:?}", one.outcome.violations, other.outcome.violations)
     })
-}
-
-fn first_difference(one: &str, other: &str) -> Option<String> {
-    if one == other {
-        return None;
-    }
-    let (mut first, mut second) = (one.lines(), other.lines());
-    for number in 1_u64.. {
-        let (left, right) = (first.next(), second.next());
-        if left != right {
-            let text = |line: Option<&str>| line.map_or_else(|| "(ended)".to_owned(), ToOwned::to_owned);
-            return Some(format!("the traces differ in line {number}:\n  {}\n  {}", text(left), text(right)));
-        }
-        if left.is_none() {
-            break;
-        }
-    }
-    Some("the traces differ in how their lines end".to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::first_difference;
-
-    #[test]
-    fn first_differing_line_is_reported() {
-        assert_eq!(first_difference("a\nb\n", "a\nb\n"), None);
-        let found = first_difference("a\nb\nc\n", "a\nx\ny\n").expect("they differ");
-        assert_eq!(found, "the traces differ in line 2:\n  b\n  x");
-        let found = first_difference("a\n", "a\nb\n").expect("they differ");
-        assert_eq!(found, "the traces differ in line 2:\n  (ended)\n  b");
-        assert!(first_difference("a\n", "a").is_some());
-    }
 }

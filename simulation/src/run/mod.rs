@@ -25,6 +25,7 @@ mod kafka;
 mod observations;
 mod placement;
 mod probe;
+mod program;
 mod readiness;
 mod recovered_copy;
 mod sleep;
@@ -55,12 +56,14 @@ use crate::scenario::names::{REPLICATED, WAL};
 use crate::scenario::{Family, FaultPlan, Job, Judgement, KAFKA_SEEDS, LogPlan, Scenario, Step};
 use crate::violation::Violation;
 use crate::workloads::kafka::{KafkaClients, Task as KafkaTask};
+use crate::workloads::program::Program;
 use crate::workloads::recreate::{self, RecreatedLogs};
 use crate::workloads::wal::Database;
 use crate::workloads::{self, Shared, Stage};
 use judge::{Judge, JudgeResult, JudgeTask};
 
 pub(crate) use ends::ArmedCrash;
+pub(crate) use program::run_program;
 
 /// Limit for the founding, without any fault.
 const FOUNDING_LIMIT: Duration = Duration::from_secs(30);
@@ -176,14 +179,14 @@ pub fn run_into(scenario: &Scenario, recorder: &Recorder, history: &History) -> 
         crate::components::run(component, scenario, recorder);
         return Finished { record: recorder.record(), ..Finished::default() };
     }
-    let mut run = Run::new(scenario, recorder.clone(), history.clone());
+    let mut run = Run::new(scenario, recorder.clone(), history.clone(), None);
     run.run_phases();
     points::stop_listening();
     run.finish()
 }
 
 impl<'a> Run<'a> {
-    fn new(scenario: &'a Scenario, recorder: Recorder, history: History) -> Self {
+    fn new(scenario: &'a Scenario, recorder: Recorder, history: History, program: Option<Arc<dyn Program>>) -> Self {
         let mut cluster = Cluster::new(scenario, &recorder).expect("a scenario's configuration is valid");
         let (stage, current_stage) = watch::channel(Stage::Wait);
         let shared = Shared {
@@ -205,6 +208,7 @@ impl<'a> Run<'a> {
             access: Arc::default(),
             database: Arc::default(),
             kafka: Arc::default(),
+            program,
             revocation_limit: scenario.revocation_limit(),
             has_exact_clocks: scenario.has_exact_clocks(),
             loses_copies: scenario.loses_copies(),
@@ -280,20 +284,9 @@ impl<'a> Run<'a> {
     }
 
     fn run_phases(&mut self) {
-        self.phase(Phase::Founding);
-        if !self.form_cluster() {
+        if !self.run_until_healed() {
             return;
         }
-        self.ask_kafka(KafkaTask::Prepare);
-        self.phase(Phase::Chaos);
-        self.stage.send_replace(Stage::Work);
-        self.chaos();
-        if self.recorder.has_violations() {
-            return;
-        }
-        self.phase(Phase::Healing);
-        self.heal();
-        self.phase(Phase::Liveness);
         self.check_catch_up();
         self.check_liveness();
         self.check_candidates();
@@ -309,6 +302,25 @@ impl<'a> Run<'a> {
         self.wait_for_recovered_copy();
         self.phase(Phase::Judgement);
         self.judge_all();
+    }
+
+    /// Returns false if a promise was broken before.
+    fn run_until_healed(&mut self) -> bool {
+        self.phase(Phase::Founding);
+        if !self.form_cluster() {
+            return false;
+        }
+        self.ask_kafka(KafkaTask::Prepare);
+        self.phase(Phase::Chaos);
+        self.stage.send_replace(Stage::Work);
+        self.chaos();
+        if self.recorder.has_violations() {
+            return false;
+        }
+        self.phase(Phase::Healing);
+        self.heal();
+        self.phase(Phase::Liveness);
+        true
     }
 
     fn form_cluster(&mut self) -> bool {
@@ -522,6 +534,10 @@ impl<'a> Run<'a> {
         if let Err(error) = self.cluster.sim.step() {
             // A host's software never returns an error.
             unreachable!("the simulation failed: {error}");
+        }
+        // Without `--cfg tokio_unstable`, a runtime outlives the panic of a task.
+        if let Some(panic) = crate::panics::first().filter(|_| !self.recorder.has_violations()) {
+            self.recorder.violated(self.now(), panic, None);
         }
         self.remove_crashed();
         self.end_after_points();

@@ -28,6 +28,8 @@ impl Run<'_> {
         // The history lacks the calls of a burst: one for each of its logs, all at once.
         let of_burst = self.scenario.burst.map_or(0, |burst| u64::from(burst.logs));
         let calls = self.history.pending() as u64 + of_candidates + of_receivers + unconfirmed + of_burst;
+        // A user's program may make any number.
+        let calls = if self.scenario.has_program() { u32::MAX.into() } else { calls };
         let now = self.now();
         self.always.forget(self.recreated.lock().gone());
         for node in self.cluster.nodes.values() {

@@ -60,6 +60,11 @@ impl ClientPlan {
 /// Work that a client repeats while faults strike.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Job {
+    /// Runs a process of a user's program.
+    Program {
+        /// Earliest time of each step since the run began, in microseconds. Its fraction of a second seeds its choices.
+        steps_us: Vec<u64>,
+    },
     /// Appends batches.
     Append {
         /// Index of the log in the scenario.

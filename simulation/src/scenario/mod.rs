@@ -13,6 +13,7 @@ mod kafka;
 mod kafka_role;
 pub(crate) mod names;
 mod placement;
+mod program;
 mod security;
 mod small;
 mod specials;
@@ -259,7 +260,10 @@ impl Scenario {
 
     /// Numbers of the clients that compete for a leadership.
     pub(crate) fn candidates(&self) -> impl Iterator<Item = u64> {
-        (1_u64..).zip(&self.clients).filter(|(_, client)| client.replica().is_some()).map(|(number, _)| number)
+        (1_u64..)
+            .zip(&self.clients)
+            .filter(|(_, client)| client.replica().is_some() || self.has_program())
+            .map(|(number, _)| number)
     }
 
     /// Returns true if a fault may destroy the copies of a node.
@@ -298,7 +302,10 @@ impl Scenario {
             return vec![("alone".to_owned(), format!("{component:?}, for {} steps", self.timing.chaos_ms))];
         }
         let mut lines = vec![
-            ("family".to_owned(), Family::of(self.seed).to_string()),
+            (
+                "family".to_owned(),
+                if self.has_program() { "program".to_owned() } else { Family::of(self.seed).to_string() },
+            ),
             ("nodes".to_owned(), self.nodes.to_string()),
             (
                 "logs".to_owned(),

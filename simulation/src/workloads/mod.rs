@@ -19,6 +19,7 @@ pub(crate) mod kafka;
 mod late;
 pub(crate) mod pipeline;
 pub(crate) mod placement;
+pub(crate) mod program;
 pub(crate) mod read;
 pub(crate) mod recreate;
 mod remember;
@@ -104,6 +105,8 @@ pub(crate) struct Shared {
     pub(crate) database: Arc<Mutex<wal::Database>>,
     /// Requests and answers of Kafka's clients.
     pub(crate) kafka: Arc<Mutex<kafka::KafkaClients>>,
+    /// A user's program.
+    pub(crate) program: Option<Arc<dyn program::Program>>,
     /// Time after which a revocation holds on every node; `None` if there is no limit.
     pub(crate) revocation_limit: Option<Duration>,
     /// True if no fault changes a wall clock.
@@ -294,6 +297,10 @@ pub(crate) async fn run(number: u64, host: Host, addresses: Vec<String>, plan: C
 
 async fn do_job(context: Context, job: Job) {
     match job {
+        Job::Program { steps_us } => {
+            let program = context.shared.program.clone().expect("this scenario belongs to the test of a program");
+            program.run(context, steps_us).await;
+        }
         Job::Append { .. } => append::run(context, job).await,
         Job::Read { log, max_records, local, pause_ms } => read::some(context, log, max_records, local, pause_ms).await,
         Job::Tail { log, local } => read::tail(context, log, local).await,

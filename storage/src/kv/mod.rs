@@ -16,16 +16,18 @@
 //! that rely on earlier writes.
 
 pub mod conformance;
+mod files;
 mod memory;
-mod rocks;
 
 use std::error::Error;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+#[cfg(feature = "rocksdb")]
+pub use files::RocksKv;
+pub use files::{FileKv, LsmKv};
 pub use memory::{KvOperation, MemoryKv};
-pub use rocks::RocksKv;
 
 /// A separate set of keys. The number of spaces is fixed, since each one costs resources
 /// of the engine.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quipu_protocol::environment::Random;
 use quipu_protocol::{ClusterId, Incarnation, Index, LogId, NodeId, ReplicaId, Term};
 use quipu_storage::journal::{Entry, EntryId, Journal, JournalConfig, Owner, ReadError, ReplicaKey};
-use quipu_storage::{Disk, Kv, RocksKv, SystemDisk};
+use quipu_storage::{Disk, Kv, LsmKv, RocksKv, SystemDisk};
 
 const WRITERS: u64 = 4;
 const APPENDS: u64 = 600;
@@ -24,9 +24,13 @@ impl Random for Counting {
     }
 }
 
-fn open(root: &Path) -> (Journal, Arc<dyn Kv>) {
+type Engine = fn(&Path) -> Arc<dyn Kv>;
+const ROCKS: Engine = |path| Arc::new(RocksKv::open(path).unwrap());
+const LSM: Engine = |path| Arc::new(LsmKv::open(path).unwrap());
+
+fn open(root: &Path, engine: Engine) -> (Journal, Arc<dyn Kv>) {
     let disk: Arc<dyn Disk> = Arc::new(SystemDisk::open(root).unwrap());
-    let kv: Arc<dyn Kv> = Arc::new(RocksKv::open(&root.join("metadata")).unwrap());
+    let kv = engine(&root.join("metadata"));
     let config = JournalConfig {
         segment_bytes: 1024 * 1024,
         spare_segments: 2,
@@ -96,9 +100,14 @@ fn write(journal: &Journal, writer: u64) {
 
 #[test]
 fn concurrent_writers_and_readers_share_a_journal_across_segments_and_restarts() {
+    share_a_journal(ROCKS, LSM);
+    share_a_journal(LSM, ROCKS);
+}
+
+fn share_a_journal(engine: Engine, other: Engine) {
     let binary = std::env::current_exe().unwrap();
     let directory = tempfile::TempDir::new_in(binary.parent().unwrap()).unwrap();
-    let (journal, kv) = open(directory.path());
+    let (journal, kv) = open(directory.path(), engine);
     std::thread::scope(|scope| {
         for writer in 1..=WRITERS {
             let journal = &journal;
@@ -113,11 +122,9 @@ fn concurrent_writers_and_readers_share_a_journal_across_segments_and_restarts()
     kv.close().unwrap();
     drop((journal, kv));
 
-    for index_lost in [false, true] {
-        if index_lost {
-            std::fs::remove_dir_all(directory.path().join("metadata")).unwrap();
-        }
-        let (journal, kv) = open(directory.path());
+    // Each change of the engine loses the index.
+    for engine in [engine, other, engine] {
+        let (journal, kv) = open(directory.path(), engine);
         for writer in 1..=WRITERS {
             assert_eq!(journal.replica(key(writer)).unwrap().last, Some(entry(writer, APPENDS * BATCH).id));
             check(&journal, writer, 1..1 + APPENDS * BATCH);

@@ -47,7 +47,9 @@ fn table_of_contents_lists_every_page_of_the_book() {
 fn named_files_exist() {
     let mut missing = Vec::new();
     for (page, text) in &pages() {
-        let files = code_spans(text).into_iter().filter(|name| is_file(name));
+        let files = code_spans(text)
+            .into_iter()
+            .filter(|name| is_file(name) && !text.contains(&format!("<!-- file: {name} -->")));
         let files = files.filter(|name| !repository().join(name).exists());
         missing.extend(files.map(|name| format!("{}: {name}", page.display())));
     }
@@ -179,7 +181,7 @@ fn functions(sources: &BTreeMap<PathBuf, String>) -> Functions<'_> {
     let mut functions = Functions::new();
     for (path, source) in sources {
         for definition in source.split("fn ").skip(1) {
-            let name = definition.split('(').next().unwrap_or_default();
+            let name = definition.split(['(', '<']).next().unwrap_or_default();
             functions.entry(name).or_default().push((path.as_path(), source.as_str()));
         }
     }

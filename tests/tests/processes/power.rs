@@ -5,17 +5,26 @@ use quipu_tests::{Cluster, LossyDisk, not_tested};
 /// Enough for three nodes with segments of 4 MiB.
 const DISK_BYTES: u64 = 1 << 30;
 
-async fn on_a_lossy_disk(nodes: u16) -> Option<Cluster> {
+async fn on_a_lossy_disk(nodes: u16, rocksdb: u64) -> Option<Cluster> {
     if !LossyDisk::can_be_mounted() {
         not_tested("no file system can be mounted here (that takes root and /dev/fuse)");
         return None;
     }
-    Some(Cluster::of(nodes).on_lossy_disk(DISK_BYTES).start().await)
+    Some(Cluster::of(nodes).setting("storage.rocksdb", rocksdb).on_lossy_disk(DISK_BYTES).start().await)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_records_survive_power_loss_of_all_nodes() {
-    let Some(cluster) = on_a_lossy_disk(3).await else { return };
+    loses_no_record(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn acknowledged_records_survive_power_loss_without_rocksdb() {
+    loses_no_record(0).await;
+}
+
+async fn loses_no_record(rocksdb: u64) {
+    let Some(cluster) = on_a_lossy_disk(3, rocksdb).await else { return };
     let appender = cluster.keeps_appending_to("orders").await;
     let mut lost = 0;
     for _ in 0..5 {
@@ -31,7 +40,7 @@ async fn acknowledged_records_survive_power_loss_of_all_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_creation_and_trim_of_a_log_survive_an_immediate_power_loss() {
-    let Some(cluster) = on_a_lossy_disk(3).await else { return };
+    let Some(cluster) = on_a_lossy_disk(3, 1).await else { return };
     cluster.quipu(["log", "create", "orders"]).succeeds().await;
     cluster.quipu(["append", "orders"]).input("0\n1\n2\n3\n4\n").succeeds().await;
     cluster.quipu(["log", "trim", "orders", "--to", "3"]).succeeds().await.prints("orders has 3..5 (2 records)\n");

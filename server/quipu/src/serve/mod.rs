@@ -110,7 +110,9 @@ async fn serve(draft: Draft, source: Certificates, log_filter: LogFilter) -> Res
         tracing::warn!(%error, "cannot protect the keys in memory from core dumps and debuggers");
     }
     let mut signals = Signals::listen()?;
-    let outside = NodeEnvironment { log_filter: Some(log_filter), ..system::environment(&directory)? };
+    system::raise_descriptor_limit();
+    let outside =
+        NodeEnvironment { log_filter: Some(log_filter), ..system::environment(&directory, config.settings())? };
     let environment = outside.environment.clone();
     if let Some(own) = &own {
         // A directory that the node refuses stays unchanged.

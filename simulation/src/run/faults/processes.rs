@@ -170,8 +170,9 @@ impl Run<'_> {
                 let clients: Vec<String> = hosts.filter(|host| is_client(host) && *host != self.judge).collect();
                 let client = draw.one(&clients)?;
                 self.cluster.bounce_client(&client);
-                self.abandon(client_number(&client)?);
-                Some(Strike::on([], client))
+                let number = client_number(&client)?;
+                self.abandon(number);
+                Some(Strike::on([], format!("client {number}")))
             }
             _ => None,
         }

@@ -291,6 +291,8 @@ impl MemoryDisk {
         // Under the same lock as the check that none waits: later operations start their
         // own loop.
         state.running = false;
+        // `Running` needs the lock if the caller is unwinding.
+        drop(state);
     }
 
     fn run(&self, waiting: Waiting) {

@@ -291,3 +291,16 @@ fn same_seed_leaves_the_same_data_after_a_power_cut() {
     assert_eq!(one.list("").unwrap(), other.list("").unwrap());
     assert_eq!(read(&one, "a"), read(&other, "a"));
 }
+
+#[test]
+#[should_panic = "a test fails"]
+fn operation_that_is_submitted_during_a_panic_ends() {
+    struct Submitting(MemoryDisk);
+    impl Drop for Submitting {
+        fn drop(&mut self) {
+            self.0.submit(Lane::Background, Operation::Task(Box::new(|| ())), Box::new(drop));
+        }
+    }
+    let _submitting = Submitting(MemoryDisk::new(1));
+    panic!("a test fails");
+}

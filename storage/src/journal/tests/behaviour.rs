@@ -306,7 +306,7 @@ fn completions_follow_the_sync_in_order() {
     assert_eq!(journal.0.durable(key(1)), None);
     assert!(journal.0.staged_bytes() > 0);
     assert!(memory.disk.step(Lane::Commit));
-    assert_eq!(*order.lock(), []);
+    assert!(order.lock().is_empty());
     assert!(memory.disk.step(Lane::Commit));
     // The first one did not wait for others.
     assert_eq!(*order.lock(), [0]);

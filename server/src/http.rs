@@ -16,10 +16,7 @@
 //! and one task serves all connections. The size of a request's headers, the duration of a
 //! connection and the number of connections are limited.
 
-mod metrics;
-
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,8 +29,7 @@ use hyper::body::{Bytes, Incoming as Body};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
-use quipu_protocol::environment::{Environment, Listener, Task};
+use quipu_protocol::environment::{Environment, Listener};
 use quipu_protocol::transport::Incoming;
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{NodeId, v1};
@@ -41,7 +37,8 @@ use quipu_raft::PlacementError;
 use tokio_util::sync::CancellationToken;
 
 use crate::health::Health;
-use crate::listener::{self, Bound, ConnectionLimit};
+use crate::listener::{self, ConnectionLimit};
+use crate::metrics::MetricsSnapshot;
 use crate::security::{Accepted, Caller, Connection, Need, Port};
 use crate::services::SharedNode;
 
@@ -49,6 +46,7 @@ use crate::services::SharedNode;
 const MAX_HEADER_BYTES: usize = 8 << 10;
 const MAX_HEADERS: usize = 64;
 
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const PLAIN: &str = "text/plain; charset=utf-8";
 
 /// Data for the answers.
@@ -69,38 +67,8 @@ pub(crate) enum Paths {
     OpenMetrics,
 }
 
-/// HTTP server of the node. Dropping it stops it.
-pub(crate) struct Http {
-    address: SocketAddr,
-    serving: Mutex<Option<Task>>,
-}
-
-impl Http {
-    /// Serves connections until `severed` is cancelled. That ends a shutdown, which operators can
-    /// watch until then.
-    pub(crate) fn serve(bound: Bound, environment: &Environment, state: HttpState, severed: CancellationToken) -> Self {
-        let Bound { listener, address } = bound;
-        tracing::info!(http = %address, "metrics and health are served");
-        let serving = serve(listener, environment.clone(), Arc::new(state), severed);
-        let serving = environment.tasks.spawn("http", Box::pin(serving));
-        Self { address, serving: Mutex::new(Some(serving)) }
-    }
-
-    /// Address on which it listens.
-    pub(crate) fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    /// Waits until it has stopped listening.
-    pub(crate) async fn ended(&self) {
-        let serving = self.serving.lock().take();
-        if let Some(serving) = serving {
-            let _ = serving.join().await;
-        }
-    }
-}
-
-async fn serve(
+/// Serves connections until `severed` is cancelled. That ends a shutdown, which operators can watch until then.
+pub(crate) async fn serve(
     listener: Box<dyn Listener>,
     environment: Environment,
     state: Arc<HttpState>,
@@ -241,10 +209,8 @@ async fn may_stop(state: &HttpState, query: Option<&str>) -> Response<Full<Bytes
 }
 
 async fn metrics(state: &HttpState) -> Response<Full<Bytes>> {
-    match metrics::text(state).await {
-        Ok(metrics) => with_type(StatusCode::OK, metrics::CONTENT_TYPE, metrics),
-        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("the metrics cannot be written: {error}\n")),
-    }
+    let snapshot = MetricsSnapshot::of(&state.shared, &state.health, Some((state.cpu_micros)())).await;
+    with_type(StatusCode::OK, OPEN_METRICS, snapshot.into_text())
 }
 
 fn healthz(state: &HttpState) -> Response<Full<Bytes>> {

@@ -14,7 +14,6 @@ use super::*;
 use crate::AppendId;
 use crate::cluster::Refusal;
 
-#[path = "../../../tests/client/fake/dedupe.rs"]
 mod dedupe;
 use dedupe::{Dedupe, Resolved};
 

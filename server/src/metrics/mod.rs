@@ -25,30 +25,16 @@ use quipu_raft::{
 };
 use quipu_storage::journal::{Counters, EntryId};
 
-use super::HttpState;
+use crate::health::Health;
+use crate::services::SharedNode;
 use quipu_protocol::v1::{Session, SessionReport};
-
-pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-
-/// Returns all metrics as text.
-///
-/// # Errors
-/// If the text cannot be written, which does not happen in memory.
-pub(super) async fn text(state: &HttpState) -> Result<String, fmt::Error> {
-    let snapshot = Snapshot::of(state).await;
-    let mut registry = Registry::default();
-    registry.register_collector(Box::new(snapshot));
-    let mut text = String::new();
-    openmetrics::encode(&mut text, &registry)?;
-    Ok(text)
-}
 
 /// Metrics of a node at a moment.
 #[derive(Debug)]
-struct Snapshot {
+pub struct MetricsSnapshot {
     ready: bool,
     failed: bool,
-    cpu_seconds: f64,
+    cpu_seconds: Option<f64>,
     clock_ahead_seconds: Option<f64>,
     age_retention_held: bool,
     journal: Counters,
@@ -80,9 +66,16 @@ struct Snapshot {
     security: security::SecurityMetrics,
 }
 
-impl Snapshot {
-    async fn of(state: &HttpState) -> Self {
-        let shared = &state.shared;
+impl MetricsSnapshot {
+    /// Returns the metrics as OpenMetrics text.
+    pub fn into_text(self) -> String {
+        let (mut registry, mut text) = (Registry::default(), String::new());
+        registry.register_collector(Box::new(self));
+        openmetrics::encode(&mut text, &registry).expect("a string accepts any text");
+        text
+    }
+
+    pub(crate) async fn of(shared: &SharedNode, health: &Health, cpu_micros: Option<u64>) -> Self {
         let (node, metrics) = (&shared.node, &shared.metrics);
         let catalog = node.replicas().into_iter().find(|(group, ..)| *group == LogId::CATALOG);
         let (skew, age_retention_held) = node.skew();
@@ -94,9 +87,9 @@ impl Snapshot {
         let groups_left_out = groups.drain(most.min(groups.len())..).count();
         let holds = node.reports().held_records(&logs[..logs.len().min(shown)]);
         Self {
-            ready: state.health.is_ready(),
+            ready: health.is_ready(),
             failed: node.failed().now_or_never().is_some(),
-            cpu_seconds: (state.cpu_micros)() as f64 / 1e6,
+            cpu_seconds: cpu_micros.map(|micros| micros as f64 / 1e6),
             clock_ahead_seconds: match skew {
                 Skew::Ahead { ms, .. } => Some(ms as f64 / 1e3),
                 Skew::Alone | Skew::Unmeasured => None,
@@ -151,7 +144,7 @@ impl Snapshot {
     }
 }
 
-impl Collector for Snapshot {
+impl Collector for MetricsSnapshot {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut page = Page(encoder);
         self.node(&mut page)?;
@@ -165,7 +158,7 @@ impl Collector for Snapshot {
     }
 }
 
-impl Snapshot {
+impl MetricsSnapshot {
     fn node(&self, page: &mut Page<'_>) -> fmt::Result {
         let version = [("version", env!("CARGO_PKG_VERSION"))];
         page.gauges("quipu_build_info", "Software version; always 1", [(version, 1)])?;
@@ -175,7 +168,9 @@ impl Snapshot {
             u64::from(self.ready),
         )?;
         page.gauge("quipu_failed", "1 once the node cannot continue", u64::from(self.failed))?;
-        page.counter("process_cpu_seconds", "CPU time of the node's process", self.cpu_seconds)?;
+        if let Some(seconds) = self.cpu_seconds {
+            page.counter("process_cpu_seconds", "CPU time of the node's process", seconds)?;
+        }
         let ahead = "Difference between the node's clock and the median of its peers' clocks; absent while unknown";
         page.gauge_if_known("quipu_clock_ahead_seconds", ahead, self.clock_ahead_seconds)?;
         let held = "1 while logs led here are not trimmed by age, because the node's clock may be wrong";

@@ -15,6 +15,9 @@
 //! The node serves before it takes part in its cluster, because its peers have to reach it for
 //! that.
 
+mod features;
+mod options;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +25,6 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
-use quipu_protocol::NodeId;
 use quipu_protocol::environment::{BoxFuture, Environment, Task};
 use quipu_protocol::transport::{AddressError, MAX_FRAME_BYTES};
 use quipu_protocol::v1::access_server::AccessServer;
@@ -38,23 +40,21 @@ use quipu_protocol::v1::resync_server::ResyncServer;
 use quipu_protocol::v1::topics_server::TopicsServer;
 use quipu_protocol::v1::writer_sessions_server::WriterSessionsServer;
 use quipu_raft::{
-    BootstrapOptions, Fatal, Gauge, GroupOptions, LogOptions, NodeConfig, NodeStartError, ProcessInfo, RaftNode,
-    Recovered, RecoveryError, RecoveryMode, SleepOptions, StorageOptions,
+    Fatal, Gauge, NodeConfig, NodeStartError, ProcessInfo, RaftNode, Recovered, RecoveryError, RecoveryMode,
 };
-use quipu_storage::journal::JournalConfig;
 use quipu_storage::{Disk, Kv, KvError};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::InterceptorLayer;
 use tower::util::MapResponseLayer;
 
+use self::features::{BoundPorts, Ports};
+use self::options::node_config;
 use crate::config::{ServerConfig, Settings};
-use crate::exporter::Exporter;
 use crate::grpc::{ClusterCheck, Grpc, LoginLayer, MAX_ACCESS_MESSAGE_BYTES, MAX_MESSAGE_BYTES, read_body};
 use crate::health::Health;
-use crate::http::{Http, HttpState, Paths};
-use crate::kafka;
-use crate::listener::{self, Bound, ConnectionLimit};
+use crate::listener::{self, ConnectionLimit};
+use crate::metrics::MetricsSnapshot;
 use crate::reflection;
 use crate::security::{self, Accepted, Port, Security, SecurityError};
 use crate::services::background::BackgroundReads;
@@ -117,9 +117,7 @@ pub struct Server {
     /// connections are closed then.
     severed: CancellationToken,
     serving: Mutex<Option<Task>>,
-    http: Option<Http>,
-    metrics: Option<Http>,
-    kafka: Option<(SocketAddr, Task)>,
+    ports: Ports,
     _securing: Option<[Task; 3]>,
     _announcing: Task,
     _closing_stalled_readers: Task,
@@ -136,6 +134,14 @@ pub enum StartError {
         address: String,
         /// Error of the network.
         source: std::io::Error,
+    },
+    /// The configuration needs a part that this program was built without.
+    #[error("{key} is set, but this program was built without the cargo feature {feature:?}: enable it")]
+    MissingFeature {
+        /// Key in the configuration.
+        key: &'static str,
+        /// Name of the feature.
+        feature: &'static str,
     },
     /// The address of the collector for spans is invalid.
     #[error("telemetry.otlp_endpoint: {0}")]
@@ -154,6 +160,8 @@ pub enum StartError {
 pub struct Failure {
     /// Cause and next step, for the operator.
     pub reason: String,
+    /// True if the node was removed from its cluster.
+    pub is_removed: bool,
 }
 
 impl Server {
@@ -168,6 +176,7 @@ impl Server {
 
     async fn assemble(config: ServerConfig, outside: NodeEnvironment) -> Result<Self, StartError> {
         let NodeEnvironment { mut environment, disk, kv, cpu_micros, log_filter, max_descriptors } = outside;
+        features::check(&config)?;
         let severed = CancellationToken::new();
         let max_connections = connections_within(config.settings(), max_descriptors);
         let secured =
@@ -175,16 +184,11 @@ impl Server {
         if secured.is_none() {
             security::downgrade::check(&*disk, config.settings())?;
         }
-        let exporting = match config.otlp_endpoint() {
-            Some(endpoint) => Some(export_spans(&mut environment, endpoint, config.node(), &severed)?),
-            None => None,
-        };
+        let exporting = features::export_spans(&config, &mut environment, &severed)?;
         let unavailable = |source| StartError::Listen { address: config.listen().to_owned(), source };
         let listener = environment.network.listen(config.listen()).await.map_err(unavailable)?;
         let address = listener.local_address().map_err(unavailable)?;
-        let http = listen_optionally(&environment, config.http()).await?;
-        let open_metrics = listen_optionally(&environment, config.metrics()).await?;
-        let kafka = listen_optionally(&environment, config.kafka()).await?;
+        let ports = BoundPorts::new(&config, &environment).await?;
         let metrics = Arc::new(Metrics::default());
         let (counted, reported) = (Arc::clone(&metrics), secured.clone());
         let process = ProcessInfo {
@@ -194,8 +198,7 @@ impl Server {
             security: Arc::new(move || reported.as_ref()?.report()),
         };
         let mut node_config = NodeConfig { process, ..node_config(&config) };
-        node_config.bootstrap.kafka_address =
-            kafka.as_ref().map(|bound| config.kafka_advertised(bound.address.port())).unwrap_or_default();
+        node_config.bootstrap.kafka_address.clone_from(&ports.kafka_advertised);
         let node = RaftNode::start(node_config, environment.clone(), Arc::clone(&disk), || kv()).await?;
         security::downgrade::mark(&*disk, secured.is_some());
 
@@ -266,22 +269,7 @@ impl Server {
             }
         });
         let serving = environment.tasks.spawn("serve", serving);
-        let serve_http = |bound, paths| {
-            let state = HttpState {
-                shared: Arc::clone(&shared),
-                health: health.clone(),
-                cpu_micros: Arc::clone(&cpu_micros),
-                paths,
-            };
-            Http::serve(bound, &environment, state, severed.clone())
-        };
-        let http = http.map(|bound| serve_http(bound, Paths::All));
-        let metrics = open_metrics.map(|bound| serve_http(bound, Paths::OpenMetrics));
-        let kafka = kafka.map(|Bound { listener, address }| {
-tracing::info!(kafka = %address, advertised = config.kafka_advertised(address.port()), "Kafka's protocol is served");
-let serving = kafka::serve(listener, Services(Arc::clone(&shared)), severed.clone());
-(address, environment.tasks.spawn("kafka", Box::pin(serving)))
-});
+        let ports = ports.serve(&shared, &health, &cpu_micros, &severed);
         let announcing = announce(&config, address, Arc::clone(&shared), health.clone());
         Ok(Self {
             _exporting: exporting,
@@ -293,9 +281,7 @@ let serving = kafka::serve(listener, Services(Arc::clone(&shared)), severed.clon
             address,
             grace: Duration::from_millis(shared.settings.shutdown_grace_ms),
             severed,
-            http,
-            metrics,
-            kafka,
+            ports,
             _securing: securing,
             serving: Mutex::new(Some(serving)),
             shared,
@@ -309,17 +295,23 @@ let serving = kafka::serve(listener, Services(Arc::clone(&shared)), severed.clon
 
     /// HTTP address, if there is one.
     pub fn http_address(&self) -> Option<SocketAddr> {
-        self.http.as_ref().map(Http::address)
+        self.ports.http
     }
 
     /// Address for Kafka's clients, if there is one.
     pub fn kafka_address(&self) -> Option<SocketAddr> {
-        self.kafka.as_ref().map(|(address, _)| *address)
+        self.ports.kafka
     }
 
     /// The calls of clients, for a protocol besides gRPC.
     pub fn services(&self) -> Services {
         Services(Arc::clone(&self.shared))
+    }
+
+    /// Gathers the node's metrics, without those of its process.
+    pub fn metrics(&self) -> BoxFuture<'static, MetricsSnapshot> {
+        let (shared, health) = (Arc::clone(&self.shared), self.health.clone());
+        Box::pin(async move { MetricsSnapshot::of(&shared, &health, None).await })
     }
 
     /// Raft node below the services, for tests.
@@ -388,9 +380,7 @@ let serving = kafka::serve(listener, Services(Arc::clone(&shared)), severed.clon
         // listener and drops it.
         let _ = clock.timeout(LAST_ANSWERS, serving.join()).await;
         self.severed.cancel();
-        for http in self.http.iter().chain(&self.metrics) {
-            http.ended().await;
-        }
+        self.ports.closed().await;
         self.shared.node.shutdown().await;
         tracing::info!("the node has shut down");
     }
@@ -432,28 +422,8 @@ impl Failure {
             }
             Fatal::Catalog { .. } => "start the node again; if it fails again, its data directory is damaged",
         };
-        Self { reason: format!("{fatal}; {advice}") }
+        Self { reason: format!("{fatal}; {advice}"), is_removed: matches!(fatal, Fatal::Removed { .. }) }
     }
-}
-
-async fn listen_optionally(environment: &Environment, address: Option<&str>) -> Result<Option<Bound>, StartError> {
-    let Some(address) = address else { return Ok(None) };
-    let unavailable = |source| StartError::Listen { address: address.to_owned(), source };
-    let listener = environment.network.listen(address).await.map_err(unavailable)?;
-    Ok(Some(Bound { address: listener.local_address().map_err(unavailable)?, listener }))
-}
-
-/// Starts the export of the spans of traced appends to a collector.
-fn export_spans(
-    environment: &mut Environment,
-    endpoint: &str,
-    node: NodeId,
-    ended: &CancellationToken,
-) -> Result<Task, AddressError> {
-    let exporter = Exporter::new();
-    let export = exporter.export(endpoint, node, environment, ended.clone())?;
-    environment.spans = Some(exporter);
-    Ok(environment.tasks.spawn("spans", Box::pin(export)))
 }
 
 /// Logs the start of the node, and sets its health.
@@ -534,68 +504,6 @@ pub fn recover(
     // Without TLS, the recovery would not notice peers that still run.
     security::secure(config, config.settings().clone(), &mut environment)?;
     Ok(Box::pin(quipu_raft::recover(node_config(config), environment, disk, move || kv(), mode)))
-}
-
-fn node_config(config: &ServerConfig) -> NodeConfig {
-    let settings = config.settings();
-    let defaults = NodeConfig::new(config.node(), config.advertised());
-    // The upper bounds of these settings are far below `u32::MAX`.
-    let count = |setting: u64| usize::try_from(setting).unwrap_or(usize::MAX);
-    NodeConfig {
-        bootstrap: BootstrapOptions {
-            peers: config.peers().clone(),
-            join: config.join().map(ToOwned::to_owned),
-            zone: config.zone().unwrap_or_default().to_owned(),
-            kafka_address: String::new(),
-            replaces_disk: settings.replaces_lost_disk == 1,
-            founding_delay: Duration::from_millis(settings.founding_delay_ms),
-        },
-        group: group_options(settings),
-        log: log_options(settings),
-        sleep: SleepOptions {
-            after: Some(Duration::from_millis(settings.sleep_after_ms)).filter(|after| !after.is_zero()),
-            background_wake_ups: count(settings.background_wake_ups),
-            concurrent_wake_ups: count(settings.concurrent_wake_ups),
-            max_awake_logs: count(settings.max_awake_logs),
-        },
-        storage: StorageOptions {
-            journal: JournalConfig {
-                segment_bytes: settings.segment_bytes,
-                tail_cache_bytes: settings.tail_cache_bytes,
-                low_space_bytes: settings.low_space_bytes,
-                allocates_reserve: true,
-                ..JournalConfig::default()
-            },
-            scrub_bytes_per_second: settings.scrub_bytes_per_second,
-            scrub_interval: Duration::from_millis(settings.scrub_interval_ms),
-            ..defaults.storage
-        },
-        max_clock_skew: Duration::from_millis(settings.max_clock_skew_ms),
-        default_batch_bytes: u32::try_from(settings.max_batch_bytes).unwrap_or(u32::MAX),
-        ..defaults
-    }
-}
-
-fn group_options(settings: &Settings) -> GroupOptions {
-    GroupOptions {
-        heartbeat: Duration::from_millis(settings.heartbeat_ms),
-        heartbeat_followers: usize::try_from(settings.heartbeat_followers).unwrap_or(usize::MAX),
-        election_min: Duration::from_millis(settings.election_timeout_min_ms),
-        election_max: Duration::from_millis(settings.election_timeout_max_ms),
-        save_state_bytes: settings.save_state_bytes,
-        replication_bytes: settings.replication_bytes,
-        floor_step_bytes: settings.floor_step_bytes,
-    }
-}
-
-fn log_options(settings: &Settings) -> LogOptions {
-    LogOptions {
-        append_queue_bytes: settings.append_queue_bytes,
-        staged_bytes: settings.staged_bytes,
-        max_batch_bytes: settings.largest_max_batch_bytes,
-        cursor_commit_interval: Duration::from_millis(settings.cursor_commit_interval_ms),
-        ..LogOptions::default()
-    }
 }
 
 #[cfg(test)]

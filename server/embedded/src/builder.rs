@@ -1,0 +1,160 @@
+//! The configuration of an embedded node, and its start.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use quipu_sdk::system::tls::TlsError;
+use quipu_sdk::{Client, ClientConfig, Environment, NodeId};
+use quipu_server::config::{ConfigError, Draft};
+use quipu_server::{Server, system};
+use quipu_storage::disk::OpenDiskError;
+
+use crate::network::Shortcut;
+use crate::node::Node;
+
+/// A node reserves about three segments of its journal. A program's own state is mostly small.
+const SEGMENT_BYTES: u64 = 32 << 20;
+
+/// Configuration of a [`Node`]. Later calls override earlier ones, and [`start`](Self::start) reports all errors.
+#[must_use]
+pub struct Builder {
+    id: u64,
+    directory: PathBuf,
+    draft: Result<Draft, ConfigError>,
+    client: ClientConfig,
+    client_certificates: Option<PathBuf>,
+}
+
+/// Reason why a node did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The node does not know its address.
+    #[error("the node has no address: call peers() for a new cluster, or join() for an existing one")]
+    NoPeers,
+    /// A node without TLS would listen on a network.
+    #[error(
+        "{address} is reachable from other machines: call certificates(), or insecure() on a network that you trust"
+    )]
+    Exposed {
+        /// The address that is not loopback.
+        address: String,
+    },
+    /// The node's configuration is invalid.
+    #[error(transparent)]
+    Config(ConfigError),
+    /// The client's configuration is invalid.
+    #[error(transparent)]
+    Client(#[from] quipu_sdk::ConfigError),
+    /// The client cannot use its certificates.
+    #[error(transparent)]
+    Certificates(#[from] TlsError),
+    /// The data directory cannot be opened, or another node uses it.
+    #[error(transparent)]
+    Directory(#[from] OpenDiskError),
+    /// The node cannot listen, or refuses its certificates or its data.
+    #[error(transparent)]
+    Node(#[from] quipu_server::StartError),
+}
+
+impl From<ConfigError> for StartError {
+    fn from(error: ConfigError) -> Self {
+        match error {
+            ConfigError::Missing { key: "peers", .. } => Self::NoPeers,
+            ConfigError::Exposed { address, .. } => Self::Exposed { address },
+            other => Self::Config(other),
+        }
+    }
+}
+
+impl Builder {
+    pub(crate) fn new(id: u64, directory: PathBuf) -> Self {
+        let draft = Draft::new().set("journal.segment_bytes", SEGMENT_BYTES);
+        // Another crate of the same build may have turned RocksDB on.
+        let draft = draft.and_then(|draft| draft.set("storage.rocksdb", cfg!(feature = "rocksdb").into()));
+        Self { id, directory, draft, client: ClientConfig::new([""; 0]), client_certificates: None }
+    }
+
+    /// Names the founders of the cluster with their addresses (`host:port`), this node included. Each of them gets the
+    /// same list, at every start.
+    pub fn peers(self, peers: impl IntoIterator<Item = (u64, impl AsRef<str>)>) -> Self {
+        let peers: Vec<_> = peers.into_iter().map(|(id, address)| format!("{id}={}", address.as_ref())).collect();
+        self.with(|draft| draft.peers_text(&peers.join(",")))
+    }
+
+    /// Joins the cluster of the node at `member`. Others reach this node at `address`.
+    pub fn join(self, address: &str, member: &str) -> Self {
+        let own = [(NodeId::new(self.id), address.to_owned())].into();
+        self.with(|draft| Ok(draft.peers(own).join(member)))
+    }
+
+    /// Listens on another address than the one that others use, such as `0.0.0.0:7001`.
+    pub fn listen(self, address: &str) -> Self {
+        self.with(|draft| Ok(draft.listen(address)))
+    }
+
+    /// Names the rack or availability zone.
+    pub fn zone(self, zone: &str) -> Self {
+        self.with(|draft| Ok(draft.zone(zone)))
+    }
+
+    /// Serves metrics and health on this address. Needs the cargo feature `http`.
+    pub fn http(self, address: &str) -> Self {
+        self.with(|draft| Ok(draft.http(address)))
+    }
+
+    /// Serves Kafka's clients on this address. Needs the cargo feature `kafka`.
+    pub fn kafka(self, address: &str) -> Self {
+        self.with(|draft| Ok(draft.kafka(address)))
+    }
+
+    /// Turns on TLS, with the directories of the node's certificate and of that of a user, as whom [`Node::client`] acts.
+    pub fn certificates(self, node: impl Into<PathBuf>, user: impl Into<PathBuf>) -> Self {
+        Self { client_certificates: Some(user.into()), ..self }.with(|draft| Ok(draft.certs_directory(node)))
+    }
+
+    /// Allows other addresses than loopback without TLS. Anybody who reaches one can read and delete all logs.
+    pub fn insecure(self) -> Self {
+        self.set("security.insecure", 1)
+    }
+
+    /// Changes a setting, as `quipu serve --set` does: `set("raft.heartbeat_ms", 50)`.
+    pub fn set(self, key: &str, value: impl std::fmt::Display) -> Self {
+        self.with(|draft| draft.set_text(&format!("{key}={value}")))
+    }
+
+    /// Reads a configuration file of `quipu serve`. Its `node_id` and `data_dir` have no effect.
+    pub fn file(self, path: impl AsRef<Path>) -> Self {
+        self.with(|draft| draft.file(path.as_ref()))
+    }
+
+    /// Changes the timeouts or the login of [`Node::client`].
+    pub fn client(mut self, change: impl FnOnce(&mut ClientConfig)) -> Self {
+        change(&mut self.client);
+        self
+    }
+
+    /// Starts the node, and returns once it listens. It then looks for its peers: see [`Node::ready`].
+    pub async fn start(mut self) -> Result<Node, StartError> {
+        let config = self.draft?.node(self.id).data_directory(&self.directory).validate()?;
+        config.check_exposure()?;
+        let environment = match &self.client_certificates {
+            Some(directory) => quipu_sdk::system::environment_with_tls(directory)?,
+            None => quipu_sdk::system::environment(),
+        };
+        let network = Arc::new(Shortcut::new(Arc::clone(&environment.network), &config));
+        let others = config.peers().values().map(String::as_str).chain(config.join());
+        let known = [config.advertised()].into_iter().chain(others.filter(|it| *it != config.advertised()));
+        self.client.bootstrap.splice(..0, known.map(ToOwned::to_owned));
+        let environment = Environment { network: network.clone(), ..environment };
+        let client = Client::new(self.client.clone(), environment.clone())?;
+
+        let mut outside = system::environment(&self.directory, config.settings())?;
+        outside.environment.network = network;
+        let disk = Arc::clone(&outside.disk);
+        Ok(Node::new(Server::start(config, outside).await?, client, self.client, environment, disk))
+    }
+
+    fn with(self, change: impl FnOnce(Draft) -> Result<Draft, ConfigError>) -> Self {
+        Self { draft: self.draft.and_then(change), ..self }
+    }
+}

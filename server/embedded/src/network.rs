@@ -1,0 +1,76 @@
+//! A network in which the process reaches its own node through memory.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quipu_sdk::environment::{BoxFuture, Connection, Listener, Network};
+use quipu_server::config::ServerConfig;
+use tokio::io::{DuplexStream, duplex};
+use tokio::sync::mpsc;
+
+/// Bytes that a connection buffers in each direction.
+const PIPE_BYTES: usize = 256 << 10;
+/// Number of connections that wait to be accepted.
+const BACKLOG: usize = 16;
+
+pub(crate) struct Shortcut {
+    outer: Arc<dyn Network>,
+    advertised: String,
+    listen: String,
+    connecting: mpsc::Sender<DuplexStream>,
+    arriving: Mutex<Option<mpsc::Receiver<DuplexStream>>>,
+}
+
+impl Shortcut {
+    pub(crate) fn new(outer: Arc<dyn Network>, config: &ServerConfig) -> Self {
+        let (connecting, arriving) = mpsc::channel(BACKLOG);
+        let (advertised, listen) = (config.advertised().to_owned(), config.listen().to_owned());
+        Self { outer, advertised, listen, connecting, arriving: Mutex::new(Some(arriving)) }
+    }
+}
+
+impl Network for Shortcut {
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Connection>>> {
+        Box::pin(async move {
+            let (ours, theirs) = duplex(PIPE_BYTES);
+            // After a shutdown, another node may have the address.
+            if address == self.advertised && self.connecting.send(theirs).await.is_ok() {
+                return Ok(Box::new(ours) as _);
+            }
+            self.outer.connect(address).await
+        })
+    }
+
+    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        Box::pin(async move {
+            let outer = self.outer.listen(address).await?;
+            Ok(match self.arriving.lock().take_if(|_| address == self.listen) {
+                Some(own) => Box::new(Merged { outer, own }),
+                None => outer,
+            })
+        })
+    }
+}
+
+struct Merged {
+    outer: Box<dyn Listener>,
+    own: mpsc::Receiver<DuplexStream>,
+}
+
+impl Listener for Merged {
+    fn local_address(&self) -> io::Result<SocketAddr> {
+        self.outer.local_address()
+    }
+
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Connection>, SocketAddr)>> {
+        Box::pin(async {
+            tokio::select! {
+                biased;
+                Some(own) = self.own.recv() => Ok((Box::new(own) as _, (Ipv4Addr::LOCALHOST, 0).into())),
+                accepted = self.outer.accept() => accepted,
+            }
+        })
+    }
+}

@@ -1,0 +1,70 @@
+//! The settings of a node, as the options of its components.
+
+use std::time::Duration;
+
+use quipu_raft::{BootstrapOptions, GroupOptions, LogOptions, NodeConfig, SleepOptions, StorageOptions};
+use quipu_storage::journal::JournalConfig;
+
+use crate::config::{ServerConfig, Settings};
+
+pub(super) fn node_config(config: &ServerConfig) -> NodeConfig {
+    let settings = config.settings();
+    let defaults = NodeConfig::new(config.node(), config.advertised());
+    // The upper bounds of these settings are far below `u32::MAX`.
+    let count = |setting: u64| usize::try_from(setting).unwrap_or(usize::MAX);
+    NodeConfig {
+        bootstrap: BootstrapOptions {
+            peers: config.peers().clone(),
+            join: config.join().map(ToOwned::to_owned),
+            zone: config.zone().unwrap_or_default().to_owned(),
+            kafka_address: String::new(),
+            replaces_disk: settings.replaces_lost_disk == 1,
+            founding_delay: Duration::from_millis(settings.founding_delay_ms),
+        },
+        group: group_options(settings),
+        log: log_options(settings),
+        sleep: SleepOptions {
+            after: Some(Duration::from_millis(settings.sleep_after_ms)).filter(|after| !after.is_zero()),
+            background_wake_ups: count(settings.background_wake_ups),
+            concurrent_wake_ups: count(settings.concurrent_wake_ups),
+            max_awake_logs: count(settings.max_awake_logs),
+        },
+        storage: StorageOptions {
+            journal: JournalConfig {
+                segment_bytes: settings.segment_bytes,
+                tail_cache_bytes: settings.tail_cache_bytes,
+                low_space_bytes: settings.low_space_bytes,
+                allocates_reserve: true,
+                ..JournalConfig::default()
+            },
+            scrub_bytes_per_second: settings.scrub_bytes_per_second,
+            scrub_interval: Duration::from_millis(settings.scrub_interval_ms),
+            ..defaults.storage
+        },
+        max_clock_skew: Duration::from_millis(settings.max_clock_skew_ms),
+        default_batch_bytes: u32::try_from(settings.max_batch_bytes).unwrap_or(u32::MAX),
+        ..defaults
+    }
+}
+
+fn group_options(settings: &Settings) -> GroupOptions {
+    GroupOptions {
+        heartbeat: Duration::from_millis(settings.heartbeat_ms),
+        heartbeat_followers: usize::try_from(settings.heartbeat_followers).unwrap_or(usize::MAX),
+        election_min: Duration::from_millis(settings.election_timeout_min_ms),
+        election_max: Duration::from_millis(settings.election_timeout_max_ms),
+        save_state_bytes: settings.save_state_bytes,
+        replication_bytes: settings.replication_bytes,
+        floor_step_bytes: settings.floor_step_bytes,
+    }
+}
+
+fn log_options(settings: &Settings) -> LogOptions {
+    LogOptions {
+        append_queue_bytes: settings.append_queue_bytes,
+        staged_bytes: settings.staged_bytes,
+        max_batch_bytes: settings.largest_max_batch_bytes,
+        cursor_commit_interval: Duration::from_millis(settings.cursor_commit_interval_ms),
+        ..LogOptions::default()
+    }
+}
