@@ -1,5 +1,8 @@
 //! Several nodes in this process, with real ports and disks.
 
+use std::fs::{self, File};
+use std::os::fd::AsRawFd as _;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use quipu_embedded::prometheus_client::{encoding::text::encode, registry::Registry};
@@ -117,6 +120,27 @@ async fn errors_are_values_and_leave_the_directory_free() {
     assert!(matches!(error(site.founder(2, 2).listen("0.0.0.0:0")).await, StartError::Exposed { .. }));
     assert!(matches!(error(site.founder(2, 2).listen(&site.address(1))).await, StartError::Node(_)));
     ready(site.founder(2, 2)).await;
+}
+
+#[tokio::test]
+async fn failed_disk_is_a_value_and_the_client_continues_with_the_others() {
+    let site = Site::new(7480);
+    let [one, _two, _three] = site.three().await;
+    append(&one.client()).await;
+    let (journal, unwritable) =
+        (site.0.path().canonicalize().unwrap().join("1/journal"), File::open("/dev/null").unwrap());
+    let is_segment = |path: PathBuf| path.starts_with(&journal) && path.metadata().is_ok_and(|it| it.len() == 1 << 20);
+    for open in
+        fs::read_dir("/proc/self/fd").unwrap().flatten().filter(|it| it.path().read_link().is_ok_and(is_segment))
+    {
+        // SAFETY: the journal keeps its segments open, and still owns a valid descriptor afterwards.
+        unsafe { libc::dup2(unwritable.as_raw_fd(), open.file_name().to_str().unwrap().parse().unwrap()) };
+    }
+    assert_eq!(append(&one.client()).await, 1);
+    let failure = tokio::time::timeout(Duration::from_secs(60), one.failed()).await.unwrap();
+    assert!(failure.reason.contains("journal"), "{failure}");
+    one.shutdown().await;
+    assert_eq!(append(&ready(site.founder(1, 3)).await.client()).await, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]

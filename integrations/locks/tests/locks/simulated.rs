@@ -1,5 +1,7 @@
 //! The service is linearizable under faults, and the simulator finds three classic mistakes in it.
 
+use std::env;
+use std::process::Command;
 use std::time::Duration;
 
 use quipu_locks::{Answer, Request, Service, State};
@@ -75,6 +77,14 @@ fn is_found(mistake: Mistake) {
     println!("{failure}");
     assert_eq!(failure.promise, "program-is-linearizable");
     assert!(failure.story.len() <= 20 && failure.directory.join("timeline.html").exists());
+    if env::var_os("QUIPU_SCENARIO").is_none() {
+        let command = failure
+            .replay
+            .replace("cargo test --release --", "\"$0\" --nocapture")
+            .replace("cargo test --", "\"$0\" --nocapture");
+        let replayed = Command::new("sh").args(["-c", &command]).arg(env::current_exe().unwrap()).output().unwrap();
+        assert!(String::from_utf8_lossy(&replayed.stdout).contains(&failure.story.join("\n")), "{replayed:?}");
+    }
 }
 
 #[test]
