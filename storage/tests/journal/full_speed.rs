@@ -28,8 +28,7 @@ type Engine = fn(&Path) -> Arc<dyn Kv>;
 const ROCKS: Engine = |path| Arc::new(RocksKv::open(path).unwrap());
 const LSM: Engine = |path| Arc::new(LsmKv::open(path).unwrap());
 
-fn open(root: &Path, engine: Engine) -> (Journal, Arc<dyn Kv>) {
-    let disk: Arc<dyn Disk> = Arc::new(SystemDisk::open(root).unwrap());
+fn open(root: &Path, disk: &Arc<dyn Disk>, engine: Engine) -> (Journal, Arc<dyn Kv>) {
     let kv = engine(&root.join("metadata"));
     let config = JournalConfig {
         segment_bytes: 1024 * 1024,
@@ -39,9 +38,16 @@ fn open(root: &Path, engine: Engine) -> (Journal, Arc<dyn Kv>) {
     };
     let owner = Owner { cluster: ClusterId::new(7), node: NodeId::new(1), incarnation: Incarnation::new(99) };
     let random = Arc::new(Counting(AtomicU64::new(u64::from(std::process::id()))));
-    let (journal, report) = Journal::open(disk, kv.clone(), random, config, owner).unwrap();
+    let (journal, report) = Journal::open(disk.clone(), kv.clone(), random, config, owner).unwrap();
     assert!(report.damage.is_empty(), "{report:?}");
     (journal, kv)
+}
+
+fn close(journal: Journal, kv: Arc<dyn Kv>) {
+    let (sender, closed) = mpsc::channel();
+    journal.close(Box::new(move |result| sender.send(result).unwrap()));
+    closed.recv().unwrap().unwrap();
+    kv.close().unwrap();
 }
 
 fn key(writer: u64) -> ReplicaKey {
@@ -107,28 +113,26 @@ fn concurrent_writers_and_readers_share_a_journal_across_segments_and_restarts()
 fn share_a_journal(engine: Engine, other: Engine) {
     let binary = std::env::current_exe().unwrap();
     let directory = tempfile::TempDir::new_in(binary.parent().unwrap()).unwrap();
-    let (journal, kv) = open(directory.path(), engine);
+    // Shared, because its threads keep the directory locked for a moment after a journal is gone.
+    let disk: Arc<dyn Disk> = Arc::new(SystemDisk::open(directory.path()).unwrap());
+    let (journal, kv) = open(directory.path(), &disk, engine);
     std::thread::scope(|scope| {
         for writer in 1..=WRITERS {
             let journal = &journal;
             scope.spawn(move || write(journal, writer));
         }
     });
-    let (sender, closed) = mpsc::channel();
-    journal.close(Box::new(move |result| sender.send(result).unwrap()));
-    closed.recv().unwrap().unwrap();
+    close(journal, kv);
     let segments = std::fs::read_dir(directory.path().join("journal")).unwrap().count();
     assert!(segments > 6, "only {segments} files: nothing rolled");
-    kv.close().unwrap();
-    drop((journal, kv));
 
     // Each change of the engine loses the index.
     for engine in [engine, other, engine] {
-        let (journal, kv) = open(directory.path(), engine);
+        let (journal, kv) = open(directory.path(), &disk, engine);
         for writer in 1..=WRITERS {
             assert_eq!(journal.replica(key(writer)).unwrap().last, Some(entry(writer, APPENDS * BATCH).id));
             check(&journal, writer, 1..1 + APPENDS * BATCH);
         }
-        kv.close().unwrap();
+        close(journal, kv);
     }
 }
