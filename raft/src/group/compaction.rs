@@ -7,11 +7,15 @@
 //! Each replica compacts its own log. A snapshot depends only on the applied entries, so it is
 //! the same on every replica. A replica that lacks purged entries receives the snapshot and all
 //! entries after it.
+//!
+//! A leader postpones a purge while it sends the entries. If it steps down meanwhile, openraft resumes only for a request
+//! with a higher index. So a leader keeps the last entry back for a second request.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{RaftMetrics, ServerState};
 use parking_lot::Mutex;
 use quipu_protocol::environment::Environment;
 use quipu_storage::journal::EntryId;
@@ -19,6 +23,7 @@ use quipu_storage::journal::EntryId;
 use super::purges::PendingPurge;
 use crate::machine::{CompactionPoint, Machine, Raft, Shared};
 use crate::runtime::scope;
+use crate::types::TypeConfig;
 
 /// Pause after a failed compaction.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -39,7 +44,7 @@ pub(super) async fn run<M: Machine>(
     if let Some(compaction_point) = shared.unpurged() {
         scope(&environment, purge(raft.clone(), compaction_point)).await;
     }
-    let mut checked = None;
+    let (mut checked, mut kept_back) = (None, None);
     loop {
         *idle_at.lock() = None;
         let seen = *applied.borrow();
@@ -54,7 +59,7 @@ pub(super) async fn run<M: Machine>(
             match shared.compact_if_due(step).await {
                 Ok(Some(compaction_point)) => {
                     purges.request(compaction_point.index, shared.purged());
-                    scope(&environment, purge(raft.clone(), compaction_point)).await;
+                    kept_back = scope(&environment, begin_purge(raft.clone(), compaction_point)).await;
                 }
                 Ok(None) => {}
                 // Nothing is lost: the entries stay until the next attempt.
@@ -72,6 +77,9 @@ pub(super) async fn run<M: Machine>(
         *idle_at.lock() = seen;
         tokio::select! {
             biased;
+            () = async { scope(&environment, finish_purge(raft.clone(), kept_back)).await }, if kept_back.is_some() => {
+                kept_back = None;
+            }
             changed = applied.changed() => if changed.is_err() {
                 return;
             },
@@ -84,6 +92,35 @@ pub(super) async fn run<M: Machine>(
 /// Makes openraft register the snapshot, then purges the entries up to it.
 pub(super) async fn purge(raft: Raft, compaction_point: EntryId) {
     let index = compaction_point.index.get();
+    register_snapshot(&raft, index).await;
+    let _ = raft.trigger().purge_log(index).await;
+}
+
+/// Like [`purge`], but a leader keeps the last entry back. Returns its index.
+async fn begin_purge(raft: Raft, compaction_point: EntryId) -> Option<u64> {
+    let index = compaction_point.index.get();
+    register_snapshot(&raft, index).await;
+    let leads = raft.metrics().borrow_watched().state == ServerState::Leader;
+    let _ = raft.trigger().purge_log(index.saturating_sub(leads.into())).await;
+    leads.then_some(index)
+}
+
+/// Purges the entry that was kept back, once the earlier ones are purged or the replica has stepped down.
+async fn finish_purge(raft: Raft, kept_back: Option<u64>) {
+    let Some(index) = kept_back else { return };
+    let mut metrics = raft.metrics();
+    let is_postponed = |it: &RaftMetrics<TypeConfig>| {
+        it.state == ServerState::Leader && it.purged.map_or(0, |purged| purged.index + 1) < index
+    };
+    while is_postponed(&metrics.borrow_watched()) {
+        if metrics.changed().await.is_err() {
+            return;
+        }
+    }
+    let _ = raft.trigger().purge_log(index).await;
+}
+
+async fn register_snapshot(raft: &Raft, index: u64) {
     let mut metrics = raft.metrics();
     // Calls fail only if the replica has stopped.
     let mut asked = false;
@@ -95,5 +132,4 @@ pub(super) async fn purge(raft: Raft, compaction_point: EntryId) {
             return;
         }
     }
-    let _ = raft.trigger().purge_log(index).await;
 }

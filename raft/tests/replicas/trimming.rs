@@ -8,7 +8,7 @@ use quipu_protocol::{NodeId, Offset, OffsetRange, ProducerEpoch, ProducerId, Seq
 use quipu_raft::{AppendConditions, AppendError, Member, ReadError, next_producer_id};
 use quipu_storage::{Batch, Kv, Space};
 
-use crate::cluster::{Cluster, batch};
+use crate::cluster::{Cluster, batch, key};
 use crate::environment::EPOCH_MS;
 use crate::stories::story;
 
@@ -208,6 +208,29 @@ async fn refused_append_to_an_exclusive_log_stays_refused_when_it_is_compacted()
         assert_eq!(appended.range, range(4, 5));
         assert_eq!(cluster.values(follower, 5).await, ["4"]);
         assert_eq!(cluster.snapshot(follower), cluster.snapshot(leader));
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_that_steps_down_makes_the_purge_that_it_has_postponed() {
+    story(async {
+        let cluster = Cluster::start(3).await;
+        fill(&cluster, 0..1).await;
+        let leader = cluster.leader().await;
+        // The answers of the third replica never arrive, so that its entries stay in flight.
+        cluster.switch.pause(leader);
+        cluster.switch.read_from(leader % 3 + 1);
+        fill(&cluster, 1..20).await;
+        cluster.trim(15).await;
+        cluster.switch.cut(leader);
+        let mut successor = cluster.log(leader % 3 + 1).group().applied();
+        let term = cluster.log(leader).group().status().term;
+        successor.wait_for(|applied| applied.is_some_and(|it| it.term > term)).await.unwrap();
+        let held = cluster.journal(leader).replica(key(leader)).unwrap();
+        assert_eq!(held.purged, None, "the purge is postponed");
+        cluster.switch.mend(leader);
+        cluster.purged(leader, held.snapshot.unwrap().index.get()).await;
     })
     .await;
 }
