@@ -76,10 +76,12 @@ async fn running_node_fetches_removed_chunks_again_without_a_read() {
     checkpoints.put(Offset::ZERO, &state(1, 128 << 10)).await.expect("is committed");
     let all = chunks(cluster.leader_of("orders").await, id);
     // The first removal may precede the pass that follows a commit. The second one cannot.
-    for _ in 0..2 {
+    for round in 0..2 {
         all_have(&cluster, id, &all).await;
         fs::remove_file(directory(cluster.node(1), id).join(all.first().expect("a chunk"))).expect("is removed");
-        fs::remove_dir_all(cluster.node(2).data_directory().join("chunks")).expect("is removed");
+        // In one step: the node would refill a directory whose files are removed one by one.
+        let aside = cluster.directory().join(format!("removed-{round}"));
+        fs::rename(cluster.node(2).data_directory().join("chunks"), aside).expect("is removed");
     }
     all_have(&cluster, id, &all).await;
 }
