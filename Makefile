@@ -26,6 +26,10 @@ demo-cache: build ## kill a cache of 200 MB, delete its disk, and watch it resyn
 	$(CARGO) build --release --bin quipu --example cache
 	scripts/demo-cache "$(QUIPU)" "$(TARGET)/release/examples/cache"
 
+.PHONY: demo-backup
+demo-backup: build ## back a cluster up, destroy all three nodes, restore, and compare
+	scripts/demo-backup "$(QUIPU)"
+
 .PHONY: demo-locks
 demo-locks: build ## run a lock service that is its own cluster, and kill its leader
 	$(CARGO) build --release --bin quipu --bin quipu-locks
@@ -44,6 +48,7 @@ demo-logs: build ## ship log files through Quipu into Elasticsearch, kill a node
 .PHONY: test
 test: set-up ## run every test, or with NAMES="a b" those whose names contain a or b
 	@scripts/set-up postgresql
+	@scripts/set-up minio
 	scripts/test $(NAMES)
 
 .PHONY: test-kafka
@@ -82,7 +87,7 @@ build: set-up ## build the quipu binary
 
 .PHONY: bench
 bench: optimized ## run a benchmark for developers, such as BENCH="failover --rounds 5" (default: list them)
-	$(CARGO) build --profile dist --bin quipu --bin quipu-bench
+	$(CARGO) build --profile dist --features quipu/cloud --bin quipu --bin quipu-bench
 	"$(TARGET)/dist/quipu-bench" $(or $(BENCH),--help)
 
 .PHONY: restart-bench
@@ -91,12 +96,12 @@ restart-bench: build ## measure how fast a node with 2 GiB serves again after SI
 
 .PHONY: bench-burst
 bench-burst: optimized ## wake 10,000 logs at once on one core, beside another client's appends
-	$(CARGO) build --profile dist --bin quipu --bin quipu-bench
+	$(CARGO) build --profile dist --features quipu/cloud --bin quipu --bin quipu-bench
 	scripts/bench-burst "$(TARGET)/dist/quipu"
 
 .PHONY: bench-recovery
 bench-recovery: optimized ## measure a move of 2 GiB, idle and beside appends, and a lost disk with 10,000 logs
-	$(CARGO) build --profile dist --bin quipu --bin quipu-bench
+	$(CARGO) build --profile dist --features quipu/cloud --bin quipu --bin quipu-bench
 	scripts/bench-recovery "$(TARGET)/dist/quipu" move
 	scripts/bench-recovery "$(TARGET)/dist/quipu" lost-disk
 
@@ -112,7 +117,7 @@ profile: build ## draw a flame graph of three nodes during BENCH (default: "appe
 .PHONY: optimized
 optimized: set-up
 	@echo "The first optimized build takes about 7 minutes on two cores."
-	$(CARGO) build --profile dist --bin quipu --bin quipu-postgres
+	$(CARGO) build --profile dist --features quipu/cloud --bin quipu --bin quipu-postgres
 
 .PHONY: set-up
 set-up:

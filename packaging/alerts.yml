@@ -126,3 +126,11 @@ groups:
       - alert: QuipuAuditRecordsDropped
         expr: increase(quipu_audit_records_dropped_total[1h]) > 0
         labels: { severity: warning }
+      - alert: QuipuArchiveFailing
+        expr: quipu_archive_failing_logs > 0
+        for: 5m
+        labels: { severity: warning }
+      - alert: QuipuUploadsBehind
+        expr: quipu_archive_upload_lag_bytes > 1e9
+        for: 15m
+        labels: { severity: warning }

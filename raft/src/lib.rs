@@ -55,11 +55,11 @@ pub use log::{
 pub use log_store::LogStore;
 pub use machine::{CompactionPoint, LoadError, Machine, MachineError, MachineStore, Raft, Row};
 pub use node::{
-    Absences, AllocateProducerError, BootstrapOptions, Broker, CatalogError, ChangeLogError, CheckpointError,
-    ChunkCounters, Completeness, CoordinatorLookupError, CreateLogError, CursorLag, FailedReplica, Fatal, Gauge,
-    Location, Locations, LogCopy, LogHandle, LogLookupError, NodeConfig, NodeStartError, ObservedLog, PeersService,
-    PlacementError, ProcessInfo, RaftNode, Recovered, RecoveryError, RecoveryMode, SleepOptions, StorageOptions,
-    TransferError, WakeLane, recover,
+    Absences, AllocateProducerError, ArchiveError, ArchiveOptions, BootstrapOptions, Broker, CatalogError,
+    ChangeLogError, CheckpointError, ChunkCounters, Completeness, CoordinatorLookupError, CreateLogError, CursorLag,
+    FailedReplica, Fatal, Gauge, ImportedRecords, Location, Locations, LogCopy, LogHandle, LogLookupError, NodeConfig,
+    NodeStartError, ObservedLog, PeersService, PlacementError, ProcessInfo, RaftNode, Recovered, RecoveryError,
+    RecoveryMode, SleepOptions, StorageOptions, TransferError, WakeLane, recover,
 };
 pub use rate_limiter::RateLimiter;
 pub use rounds::RoundBudget;

@@ -46,6 +46,7 @@
 
 mod access;
 mod append_id;
+mod backups;
 mod checkpoints;
 mod client;
 mod cluster;
@@ -77,6 +78,7 @@ mod writers;
 
 pub use access::{Access, JoinTokenDescription, UserDescription};
 pub use append_id::AppendId;
+pub use backups::{BackupCalls, BatchReader};
 pub use checkpoints::{CheckpointDownload, CheckpointUpload, Checkpoints, UploadedCheckpoint};
 pub use client::Client;
 pub use cluster::Silence;
@@ -107,16 +109,16 @@ pub use placement::{Placement, PlacementDescription};
 pub use producer::{Append, Delivery, Producer, TopicProducer};
 pub use quipu_protocol::v1::rebalance_step::Goal as RebalanceGoal;
 pub use quipu_protocol::v1::{
-    ConsumedPartition, ConsumerDescription, ConsumerGroupState, ConsumerGroupSummary, DiskAccount, GroupProblem,
-    GroupProblems, JournalCounters, LowSpace, Move, NodeBalance, NodeLoad, NodePhase, NodePlacement, PartitionOffset,
-    PlacementPolicy, RebalancePlan, RebalanceStep, ServiceCounters,
+    ArchiveStatus, ArchiveSummary, ConsumedPartition, ConsumerDescription, ConsumerGroupState, ConsumerGroupSummary,
+    DiskAccount, GroupProblem, GroupProblems, JournalCounters, KeyCompaction, LowSpace, Move, NodeBalance, NodeLoad,
+    NodePhase, NodePlacement, PartitionOffset, PlacementPolicy, RebalancePlan, RebalanceStep, ServiceCounters,
 };
 pub use quipu_protocol::{
-    ByteCount, Checkpoint, CheckpointId, ClusterId, ConsumerGroupId, CursorName, CursorRefusal, Digest, DiskHold,
-    DiskUsage, Generation, KEPT_CHECKPOINTS, LOG_SETTINGS, LogAlteration, LogConfig, LogId, LogName, LogPattern,
-    LogSetting, LogUnit, MemberId, NameError, NodeId, Offset, OffsetRange, Position, ProducerEpoch, ProducerId,
-    ReaderGroupName, Resolution, RetentionDelay, Sequence, SessionName, TimeSpan, Timestamp, TopicName, UserName,
-    WriterEpoch, Writers,
+    ByteCount, Checkpoint, CheckpointId, CleanupPolicy, ClusterId, ConsumerGroupId, CursorName, CursorRefusal, Digest,
+    DiskHold, DiskUsage, Generation, KEPT_CHECKPOINTS, LOG_SETTINGS, LogAlteration, LogConfig, LogId, LogName,
+    LogPattern, LogSetting, LogUnit, MemberId, NameError, NodeId, Offset, OffsetRange, Position, ProducerEpoch,
+    ProducerId, ReaderGroupName, Resolution, RetentionDelay, Sequence, SessionName, TimeSpan, Timestamp, TopicName,
+    UserName, WriterEpoch, Writers,
 };
 pub use reader::{ReadRecord, Reader};
 pub use replica::{

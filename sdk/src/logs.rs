@@ -71,6 +71,8 @@ pub struct LogDescription {
     pub cursor_bytes: u64,
     /// Total size of commits and other commands to cursors in all Raft entries so far, in bytes.
     pub cursor_entry_bytes: u64,
+    /// Its old part, after key compaction, in the object store or from a backup.
+    pub archive: Option<crate::ArchiveSummary>,
     /// Active holds, sorted by cursor.
     pub holds: Vec<crate::HoldUsage>,
     /// Its replicas, sorted by node.

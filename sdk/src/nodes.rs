@@ -69,6 +69,8 @@ pub struct NodeStatus {
     pub low_space: Option<LowSpace>,
     /// The logs that use the most space on its disk, largest first: at most 3.
     pub largest_logs: Vec<DiskUsage>,
+    /// Key compaction and uploads of the logs that it leads.
+    pub archive: crate::ArchiveStatus,
     /// Use of its file system; `None` if it is down.
     pub disk: Option<DiskAccount>,
     /// State of its TLS; `None` if it uses none, or is down.

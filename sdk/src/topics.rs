@@ -18,7 +18,7 @@ pub struct TopicConfig {
     pub partitions: u32,
     /// Configuration of each partition.
     pub config: LogConfig,
-    /// Settings of Kafka's topics that [`LogConfig`] does not have, such as `cleanup.policy`.
+    /// Settings of Kafka's topics that [`LogConfig`] does not have, such as `segment.bytes`.
     pub properties: BTreeMap<String, String>,
 }
 
@@ -44,7 +44,7 @@ pub struct TopicSummary {
     pub partitions: u32,
     /// Configuration of each partition.
     pub config: LogConfig,
-    /// Settings of Kafka's topics that [`LogConfig`] does not have, such as `cleanup.policy`.
+    /// Settings of Kafka's topics that [`LogConfig`] does not have, such as `segment.bytes`.
     pub properties: BTreeMap<String, String>,
     /// True if the only partition is the log `name`. It cannot grow, and has no properties.
     pub is_plain_log: bool,

@@ -74,6 +74,7 @@ impl TryFromMessage<v1::DescribeLogResponse> for LogDescription {
             entries: answer.entries,
             cursors: answer.cursors,
             cursor_bytes: answer.cursor_bytes,
+            archive: answer.archive,
             cursor_entry_bytes: answer.cursor_entry_bytes,
             holds: answer.holds.into_iter().map(FromMessage::of).collect(),
             age_retention_held: answer.age_retention_held,
@@ -169,6 +170,7 @@ impl FromMessage<v1::NodeStatus> for NodeStatus {
             age_retention_held: node.age_retention_held,
             disk_stalled: Some(node.disk_stalled_ms).filter(|ms| *ms != 0).map(Duration::from_millis),
             low_space: node.low_space,
+            archive: node.archive.unwrap_or_default(),
             largest_logs: node.largest_logs.into_iter().map(Into::into).collect(),
             disk: node.disk,
             security: node.security.map(|security| NodeSecurity {

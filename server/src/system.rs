@@ -34,6 +34,7 @@ pub fn environment(data_directory: &Path, settings: &Settings) -> Result<NodeEnv
             Ok(Arc::new(LsmKv::open(&metadata)?))
         }),
         max_descriptors: getrlimit(Resource::Nofile).current,
+        store: None,
     })
 }
 

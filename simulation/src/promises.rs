@@ -46,6 +46,23 @@ pub const ALL: &[(&str, &str)] = &[
     ),
     ("segments-are-listed-before-use", "The manifest lists a segment before a commit is written to it."),
     ("files-are-synced-before-a-rename", "A file gets its final name only after its content is synced."),
+    // With an archive.
+    ("archives-are-on-a-majority", "A majority of the disks has each chunk of the committed archive."),
+    ("purges-follow-the-archive", "A replica purges archived entries only after it has all chunks itself."),
+    ("archived-records-stay-the-same", "Each read returns the record that was appended at that offset, up to the end."),
+    (
+        "only-replaced-records-are-removed",
+        "A record is missing only for a newer one of its key, or as an expired tombstone.",
+    ),
+    ("compaction-stops-at-holds", "Key compaction removes no record from a hold on."),
+    (
+        "compacted-logs-yield-the-state",
+        "A resync from a compacted log, and its restored copy, have the last value of each key.",
+    ),
+    ("archives-lose-nothing", "No read finds archived records lost, damaged or trimmed without a request."),
+    ("deleted-logs-leave-no-objects", "The objects of a deleted log disappear from the store."),
+    ("backups-keep-their-objects", "No object is deleted while a backup names it."),
+    ("restores-are-complete", "A repeated restore ends, with all records that were acknowledged before the backup."),
     // At every moment, on every node.
     ("new-voters-have-the-chunks", "A learner gets its vote only after it has the chunks of all checkpoints."),
     ("stopped-leader-needs-a-new-term", "A leader that has slept or restarted never leads in its old term again."),

@@ -207,6 +207,7 @@ fn logs_of(job: &mut Job) -> [Option<&mut usize>; 2] {
         Job::Create { .. }
         | Job::Visit { .. }
         | Job::Recreate { .. }
+        | Job::Archive { .. }
         | Job::Group { .. }
         | Job::Kafka { .. }
         | Job::RevokeKeys

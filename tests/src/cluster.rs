@@ -30,6 +30,7 @@ pub struct Cluster {
 
 /// Shape of a cluster that is to be started.
 pub struct ClusterShape {
+    variables: Vec<(String, String)>,
     nodes: u16,
     settings: BTreeMap<String, u64>,
     internal: BTreeMap<String, u64>,
@@ -44,6 +45,13 @@ pub struct ClusterShape {
 }
 
 impl ClusterShape {
+    /// Gives each node these environment variables.
+    #[must_use]
+    pub fn variables(mut self, variables: impl IntoIterator<Item = (String, String)>) -> Self {
+        self.variables.extend(variables);
+        self
+    }
+
     /// Changes a setting of every node, as `quipu serve --set` does.
     #[must_use]
     pub fn setting(mut self, key: &str, value: u64) -> Self {
@@ -158,7 +166,8 @@ impl ClusterShape {
             if self.with_http {
                 arguments.extend(["--http".into(), format!("127.0.0.1:{}", ports.http(i)).into()]);
             }
-            let variables = stalls.get(usize::from(i)).map(Stall::variables).unwrap_or_default();
+            let mut variables = stalls.get(usize::from(i)).map(Stall::variables).unwrap_or_default();
+            variables.extend(self.variables.iter().map(|(name, value)| (name.into(), value.into())));
             let namespace = hosts.as_ref().map(|hosts| hosts.namespace(id));
             Node::new(id, address(i), data, directory.path(), arguments, variables).within(namespace)
         };
@@ -186,6 +195,7 @@ impl Cluster {
             // No former cluster can call a new node of a test.
             internal: BTreeMap::from([("raft.founding_delay_ms".to_owned(), 0)]),
             stallable: false,
+            variables: Vec::new(),
             on_hosts: false,
             with_http: false,
             is_growing: false,

@@ -20,23 +20,36 @@ const CRATES: &[(&str, &str, &[&str])] = &[
     ("sdk/protocol/codegen", "quipu-codegen", &[]),
     ("storage/formats", "quipu-formats", &["quipu-protocol"]),
     ("storage", "quipu-storage", &["quipu-protocol", "quipu-formats"]),
-    ("raft", "quipu-raft", &["quipu-protocol", "quipu-formats", "quipu-storage"]),
+    ("storage/objects", "quipu-objects", &["quipu-protocol"]),
+    ("storage/cloud", "quipu-cloud", &["quipu-objects"]),
+    ("raft", "quipu-raft", &["quipu-objects", "quipu-protocol", "quipu-formats", "quipu-storage"]),
     ("sdk", "quipu-sdk", &["quipu-protocol"]),
+    ("sdk/backup", "quipu-backup", &["quipu-protocol", "quipu-objects", "quipu-sdk"]),
     ("integrations/sqlite", "quipu-sqlite", &["quipu-sdk"]),
     ("integrations/postgres", "quipu-postgres", &["quipu-sdk"]),
     ("server/kafka", "quipu-kafka", &[]),
     ("sdk/cli/output", "quipu-output", &[]),
     // The client commands use the SDK, and the server library has no command line.
-    ("sdk/cli", "quipu-cli", &["quipu-protocol", "quipu-sdk", "quipu-output"]),
+    ("sdk/cli", "quipu-cli", &["quipu-objects", "quipu-backup", "quipu-protocol", "quipu-sdk", "quipu-output"]),
     (
         "server",
         "quipu-server",
-        &["quipu-kafka", "quipu-protocol", "quipu-formats", "quipu-storage", "quipu-raft", "quipu-sdk"],
+        &[
+            "quipu-objects",
+            "quipu-kafka",
+            "quipu-protocol",
+            "quipu-formats",
+            "quipu-storage",
+            "quipu-raft",
+            "quipu-sdk",
+        ],
     ),
     (
         "server/quipu",
         "quipu",
         &[
+            "quipu-objects",
+            "quipu-cloud",
             "quipu-protocol",
             "quipu-storage",
             "quipu-server",
@@ -50,6 +63,8 @@ const CRATES: &[(&str, &str, &[&str])] = &[
         "simulation",
         "quipu-simulation",
         &[
+            "quipu-objects",
+            "quipu-backup",
             "quipu-kafka",
             "quipu-formats",
             "quipu-protocol",
@@ -82,6 +97,7 @@ const ENGINES: &[(&str, &str)] = &[
     ("openraft_rt", "raft"),
     ("openraft_rt_tokio", "raft"),
     ("turmoil", "simulation"),
+    ("object_store", "storage/cloud"),
 ];
 
 #[test]

@@ -38,6 +38,7 @@ impl Machine for GroupCoordinator {
             stored::CoordinatorCommand::decode(command.clone()).map_err(|error| unreadable(error.to_string()))?;
         check_rules("a command to a coordinator", command.rules)?;
         self.time.advance(Stamp { at: Timestamp::new(command.stamp), steady_ms: command.steady_ms });
+        self.number_after(command.numbered_after.min(1 << 53));
         let answer = match command.command {
             Some(Command::Join(join)) => self.join(join),
             Some(Command::DropMembers(stored::DropMembers { group, members })) => {

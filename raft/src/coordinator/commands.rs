@@ -109,7 +109,13 @@ fn assigned(logs: &[(LogId, Generation)]) -> Vec<stored::AssignedLog> {
 
 /// Encodes a command with the time of the proposing leader's clock.
 pub fn encode(stamp: Stamp, command: Command) -> Bytes {
+    encode_after(0, stamp, command)
+}
+
+/// Like [`encode`], in a cluster whose numbers continue after those of a restored one.
+pub(super) fn encode_after(numbered_after: u64, stamp: Stamp, command: Command) -> Bytes {
     let Stamp { at, steady_ms } = stamp;
-    let command = stored::CoordinatorCommand { stamp: at.get(), command: Some(command), rules: RULES, steady_ms };
+    let command =
+        stored::CoordinatorCommand { stamp: at.get(), command: Some(command), rules: RULES, steady_ms, numbered_after };
     command.encode_to_vec().into()
 }

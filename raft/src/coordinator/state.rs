@@ -94,8 +94,15 @@ impl GroupCoordinator {
     /// A coordinator without groups, in place of one whose state is lost. Its generations and the
     /// numbers of its members and writer sessions begin after `last`.
     pub(crate) fn numbered_after(last: u64) -> Self {
-        let sessions = WriterSessions::numbered_after(last);
-        Self { next_member: last + 1, generation: Generation::new(last), sessions, ..Self::default() }
+        let mut coordinator = Self::default();
+        coordinator.number_after(last);
+        coordinator
+    }
+
+    pub(super) fn number_after(&mut self, last: u64) {
+        self.next_member = self.next_member.max(last + 1);
+        self.generation = self.generation.max(Generation::new(last));
+        self.sessions.number_after(last);
     }
 
     /// Takes the committed offsets of a coordinator from before a recovery. None stays above the `end` of its log.

@@ -45,9 +45,9 @@ impl WriterSession {
 }
 
 impl WriterSessions {
-    /// No sessions. The numbers of new ones begin after `last`.
-    pub(super) fn numbered_after(last: u64) -> Self {
-        Self { last, alive: BTreeMap::new() }
+    /// Gives new sessions numbers above `last`.
+    pub(super) fn number_after(&mut self, last: u64) {
+        self.last = self.last.max(last);
     }
 
     pub(super) fn get(&self, number: u64) -> Option<WriterSession> {
@@ -124,7 +124,8 @@ mod tests {
 
     #[test]
     fn expiry_counts_only_in_the_term_that_found_it() {
-        let mut sessions = WriterSessions::numbered_after(6);
+        let mut sessions = WriterSessions::default();
+        sessions.number_after(6);
         assert_eq!(
             [sessions.open(400, &Owner::default(), 7), sessions.open(400, &Owner::default(), 7)],
             [7, 8].map(CoordinatorAnswer::Opened)

@@ -1,4 +1,4 @@
-//! Checkpoints and uploads in a log's state. Their chunks are [files](quipu_storage::chunks).
+//! Checkpoints, the archive and their uploads in a log's state. Their chunks are [files](quipu_storage::chunks).
 //!
 //! ```text
 //!   begin ─▶ upload ─┬▶ commit ─▶ checkpoint ─┬▶ deleted
@@ -14,8 +14,10 @@ use std::collections::BTreeSet;
 
 use quipu_formats::stored;
 use quipu_formats::stored::checkpoint_command::Action;
+use quipu_protocol::chunk_list::ChunkRef;
 use quipu_protocol::{Checkpoint, CheckpointId, Digest, MAX_KEPT_CHECKPOINTS, Offset, OffsetRange, Timestamp, point};
 
+use super::archive::Archive;
 use crate::machine::{GroupTime, MachineError};
 use crate::types::{CheckpointAnswer, CheckpointRefusal, Hold};
 
@@ -30,13 +32,18 @@ const ABANDONED_MS: i64 = UPLOAD_MS / 5;
 const MAX_ID: u64 = 1 << 62;
 
 /// The checkpoints and uploads of one log.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct LogCheckpoints {
     last_id: CheckpointId,
     /// Sorted by offset, and then by id.
     kept: Vec<Checkpoint>,
     /// Sorted by id.
     uploads: Vec<Upload>,
+    archive: Archive,
+    /// The upload that may replace the archive. It holds no records, and ends when another one begins.
+    pass: Option<CheckpointId>,
+    /// First pass that may have left unused objects in the store.
+    unswept_since: Option<CheckpointId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,9 +69,30 @@ impl LogCheckpoints {
         self.kept.iter().copied().find(|checkpoint| checkpoint.id == id)
     }
 
-    /// Ids of the running uploads.
+    pub(crate) fn archive(&self) -> &Archive {
+        &self.archive
+    }
+
+    pub(crate) fn pass(&self) -> Option<CheckpointId> {
+        self.pass
+    }
+
+    pub(crate) fn unswept_since(&self) -> Option<CheckpointId> {
+        self.unswept_since
+    }
+
+    /// Ids and roots of the checkpoints and the archive.
+    pub(crate) fn roots(&self) -> Vec<(CheckpointId, ChunkRef)> {
+        self.kept
+            .iter()
+            .map(|it| (it.id, ChunkRef { hash: it.root, bytes: it.bytes }))
+            .chain(self.archive.root())
+            .collect()
+    }
+
+    /// Ids of the running uploads, including a pass.
     pub(crate) fn running(&self) -> Vec<CheckpointId> {
-        self.uploads.iter().map(|upload| upload.id).collect()
+        self.uploads.iter().map(|upload| upload.id).chain(self.pass).collect()
     }
 
     /// Log time at which the upload `id` ends, if it is running.
@@ -74,7 +102,7 @@ impl LogCheckpoints {
 
     /// True if the upload `id` has begun and is not running any more.
     pub(crate) fn has_ended(&self, id: CheckpointId) -> bool {
-        id <= self.last_id && self.expiry(id).is_none()
+        id <= self.last_id && self.expiry(id).is_none() && self.pass != Some(id)
     }
 
     pub(super) fn holds(&self) -> impl Iterator<Item = Hold> {
@@ -130,6 +158,27 @@ impl LogCheckpoints {
                 let root = root.map_err(|error| MachineError::new("the commit of a checkpoint", error.to_string()))?;
                 self.commit(commit, root, time.by_clock(time.now())).map(CheckpointAnswer::Committed)
             }
+            Action::BeginPass(uses_store) => {
+                self.last_id = CheckpointId::new(self.last_id.get() + 1);
+                self.pass = Some(self.last_id);
+                if *uses_store || self.archive.stored_bytes > 0 {
+                    self.unswept_since.get_or_insert(self.last_id);
+                }
+                Ok(CheckpointAnswer::Running(self.last_id))
+            }
+            Action::CommitArchive(commit) => {
+                let archive = Archive::checked(commit.archive.clone().unwrap_or_default())?;
+                // No other archive was committed since this pass began.
+                self.pass.take_if(|pass| pass.get() == archive.pass).ok_or(CheckpointRefusal::Gone).map(|_| {
+                    self.archive = archive;
+                    CheckpointAnswer::Archived
+                })
+            }
+            Action::Swept(pass) => {
+                // A later pass may have written objects, and the pass after it has to look for them.
+                self.unswept_since.take_if(|_| self.last_id.get() == *pass);
+                Ok(CheckpointAnswer::Archived)
+            }
             Action::Abort(id) => self.abort(CheckpointId::new(*id)).map(CheckpointAnswer::Aborted),
             Action::Delete(id) => self.delete(CheckpointId::new(*id)).map(CheckpointAnswer::Deleted),
         })
@@ -147,6 +196,9 @@ impl LogCheckpoints {
         if let Some(upload) = self.uploads.iter().find(is_repeated) {
             return Ok(upload.id);
         }
+        // A state among the gaps may lack keys.
+        let complete = Offset::new(self.archive.compaction().gaps_end).clamp(range.start(), range.end());
+        let range = OffsetRange::new(complete, range.end());
         if !(range.start()..=range.end()).contains(&offset) {
             return Err(CheckpointRefusal::OutOfRange(range));
         }
@@ -203,7 +255,7 @@ impl LogCheckpoints {
         if self.get(id).is_some() {
             return Err(CheckpointRefusal::AlreadyCommitted);
         }
-        let was_running = self.expiry(id).is_some();
+        let was_running = self.expiry(id).is_some() || self.pass.take_if(|pass| *pass == id).is_some();
         self.uploads.retain(|upload| upload.id != id);
         Ok(was_running)
     }
@@ -230,16 +282,28 @@ impl LogCheckpoints {
             last_id: self.last_id.get(),
             kept: self.kept.iter().copied().map(Into::into).collect(),
             uploads: self.uploads.iter().map(upload).collect(),
+            archive: (self.archive != Archive::default()).then(|| stored::Archive::clone(&self.archive)),
+            pass: self.pass.map_or(0, CheckpointId::get),
+            unswept_since: self.unswept_since.map_or(0, CheckpointId::get),
         })
     }
 
     /// Takes them out of a snapshot that contains the log's start and end.
     pub(super) fn from_snapshot(state: &mut stored::LogState) -> Result<Self, MachineError> {
         let refuse = |reason: String| MachineError::new("the checkpoints of a log's snapshot", reason);
-        let stored::Checkpoints { last_id, kept, uploads } = state.checkpoints.take().unwrap_or_default();
+        let stored::Checkpoints { last_id, kept, uploads, archive, pass, unswept_since } =
+            state.checkpoints.take().unwrap_or_default();
         if last_id > MAX_ID || kept.len() > MAX_KEPT_CHECKPOINTS as usize || uploads.len() > MAX_UPLOADS {
             return Err(refuse(format!("{} checkpoints and {} uploads up to {last_id}", kept.len(), uploads.len())));
         }
+        let archive = archive.map(Archive::checked).transpose()?.unwrap_or_default();
+        if archive.end > state.end
+            || archive.pass.max(pass).max(unswept_since) > last_id
+            || (last_id == 0 && archive != Archive::default())
+        {
+            return Err(refuse(format!("there cannot be the archive {} up to offset {}", archive.pass, archive.end)));
+        }
+        let [pass, unswept_since] = [pass, unswept_since].map(|id| (id > 0).then_some(CheckpointId::new(id)));
         let mut ids = BTreeSet::new();
         for (id, offset) in kept.iter().map(|it| (it.id, it.offset)).chain(uploads.iter().map(|it| (it.id, it.offset)))
         {
@@ -261,6 +325,9 @@ impl LogCheckpoints {
             last_id: CheckpointId::new(last_id),
             kept: kept.map_err(|error| refuse(error.to_string()))?,
             uploads: uploads.into_iter().map(upload).collect(),
+            archive,
+            pass,
+            unswept_since,
         })
     }
 }

@@ -235,7 +235,11 @@ impl From<RowsError> for ReadError {
 }
 
 impl ReadError {
-    pub(super) fn storage(error: impl std::error::Error + Send + Sync + 'static) -> Self {
+    pub(crate) fn unavailable(reason: impl Into<String>) -> Self {
+        Self::Unavailable(Arc::new(std::io::Error::other(reason.into())))
+    }
+
+    pub(crate) fn storage(error: impl std::error::Error + Send + Sync + 'static) -> Self {
         Self::Storage(Arc::new(error))
     }
 }

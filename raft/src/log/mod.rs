@@ -10,6 +10,8 @@
 //! replica has applied.
 
 mod activity;
+mod archive;
+mod archived;
 mod checkpoints;
 mod commands;
 mod cursors;
@@ -52,6 +54,9 @@ use crate::types::{CheckpointAnswer, CheckpointRefusal, CursorAnswer, Outcome, T
 pub use crate::types::{Cursor, CursorHold, Hold, HoldState};
 
 pub(crate) use activity::{Activity, KeepAwake};
+pub(crate) use archive::Archive;
+pub use archived::ArchiveAccess;
+pub(crate) use archived::ExtentSource;
 pub(crate) use checkpoints::LogCheckpoints;
 pub(crate) use commands::recovery_command;
 pub use commands::{IssuedProducers, ProducerBounds};
@@ -60,6 +65,7 @@ pub use cursors::{
     REMEMBERED_COMMITS,
 };
 pub use errors::{AppendError, CommandError, CursorError, ReadError, TrimError};
+pub(crate) use machine::{Due, Work};
 pub use machine::{HoldUsage, LogMachine, Retained, Retention};
 pub(crate) use offsets::read_offset_row;
 pub use producers::{MAX_PRODUCERS, Newcomers, PRODUCER_EXPIRY_MS, REMEMBERED_APPENDS, allocated_at, next_producer_id};
@@ -169,6 +175,7 @@ struct Inner {
     retention_due: Arc<Notify>,
     /// See [`LogReplica::voters_lock`].
     voters_lock: Arc<RwLock<()>>,
+    pass_lock: tokio::sync::Mutex<()>,
     /// Round of the barriers in flight. They share their heartbeats.
     barrier_round: tokio::sync::Mutex<Weak<Round>>,
 }
@@ -184,7 +191,13 @@ impl LogReplica {
         let clock = log.clock.clone().unwrap_or_else(|| NodeClock::alone(Arc::clone(&environment.clock)));
         let machine = LogMachine::with_exclusive(log.exclusive);
         let group = Group::start(resources, machine).await?;
-        let view = LogView { state: Arc::clone(group.state()), journal: journal.clone(), kv, clock: clock.clone() };
+        let view = LogView {
+            state: Arc::clone(group.state()),
+            journal: journal.clone(),
+            kv,
+            clock: clock.clone(),
+            archives: log.archives.clone(),
+        };
         let commands = Commands::new(clock, log.issued_producers.clone());
         let queue = Arc::new(queue::AppendQueue::new(log));
         let traces = Traces::of(key, environment);
@@ -208,6 +221,7 @@ impl LogReplica {
             retention: Mutex::default(),
             retention_due: Arc::default(),
             voters_lock: Arc::default(),
+            pass_lock: tokio::sync::Mutex::default(),
             barrier_round: tokio::sync::Mutex::default(),
         };
         let log = Self { inner: Arc::new(inner) };
@@ -326,10 +340,24 @@ impl LogReplica {
         &self,
         action: stored::checkpoint_command::Action,
     ) -> Result<Result<T, CheckpointRefusal>, ProposeError> {
-        let command =
-            self.inner.commands.now(LogCommand::Checkpoint(stored::CheckpointCommand { action: Some(action) }));
-        let answer: Result<CheckpointAnswer, _> = self.inner.group.outcome_of(command).await?;
-        Ok(answer.map(T::of))
+        Ok(self.run_upload(action).await?.map(T::of))
+    }
+
+    /// Like [`run_checkpoint`](Self::run_checkpoint), for any answer.
+    pub(crate) async fn run_upload(
+        &self,
+        action: stored::checkpoint_command::Action,
+    ) -> Result<Result<CheckpointAnswer, CheckpointRefusal>, ProposeError> {
+        let command = LogCommand::Checkpoint(stored::CheckpointCommand { action: Some(action) });
+        self.inner.group.outcome_of(self.inner.commands.now(command)).await
+    }
+
+    /// Ends a restore. The inner error says why the state of the backup is invalid.
+    ///
+    /// # Errors
+    /// The call may be repeated, whatever the outcome of the first attempt.
+    pub async fn import(&self, import: stored::ImportLog) -> Result<Result<(), String>, ProposeError> {
+        self.inner.group.outcome_of(self.inner.commands.now(LogCommand::Import(import))).await
     }
 
     /// True if `upload` is running here, and was renewed within the last tenth of its time.
@@ -344,6 +372,11 @@ impl LogReplica {
     /// new voters.
     pub(crate) fn voters_lock(&self) -> Arc<RwLock<()>> {
         Arc::clone(&self.inner.voters_lock)
+    }
+
+    /// Returns `None` while this replica makes another pass over its archive.
+    pub(crate) fn lock_for_pass(&self) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        self.inner.pass_lock.try_lock().ok()
     }
 
     /// The log's checkpoints from the lowest offset to the highest, and its range. Both include

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use prost::Message;
 use quipu_formats::stored;
 use quipu_protocol::batch::{BatchHeader, PlacedBatch};
+use quipu_protocol::v1::KeyCompaction;
 use quipu_protocol::{Offset, OffsetRange, Term};
 use quipu_storage::journal::{Journal, ReplicaKey};
 use quipu_storage::{Kv, KvError};
@@ -34,6 +35,8 @@ pub struct ReadResult {
     pub next: Offset,
     /// Readable range at the time of the read.
     pub range: OffsetRange,
+    /// Set if key compaction had changed the log by then.
+    pub compaction: Option<KeyCompaction>,
 }
 
 pub(super) async fn read(
@@ -44,16 +47,15 @@ pub(super) async fn read(
     max_bytes: u64,
 ) -> Result<ReadResult, ReadError> {
     let (range, rows) = rows_from(state, kv, from)?;
-    let mut chunk = ReadResult { batches: Vec::new(), next: from, range };
+    let mut chunk = ReadResult { batches: Vec::new(), next: from, range, compaction: None };
     let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Ok(chunk) };
     let indexes = first.entry.index.get()..last.entry.index.next().get();
     let entries = match log_store::read_for_client(journal, state.key(), indexes, max_bytes).await {
         Ok(entries) => entries,
         Err(error) => {
             // The entries may have been purged since the lookup.
-            let range = state.view(LogMachine::range);
-            let gone = from < range.start();
-            return Err(if gone { ReadError::OutOfRange { range } } else { error.into() });
+            state.view(|log| check_is_kept(log, from))?;
+            return Err(error.into());
         }
     };
     let mut rows = rows.iter().peekable();
@@ -91,9 +93,9 @@ pub(super) fn rows_from(
 ) -> Result<(OffsetRange, Vec<OffsetRow>), ReadError> {
     let look = |log: &LogMachine| {
         let recent = log.recent_rows();
-        (log.range(), recent.from(from, MAX_ROWS), recent.first())
+        check_is_kept(log, from).map(|()| (log.range(), recent.from(from, MAX_ROWS), recent.first()))
     };
-    let (range, rows, recent) = state.view(look);
+    let (range, rows, recent) = state.view(look)?;
     if from == range.end() {
         return Ok((range, Vec::new()));
     }
@@ -107,9 +109,22 @@ pub(super) fn rows_from(
     };
     match rows {
         Ok(rows) if rows.first().is_some_and(|first| first.base <= from && from < first.end()) => Ok((range, rows)),
+        _ if state.view(LogMachine::journal_start) > from => {
+            state.view(|log| check_is_kept(log, from)).and(Err(missing(from)))
+        }
         _ if state.lacks_rows() => Err(RowsError::Kv(KvError::Lost).into()),
         Ok(_) => Err(missing(from)),
         Err(error) => Err(error.into()),
+    }
+}
+
+/// Fails if the journal has no entry for `from` any more.
+fn check_is_kept(log: &LogMachine, from: Offset) -> Result<(), ReadError> {
+    match log.range() {
+        range if from < range.start() => Err(ReadError::OutOfRange { range }),
+        // Only a later entry says if the record was trimmed or archived.
+        _ if from < log.journal_start() => Err(ReadError::unavailable("this replica is catching up")),
+        _ => Ok(()),
     }
 }
 

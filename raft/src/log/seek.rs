@@ -27,17 +27,18 @@ pub struct SeekResult {
     pub range: OffsetRange,
 }
 
-/// Finds the first readable record at or after the time `at`. A batch's records are decompressed
+/// Finds the first record of the journal from `from` on that is at
+/// or after the time `at`. A batch's records are decompressed
 /// to at most `max_decompressed_bytes`. Of a batch that cannot be decompressed, the first record
 /// is returned.
 pub(super) async fn seek(
     state: &Shared<LogMachine>,
     journal: &Journal,
     kv: &dyn Kv,
+    mut from: Offset,
     at: Timestamp,
     max_decompressed_bytes: usize,
 ) -> Result<SeekResult, ReadError> {
-    let mut from = Offset::ZERO;
     loop {
         let (range, block) = state.view(|log| {
             from = from.max(log.range().start());
@@ -74,7 +75,7 @@ pub(super) async fn seek(
 }
 
 /// First record of a batch that is neither before offset `from` nor before the time `at`.
-fn first_in(
+pub(super) fn first_in(
     batch: &bytes::Bytes,
     base: Offset,
     count: u64,
@@ -82,15 +83,15 @@ fn first_in(
     at: Timestamp,
     max_decompressed_bytes: usize,
 ) -> Option<(Offset, Timestamp)> {
-    let header = BatchHeader::parse(batch).ok()?;
+    let header = BatchHeader::parse_sparse(batch).ok()?;
     if header.max_timestamp < at || base.advance(count) <= from {
         return None;
     }
     let unreadable = Some((base.max(from), header.max_timestamp));
     let Ok(records) = batch::records(batch, max_decompressed_bytes) else { return unreadable };
-    for (place, record) in (0..).zip(records) {
-        let Ok((_, record)) = record else { return unreadable };
-        let offset = base.advance(place);
+    for record in records {
+        let Ok((claimed, record)) = record else { return unreadable };
+        let offset = base.advance(claimed.since(header.base_offset));
         if offset >= from && record.timestamp >= at {
             return Some((offset, record.timestamp));
         }

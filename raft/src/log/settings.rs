@@ -54,6 +54,9 @@ pub enum BatchRefusal {
         /// Codecs that the log accepts.
         codecs: Codecs,
     },
+    /// The log is compacted, and a record has no key.
+    #[error("a record has no key, and the log keeps the newest record of each key (cleanup_policy): give it one")]
+    NoKey,
     /// A record is too old.
     #[error(
         "a record's timestamp is {} and the leader's clock shows {}: \
@@ -89,6 +92,7 @@ impl BatchRefusal {
     pub const fn setting(&self) -> &'static str {
         match self {
             Self::Codec { .. } => "codecs",
+            Self::NoKey => "cleanup_policy",
             Self::TooOld { .. } => "max_timestamp_before_ms",
             Self::TooNew { .. } => "max_timestamp_after_ms",
         }

@@ -8,12 +8,15 @@ use std::time::Duration;
 use prost::Message as _;
 use quipu_formats::stored;
 use quipu_protocol::{
-    CheckpointId, DiskHold, LogConfig, Offset, OffsetRange, ReplicaId, RetentionDelay, Timestamp, Writers,
+    CheckpointId, DiskHold, LogConfig, Offset, OffsetRange, ReplicaId, RetentionDelay, Timestamp, Writers, v1,
 };
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 use quipu_storage::{Kv, KvError};
 
+use super::archive::Archive;
+use super::archived::{ArchiveAccess, Archived};
 use super::checkpoints::LogCheckpoints;
+use super::machine::Due;
 use super::offsets::RowsError;
 use super::{
     CursorView, Hold, HoldUsage, LogMachine, ReadError, ReadResult, Retained, Retention, SeekResult, WriterStatus,
@@ -31,6 +34,7 @@ pub struct LogView {
     pub(super) journal: Journal,
     pub(super) kv: Arc<dyn Kv>,
     pub(super) clock: NodeClock,
+    pub(super) archives: ArchiveAccess,
 }
 
 impl LogView {
@@ -41,10 +45,11 @@ impl LogView {
         journal: Journal,
         kv: Arc<dyn Kv>,
         clock: NodeClock,
+        archives: ArchiveAccess,
     ) -> io::Result<Self> {
         let machine = LogMachine::with_exclusive(config.writers == Writers::Exclusive);
         let state = Shared::committed_state(machine, &journal, Arc::clone(&kv), key).await?;
-        Ok(Self { state, journal, kv, clock })
+        Ok(Self { state, journal, kv, clock, archives })
     }
 
     /// Group and id of the replica.
@@ -77,11 +82,53 @@ impl LogView {
         self.state.has_purgeable(step)
     }
 
-    /// Time until a leader on this node may have to trim the log or to end an upload, unless the log
+    /// Time until a leader on this node may have to trim, archive or end an upload, unless the log
     /// changes: zero if it has to now, and `None` if it never has to.
     pub(crate) fn until_retention(&self, config: &LogConfig) -> Result<Option<Duration>, ReadError> {
         let trim = self.view_rows(|log| log.until_retention(config, &self.clock, &*self.kv, self.key()))?;
-        Ok(self.uploads().into_iter().map(|(_, left)| left).chain(trim).min())
+        let pass = match self.next_pass(config)? {
+            Due::Now(_) => Some(Duration::ZERO),
+            Due::After(wait) => Some(wait),
+            Due::Never => None,
+        };
+        Ok(self.uploads().into_iter().map(|(_, left)| left).chain(trim).chain(pass).min())
+    }
+
+    pub(crate) fn next_pass(&self, config: &LogConfig) -> Result<Due, ReadError> {
+        self.view_rows(|log| log.next_pass(config, self.archives.step_bytes, &self.clock, &*self.kv, self.key()))
+    }
+
+    pub(crate) fn archive(&self) -> Archive {
+        self.state.view(|log| log.archive().clone())
+    }
+
+    /// The part of the log that key compaction has changed.
+    pub fn compaction(&self) -> v1::KeyCompaction {
+        self.archive().compaction()
+    }
+
+    /// Permits the purge of the entries before `end`: this node has fsynced an archive with their records.
+    pub(crate) fn on_archive_stored(&self, end: Offset) {
+        self.state.on_archived(end.get());
+    }
+
+    /// Log time and leader's clock at which the record at `offset` was appended; without one, the present ones.
+    pub(crate) fn times_of(&self, offset: Option<Offset>) -> Result<(Timestamp, Timestamp), ReadError> {
+        let stamp = self.clock.stamp();
+        self.view_rows(|log| {
+            match offset.map(|offset| offset.max(log.range().start())).filter(|it| log.range().contains(*it)) {
+                Some(offset) => log.row(offset, &*self.kv, self.key()).map(|row| (row.time, row.clock)),
+                None => Ok((log.log_time().at(stamp), stamp.at)),
+            }
+        })
+    }
+
+    /// The state that a backup keeps beside the records.
+    ///
+    /// # Errors
+    /// When the rows cannot be read.
+    pub fn export(&self) -> Result<v1::ExportLogResponse, ReadError> {
+        self.view_rows(|log| Ok(log.export(log.bytes_from(log.local_range().start(), &*self.kv, self.key())?)))
     }
 
     /// The running uploads, and the time until each expires. Only an entry ends one that has expired.
@@ -105,7 +152,17 @@ impl LogView {
     /// `max_bytes` and at least one batch, or none at the end of the log.
     pub async fn read(&self, from: Offset, max_bytes: u64) -> Result<ReadResult, ReadError> {
         let Self { state, journal, kv, .. } = self;
-        read::read(state, journal, &**kv, from, max_bytes).await
+        loop {
+            let archived = self.archived();
+            let read = match (archived.range.start()..archived.archive.end()).contains(&from) {
+                true => Box::pin(archived.read(from, max_bytes)).await,
+                false => read::read(state, journal, &**kv, from, max_bytes).await,
+            };
+            // A pass may have moved the records meanwhile.
+            if read.is_ok() || self.archive().pass == archived.archive.pass {
+                return read.map(|read| ReadResult { compaction: archived.archive.compaction, ..read });
+            }
+        }
     }
 
     /// Finds the first record at or after the time `at`. A batch's records are decompressed to at
@@ -115,7 +172,25 @@ impl LogView {
     /// When the stored records cannot be read.
     pub async fn seek(&self, at: Timestamp, max_decompressed_bytes: usize) -> Result<SeekResult, ReadError> {
         let Self { state, journal, kv, .. } = self;
-        seek::seek(state, journal, &**kv, at, max_decompressed_bytes).await
+        loop {
+            let archived = self.archived();
+            let found = match Box::pin(archived.seek(at, max_decompressed_bytes)).await {
+                Ok(None) => seek::seek(state, journal, &**kv, archived.archive.end(), at, max_decompressed_bytes).await,
+                record => record.map(|record| SeekResult { record, range: archived.range }),
+            };
+            if found.is_ok() || self.archive().pass == archived.archive.pass {
+                return found;
+            }
+        }
+    }
+
+    fn archived(&self) -> Archived<'_> {
+        self.state.view(|log| Archived {
+            access: &self.archives,
+            key: self.key(),
+            archive: log.archive().clone(),
+            range: log.range(),
+        })
     }
 
     /// Calls `look` with the log's cursors as of the last entry applied here.
@@ -143,9 +218,9 @@ impl LogView {
         self.state.view(LogMachine::writer)
     }
 
-    /// Size of the readable batches in bytes; 0 if the rows cannot be read.
+    /// Size of the readable batches in the journal, in bytes; 0 if the rows cannot be read.
     pub(crate) fn record_bytes(&self) -> u64 {
-        self.view_rows(|log| log.bytes_from(log.range().start(), &*self.kv, self.key())).unwrap_or_default()
+        self.view_rows(|log| log.bytes_from(log.journal_start(), &*self.kv, self.key())).unwrap_or_default()
     }
 
     /// Size of the batches with these `offsets` in bytes. Both ends are rounded down to the first
@@ -155,7 +230,7 @@ impl LogView {
     /// If the offsets are out of range, or the rows cannot be read.
     pub fn bytes_of(&self, offsets: OffsetRange) -> Result<u64, ReadError> {
         self.view_rows(|log| {
-            let (range, from) = (log.range(), |offset| log.bytes_from(offset, &*self.kv, self.key()));
+            let (range, from) = (log.local_range(), |offset| log.bytes_from(offset, &*self.kv, self.key()));
             if offsets.start() < range.start() || offsets.end() > range.end() {
                 return Ok(Err(ReadError::OutOfRange { range }));
             }

@@ -31,6 +31,8 @@ pub struct NodeConfig {
     pub sleep: SleepOptions,
     /// Layout and checks of its disk.
     pub storage: StorageOptions,
+    /// Its object store, and the limits of key compaction.
+    pub archive: ArchiveOptions,
     /// Largest accepted difference between this node's clock and the median of its peers'
     /// clocks. While the difference may be larger, the node trims nothing by age, and stamps
     /// commands with the median's time.
@@ -90,6 +92,32 @@ pub struct StorageOptions {
     /// Interval between two checks of the disk's free space. At each check, the node also
     /// restarts failed replicas that are due.
     pub space_check_interval: Duration,
+}
+
+/// Object store of a node, and the limits of its passes over archives.
+#[derive(Clone, Debug)]
+pub struct ArchiveOptions {
+    /// Store for the records beyond the local retention of logs. The same on all nodes.
+    pub store: Option<quipu_objects::Store>,
+    /// Memory for indexes and extents that were read, in bytes.
+    pub cache_bytes: u64,
+    /// Size of an object, and of new records that are worth a pass, in bytes.
+    pub step_bytes: u64,
+    /// Maximum number of new keys in one key compaction.
+    pub max_keys: usize,
+    /// Bytes that all passes read per second, while the node replicates appends.
+    pub busy_bytes_per_second: u64,
+}
+
+impl ArchiveOptions {
+    /// See [`cache_bytes`](Self::cache_bytes).
+    pub const CACHE_BYTES: u64 = 256 << 20;
+    /// See [`step_bytes`](Self::step_bytes).
+    pub const STEP_BYTES: u64 = 4 << 20;
+    /// See [`max_keys`](Self::max_keys). So many fill a hash table of 50 MiB.
+    pub const MAX_KEYS: usize = 1_835_000;
+    /// See [`busy_bytes_per_second`](Self::busy_bytes_per_second).
+    pub const BUSY_BYTES_PER_SECOND: u64 = 16 << 20;
 }
 
 /// Facts about the process around a node, for its [status](super::Reports::cluster_status).
@@ -152,6 +180,13 @@ impl NodeConfig {
                 scrub_bytes_per_second: Self::SCRUB_BYTES_PER_SECOND,
                 scrub_interval: Self::SCRUB_INTERVAL,
                 space_check_interval: Duration::from_secs(1),
+            },
+            archive: ArchiveOptions {
+                store: None,
+                cache_bytes: ArchiveOptions::CACHE_BYTES,
+                step_bytes: ArchiveOptions::STEP_BYTES,
+                max_keys: ArchiveOptions::MAX_KEYS,
+                busy_bytes_per_second: ArchiveOptions::BUSY_BYTES_PER_SECOND,
             },
             max_clock_skew: Self::MAX_CLOCK_SKEW,
             default_batch_bytes: Self::DEFAULT_BATCH_BYTES,

@@ -11,6 +11,7 @@
 //! | `catalog_client` | the local copy of the catalog, and calls to its leader |
 //! | `table` | the state of each local replica |
 //! | `checkpoints` | chunks of checkpoints |
+//! | `archives` | key compaction, and records in the object store |
 //! | `comparisons` | comparisons of sleeping replicas with peers |
 //! | `leadership` | transfers of leadership, and failover |
 //! | `replicas` | starts, heartbeats, sleep and wake-ups |
@@ -23,6 +24,7 @@
 //! | `recovery` | a new cluster from one data directory |
 //! | `facade` | [`RaftNode`]: the assembly, and the life cycle |
 
+mod archives;
 mod bootstrap;
 mod catalog_client;
 mod checkpoints;
@@ -45,8 +47,11 @@ mod reports;
 mod table;
 
 pub use crate::gauge::Gauge;
+pub use archives::{ArchiveError, Archives, ImportedRecords};
 pub use checkpoints::{CheckpointError, Checkpoints, ChunkCounters};
-pub use config::{BootstrapOptions, ConfigError, NodeConfig, ProcessInfo, SleepOptions, StorageOptions};
+pub use config::{
+    ArchiveOptions, BootstrapOptions, ConfigError, NodeConfig, ProcessInfo, SleepOptions, StorageOptions,
+};
 pub use errors::{
     AllocateProducerError, CatalogError, ChangeLogError, CreateLogError, Fatal, LogLookupError, NodeStartError,
     PlacementError,

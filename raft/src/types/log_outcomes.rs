@@ -163,6 +163,8 @@ pub enum CheckpointAnswer {
     Aborted(bool),
     /// True if the checkpoint existed.
     Deleted(bool),
+    /// A command to the archive was applied.
+    Archived,
 }
 
 /// Reason why a command to a checkpoint or an upload was refused.
@@ -221,6 +223,8 @@ pub enum LogReply {
     EpochMismatch(EpochMismatch),
     /// Final outcome of an append.
     Resolved(Resolution),
+    /// The state of a backup was imported, or was refused for this reason.
+    Imported(Result<(), String>),
 }
 
 outcomes! { LogReply:
@@ -230,6 +234,7 @@ outcomes! { LogReply:
     Result<CheckpointAnswer, CheckpointRefusal> { Checkpoint(answer) => answer }
     Result<Acquired, EpochMismatch> { Acquired(acquired) => Ok(acquired), EpochMismatch(mismatch) => Err(mismatch) }
     Resolution { Resolved(resolution) => resolution }
+    Result<(), String> { Imported(outcome) => outcome }
 }
 
 outcomes! { CheckpointAnswer:

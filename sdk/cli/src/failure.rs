@@ -155,7 +155,7 @@ macro_rules! from_errors {
     )*};
 }
 
-from_errors!(RequestError, LogError, ReadError, ResyncError; |error| Self::from_read(error, error.is_retryable()));
+from_errors!(RequestError, LogError, ReadError, ResyncError, quipu_backup::BackupError; |error| Self::from_read(error, error.is_retryable()));
 from_errors!(
     AccessError, CreateLogError, AlterLogError, DeleteLogError, CheckpointError, WriterError, GroupError,
     CursorError, SendError, AppendError, ReplicaError, ProposeError, PlacementError, TopicError;

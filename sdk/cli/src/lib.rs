@@ -11,6 +11,7 @@
 
 mod access;
 mod append;
+mod backup;
 pub mod bench;
 pub mod certs;
 mod checkpoint;
@@ -54,6 +55,7 @@ use std::io::Write as _;
 
 use clap::{ArgMatches, FromArgMatches, Subcommand};
 use futures_util::future::LocalBoxFuture;
+use quipu_objects::Cloud;
 use quipu_sdk::Environment;
 
 use self::connection::ConnectionArguments;
@@ -79,6 +81,8 @@ enum Command {
     #[command(subcommand)]
     Checkpoint(checkpoint::CheckpointCommand),
     Resync(resync::ResyncArguments),
+    Backup(backup::BackupArguments),
+    Restore(backup::RestoreArguments),
     #[command(subcommand)]
     Writer(writer::WriterCommand),
     #[command(subcommand)]
@@ -117,11 +121,17 @@ impl ClientCommand {
         self,
         connection: &'a ConnectionArguments,
         environment: &'a Environment,
+        cloud: Cloud,
     ) -> LocalBoxFuture<'a, Result<(), Failure>> {
-        Box::pin(self.execute(connection, environment))
+        Box::pin(self.execute(connection, environment, cloud))
     }
 
-    async fn execute(self, connection: &ConnectionArguments, environment: &Environment) -> Result<(), Failure> {
+    async fn execute(
+        self,
+        connection: &ConnectionArguments,
+        environment: &Environment,
+        cloud: Cloud,
+    ) -> Result<(), Failure> {
         let client = || connection.client(environment);
         match self.0 {
             Command::Log(command) => command.run(&client()?, environment).await,
@@ -132,6 +142,8 @@ impl ClientCommand {
             Command::Read(arguments) => read::run(arguments, &client()?, environment).await,
             Command::Tail(arguments) => tail::run(arguments, &connection.following_client(environment)?).await,
             Command::Certs(command) => command.run(connection, environment).await,
+            Command::Backup(arguments) => arguments.run(connection, environment, cloud).await,
+            Command::Restore(arguments) => arguments.run(&client()?, environment, cloud).await,
             Command::Cursor(command) => command.run(&client()?).await,
             Command::Checkpoint(command) => command.run(&client()?).await,
             Command::Resync(arguments) if arguments.follow => {

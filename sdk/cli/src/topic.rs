@@ -38,7 +38,7 @@ pub(crate) enum TopicCommand {
 #[command(after_help = "\
 Examples:
   quipu topic create orders --partitions 12 --retention-ms 604800000
-  quipu topic create connect-offsets --partitions 25 --property cleanup.policy=compact")]
+  quipu topic create connect-offsets --partitions 25 --cleanup-policy compact")]
 pub(crate) struct CreateArguments {
     /// The topic's name.
     name: String,
@@ -47,8 +47,7 @@ pub(crate) struct CreateArguments {
     partitions: u32,
     #[command(flatten)]
     config: ConfigFlags,
-    /// A setting of Kafka's topics that has no flag here. cleanup.policy=compact turns retention off,
-    /// and keeps every record. May be repeated.
+    /// A setting of Kafka's topics that has no flag here. It is only stored. May be repeated.
     #[arg(long = "property", value_name = "NAME=VALUE", value_parser = property)]
     properties: Vec<(String, String)>,
     /// Print one line of JSON.
@@ -64,7 +63,7 @@ pub(crate) struct CreateArguments {
 #[command(after_help = "\
 Examples:
   quipu topic alter orders --partitions 24
-  quipu topic alter orders --retention-ms none --remove-property cleanup.policy")]
+  quipu topic alter orders --retention-ms none --remove-property segment.bytes")]
 pub(crate) struct AlterArguments {
     /// The topic's name.
     name: String,
@@ -74,7 +73,7 @@ pub(crate) struct AlterArguments {
     partitions: Option<u32>,
     #[command(flatten)]
     change: AlterationFlags,
-    /// A setting of Kafka's topics that has no flag here, such as cleanup.policy=compact. May be repeated.
+    /// A setting of Kafka's topics that has no flag here, such as segment.bytes=1048576. May be repeated.
     #[arg(long = "property", value_name = "NAME=VALUE", value_parser = property)]
     properties: Vec<(String, String)>,
     /// Remove a property. May be repeated.
@@ -125,7 +124,7 @@ fn partition_count() -> clap::builder::RangedI64ValueParser<u32> {
 }
 
 fn property(text: &str) -> Result<(String, String), &'static str> {
-    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE, such as cleanup.policy=compact")?;
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE, such as segment.bytes=1048576")?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
@@ -221,7 +220,7 @@ async fn delete(arguments: DeleteArguments, client: &Client) -> Result<(), Failu
 fn settings(topic: &TopicSummary) -> String {
     let mut parts = vec![counted(topic.partitions.into(), "partition", "partitions"), topic.config.to_string()];
     parts.extend(topic.properties.iter().map(|(name, value)| escaped(&format!("{name}={value}"))));
-    let is_compacted = topic.properties.get("cleanup.policy").is_some_and(|policy| policy == "compact");
+    let is_compacted = topic.config.cleanup_policy == quipu_sdk::CleanupPolicy::Compact;
     let is_overridden = is_compacted && topic.config.retention_ms.or(topic.config.retention_bytes).is_some();
     parts.join(", ") + if is_overridden { " (compact turns retention off)" } else { "" }
 }
@@ -229,7 +228,8 @@ fn settings(topic: &TopicSummary) -> String {
 /// Number of records in all partitions, as text.
 fn records(described: &TopicDescription) -> String {
     let counts = || described.partitions.iter().map(|partition| Some(partition.range?.count()));
-    let known = counted(counts().flatten().sum(), "record", "records");
+    let (one, many) = if described.topic.config.is_compacted() { ("offset", "offsets") } else { ("record", "records") };
+    let known = counted(counts().flatten().sum(), one, many);
     if counts().all(|count| count.is_some()) { known } else { format!("at least {known}") }
 }
 

@@ -95,7 +95,7 @@ impl fmt::Display for DiskUsage {
         }
         match checkpoint_bytes {
             0 => Ok(()),
-            bytes => write!(f, ", and {} in checkpoints and uploads", ByteCount(*bytes)),
+            bytes => write!(f, ", and {} in checkpoints and archives", ByteCount(*bytes)),
         }
     }
 }
@@ -105,7 +105,7 @@ impl fmt::Display for v1::DiskAccount {
         let Self { records, checkpoints, reclaimable, reserved, metadata, other_files, free, .. } = *self;
         let shares = [
             (records, "records"),
-            (checkpoints, "checkpoints and uploads"),
+            (checkpoints, "checkpoints and archives"),
             (reclaimable, "trimmed records and padding"),
             (reserved, "reserved files"),
             (metadata, "metadata"),

@@ -36,8 +36,8 @@ pub use identifiers::{
     ProducerId, ReplicaId, Sequence, Term, Timestamp, WriterEpoch,
 };
 pub use log_config::{
-    BadSetting, CURSOR_EXPIRY_MS, KEPT_CHECKPOINTS, LOG_SETTINGS, LogAlteration, LogConfig, LogSetting, LogUnit,
-    MAX_KEPT_CHECKPOINTS, Writers,
+    BadSetting, CURSOR_EXPIRY_MS, CleanupPolicy, KEPT_CHECKPOINTS, LOG_SETTINGS, LogAlteration, LogConfig, LogSetting,
+    LogUnit, MAX_KEPT_CHECKPOINTS, Writers,
 };
 pub use log_pattern::LogPattern;
 pub use names::{ConsumerGroupId, CursorName, LogName, NameError, ReaderGroupName, SessionName, TopicName, UserName};

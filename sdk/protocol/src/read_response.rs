@@ -11,7 +11,7 @@ use prost::encoding::{
 };
 
 use crate::batch::PlacedBatch;
-use crate::v1::Staleness;
+use crate::v1::{KeyCompaction, Staleness};
 
 /// Answer of a Read stream. `records.proto` describes its fields.
 #[derive(Clone, Debug, Default)]
@@ -29,6 +29,8 @@ pub struct ReadResponse {
     pub log_id: u64,
     /// Maximum age of the answer. Set for local reads.
     pub staleness: Option<Staleness>,
+    /// Set if key compaction has changed the log.
+    pub compaction: Option<KeyCompaction>,
 }
 
 const BATCHES: u32 = 1;
@@ -36,6 +38,7 @@ const START: u32 = 2;
 const END: u32 = 3;
 const NEXT: u32 = 4;
 const LOG_ID: u32 = 5;
+const COMPACTION: u32 = 6;
 const STALENESS: u32 = 50;
 
 impl ReadResponse {
@@ -55,6 +58,9 @@ impl prost::Message for ReadResponse {
             if *number != 0 {
                 uint64::encode(tag, number, buffer);
             }
+        }
+        if let Some(compaction) = &self.compaction {
+            message::encode(COMPACTION, compaction, buffer);
         }
         if let Some(staleness) = &self.staleness {
             message::encode(STALENESS, staleness, buffer);
@@ -79,6 +85,7 @@ impl prost::Message for ReadResponse {
             END => uint64::merge(wire_type, &mut self.end, buffer, context),
             NEXT => uint64::merge(wire_type, &mut self.next, buffer, context),
             LOG_ID => uint64::merge(wire_type, &mut self.log_id, buffer, context),
+            COMPACTION => message::merge(wire_type, self.compaction.get_or_insert_default(), buffer, context),
             STALENESS => message::merge(wire_type, self.staleness.get_or_insert_default(), buffer, context),
             _ => skip_field(wire_type, tag, buffer, context),
         }
@@ -90,7 +97,8 @@ impl prost::Message for ReadResponse {
         let numbers = self.numbers().into_iter().filter(|(_, number)| **number != 0);
         let numbers: usize = numbers.map(|(tag, number)| uint64::encoded_len(tag, number)).sum();
         let staleness = self.staleness.as_ref().map_or(0, |staleness| message::encoded_len(STALENESS, staleness));
-        batches + numbers + staleness
+        let compaction = self.compaction.as_ref().map_or(0, |compaction| message::encoded_len(COMPACTION, compaction));
+        batches + numbers + staleness + compaction
     }
 
     fn clear(&mut self) {
@@ -127,11 +135,11 @@ mod tests {
         let batch = Bytes::from((0_u8..200).collect::<Vec<u8>>());
         let batches = (0..3).map(|n| PlacedBatch::new(batch.clone(), Offset::new(1000 * n), 9)).collect();
         let staleness = Some(Staleness { leader_end: 3001, age_ms: Some(0) });
-        ReadResponse { batches, start: 7, end: 3000, next: 0, log_id: u64::MAX, staleness }
+        ReadResponse { compaction: None, batches, start: 7, end: 3000, next: 0, log_id: u64::MAX, staleness }
     }
 
     fn generated(response: ReadResponse) -> Generated {
-        let ReadResponse { batches, start, end, next, log_id, staleness } = response;
+        let ReadResponse { batches, start, end, next, log_id, staleness, .. } = response;
         let batches = batches.into_iter().map(PlacedBatch::into_bytes).collect();
         Generated { batches, start, end, next, log_id, staleness }
     }
@@ -174,7 +182,15 @@ mod tests {
         let messages = files.file.iter().flat_map(|file| &file.message_type);
         let documented = messages.filter(|message| message.name() == "ReadResponse").flat_map(|message| &message.field);
         let documented: Vec<(i32, &str)> = documented.map(|field| (field.number(), field.name())).collect();
-        let here = [(1, "batches"), (2, "start"), (3, "end"), (4, "next"), (5, "log_id"), (50, "staleness")];
+        let here = [
+            (1, "batches"),
+            (2, "start"),
+            (3, "end"),
+            (4, "next"),
+            (5, "log_id"),
+            (50, "staleness"),
+            (6, "compaction"),
+        ];
         assert_eq!(documented, here);
     }
 }

@@ -55,6 +55,8 @@ pub(crate) struct Listed {
     pub(crate) log: LogId,
     pub(crate) checkpoints: Vec<Checkpoint>,
     pub(crate) range: OffsetRange,
+    /// Key compaction has removed no tombstone from here on.
+    pub(crate) tombstones_from: Offset,
 }
 
 impl Client {
@@ -172,7 +174,7 @@ impl Checkpoints {
         let request = || v1::ListCheckpointsRequest { log: self.log.to_string(), log_id };
         let call = |channel| async { CheckpointsClient::new(channel).list_checkpoints(request()).await };
         let NodeResponse { address, value } = self.cluster.call(self.leader(), call).await?;
-        let v1::ListCheckpointsResponse { checkpoints, log_id, start, end } = value;
+        let v1::ListCheckpointsResponse { checkpoints, log_id, start, end, tombstones_from } = value;
         let is_inside = |checkpoint: &Checkpoint| (start..=end).contains(&checkpoint.offset.get());
         let checkpoints: Option<_> = checkpoints.into_iter().map(|it| it.try_into().ok().filter(is_inside)).collect();
         let Some(checkpoints) = checkpoints.filter(|_| start <= end) else {
@@ -182,7 +184,7 @@ impl Checkpoints {
         // Keeps the first id.
         let _ = self.log_id.compare_exchange(0, log_id, Ordering::Relaxed, Ordering::Relaxed);
         let range = OffsetRange::new(Offset::new(start), Offset::new(end));
-        Ok(Listed { log: LogId::new(log_id), checkpoints, range })
+        Ok(Listed { log: LogId::new(log_id), checkpoints, range, tombstones_from: Offset::new(tombstones_from) })
     }
 
     /// Returns the log's id. All calls name it, so that none can reach a later log of the same name.

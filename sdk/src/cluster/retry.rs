@@ -224,6 +224,13 @@ impl RetryLoop {
                 self.unreachable.insert(address.to_owned(), Arc::clone(source));
             }
             (FailedAttempt::Declined { .. }, ErrorClass::NotLeader { leader: Some(leader), .. }) => {
+                // The leader's own refusal says more than a reference to it.
+                if let Some(refusal @ FailedAttempt::Declined { address, .. }) = &self.last
+                    && address == leader
+                    && self.named.is_none()
+                {
+                    return refusal.clone();
+                }
                 self.named = Some((leader.clone(), address.to_owned()));
             }
             // The failures of the nodes with a replica are the cause.

@@ -117,6 +117,16 @@ impl From<io::Error> for CheckpointError {
 /// Error of a resync session.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ResyncError {
+    /// Key compaction has removed tombstones that the state may need, and no checkpoint replaces them.
+    #[error(
+        "cannot catch up from offset {next}: tombstones before {before} have expired (delete_retention_ms). Begin with an empty state"
+    )]
+    TombstonesRemoved {
+        /// Offset of the next record that the state needs.
+        next: Offset,
+        /// The log has all tombstones from here on.
+        before: Offset,
+    },
     /// The records that the state needs were trimmed, and no checkpoint replaces them.
     #[error("cannot catch up: offset {next} is needed, the log starts at {start}, and it has no checkpoint")]
     CannotCatchUp {

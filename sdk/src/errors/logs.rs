@@ -17,7 +17,7 @@ operation_error! {
             /// The log.
             log: LogName,
             /// Its configuration.
-            config: LogConfig,
+            config: Box<LogConfig>,
         },
         /// The cluster has fewer nodes than requested replicas.
         #[error("{replicas} replicas need as many nodes, and the cluster has {nodes}")]
@@ -42,7 +42,7 @@ impl CreateLogError {
     fn refused(log: &LogName, kind: &Kind) -> Option<Self> {
         match kind {
             Kind::LogExists(exists) => {
-                Some(Self::Exists { log: log.clone(), config: exists.config.unwrap_or_default() })
+                Some(Self::Exists { log: log.clone(), config: exists.config.unwrap_or_default().into() })
             }
             Kind::TooFewNodes(v1::TooFewNodes { replicas, nodes }) => {
                 Some(Self::TooFewNodes { replicas: *replicas, nodes: *nodes })

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::Stream;
 use futures_util::future::{Either, select};
-use quipu_protocol::batch::{Header, PlacedBatch, Record};
+use quipu_protocol::batch::{BatchHeader, Header, PlacedBatch, Record};
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::{Digest, LogId, LogName, Offset, Position, Timestamp, v1};
 
@@ -66,7 +66,11 @@ pub struct Reader {
     skipped: u64,
     staleness: Option<Staleness>,
     done: bool,
+    /// Set if it must miss no tombstone: none before this offset deletes a record that its caller has.
+    safe_before: Option<Offset>,
 }
+
+type Decode<T> = fn(&mut RecordDecoder) -> Result<Option<T>, DecodeError>;
 
 type Opening = BoxFuture<'static, (StreamOpener, Result<OpenStream, ReadError>)>;
 
@@ -100,6 +104,7 @@ impl Reader {
             on_trimmed: config.on_trimmed,
             skipped_from: None,
             skipped: 0,
+            safe_before: None,
             staleness: None,
             done: config.max_records == Some(0),
             decoder,
@@ -122,6 +127,18 @@ impl Reader {
     pub(crate) fn in_session(mut self, report: v1::SessionReport) -> Self {
         self.opener.iter_mut().for_each(|opener| opener.join_session(report.clone()));
         self
+    }
+
+    /// Makes this reader fail with [`ReadError::BelowStart`] if key compaction has removed a tombstone that its
+    /// caller's state may need. Among gaps, it ignores `max_records`.
+    pub(crate) fn for_state(self, is_empty: bool) -> Self {
+        Self { safe_before: Some(Offset::new(if is_empty { u64::MAX } else { 0 })), ..self }
+    }
+
+    /// Returns the offset before which key compaction may have removed records that this reader has come to; 0 if
+    /// there is none. A state that is made of the records is complete only once the reader has reached it.
+    pub fn gaps_end(&self) -> Offset {
+        self.decoder.as_ref().map_or(Offset::ZERO, RecordDecoder::gaps_end)
     }
 
     /// Makes this reader return an error after `retry_timeout`, even if it follows its log.
@@ -148,12 +165,21 @@ impl Reader {
     /// [`NotYetApplied`](ReadError::NotYetApplied): the chosen `node` has exceeded `max_age` or
     /// `after_wait`.
     pub async fn next(&mut self) -> Result<Option<ReadRecord>, ReadError> {
+        self.next_by(RecordDecoder::next).await
+    }
+
+    /// Like [`next`](Self::next), for whole batches.
+    pub(crate) async fn next_batch(&mut self) -> Result<Option<(BatchHeader, Bytes)>, ReadError> {
+        self.next_by(RecordDecoder::next_batch).await
+    }
+
+    async fn next_by<T>(&mut self, decode: Decode<T>) -> Result<Option<T>, ReadError> {
         self.check_position().await?;
         loop {
             if self.done {
                 return Ok(None);
             }
-            if let Some(record) = self.arrived()? {
+            if let Some(record) = self.arrived(decode)? {
                 return Ok(Some(record));
             }
             let went = if self.decoder.as_ref().is_some_and(RecordDecoder::is_full) {
@@ -274,9 +300,9 @@ impl Reader {
     }
 
     /// Returns the next record that has arrived.
-    fn arrived(&mut self) -> Result<Option<ReadRecord>, ReadError> {
+    fn arrived<T>(&mut self, decode: Decode<T>) -> Result<Option<T>, ReadError> {
         let Some(decoder) = &mut self.decoder else { return Ok(None) };
-        let error = match decoder.next() {
+        let error = match decode(decoder) {
             Ok(record) => return Ok(record),
             Err(error) => error,
         };
@@ -338,10 +364,7 @@ impl Reader {
             self.cluster.silence.on_response(None);
         }
         match answer {
-            Some(Ok(Some(answer))) => {
-                self.on_response(answer);
-                Ok(())
-            }
+            Some(Ok(Some(answer))) => self.on_response(answer),
             Some(Ok(None)) if self.reached_end() => {
                 self.stream = None;
                 self.done = true;
@@ -358,8 +381,8 @@ impl Reader {
         }
     }
 
-    fn on_response(&mut self, answer: v1::ReadResponse) {
-        let Some(open) = &self.stream else { return };
+    fn on_response(&mut self, answer: v1::ReadResponse) -> Result<(), ReadError> {
+        let Some(open) = &self.stream else { return Ok(()) };
         if let Some(opener) = &mut self.opener {
             opener.succeeded(&open.address, !answer.batches.is_empty());
             opener.set_log_id(answer.log_id);
@@ -371,7 +394,24 @@ impl Reader {
         self.end = self.end.max(Some(Offset::new(answer.end)));
         let (start, max_records) = (Offset::new(answer.start), self.max_records);
         let decoder = self.decoder.get_or_insert_with(|| RecordDecoder::new(start, max_records));
+        let v1::KeyCompaction { gaps_end, compacted_end, tombstones_from } = answer.compaction.unwrap_or_default();
+        let offset = decoder.position();
+        if let Some(safe_before) = &mut self.safe_before {
+            if tombstones_from > offset.max(*safe_before).get() {
+                self.stream = None;
+                return Err(ReadError::BelowStart { offset, start: Offset::new(tombstones_from) });
+            }
+            *safe_before = Offset::new(compacted_end).min(*safe_before);
+        }
+        if offset.get() < gaps_end {
+            decoder.allow_gaps(Offset::new(gaps_end));
+            self.until = self.until.max(Some(Offset::new(gaps_end)));
+            if self.safe_before.is_some() {
+                decoder.remove_bound();
+            }
+        }
         decoder.add(answer.batches.into_iter().map(PlacedBatch::into_bytes));
+        Ok(())
     }
 
     /// True if a stream may end now: everything up to the first known end was read.

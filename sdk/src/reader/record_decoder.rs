@@ -7,13 +7,14 @@
 //! ```
 //!
 //! The first batch of a stream may begin before the position, and the last one may exceed the
-//! bound. Both are cut. Other batches that do not start at the position are an error. Does no I/O.
+//! bound. Both are cut. Other batches that do not start at the position are an error, unless the node has
+//! named the gap. Does no I/O.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quipu_protocol::Offset;
-use quipu_protocol::batch::{self, BatchError, BatchLimits, Records};
+use quipu_protocol::batch::{self, BatchError, BatchHeader, Records};
 
 use super::ReadRecord;
 use crate::ProducerConfig;
@@ -21,14 +22,7 @@ use crate::ProducerConfig;
 /// Maximum size of a batch after decompression: 16 times the maximum size of a batch.
 const MAX_DECOMPRESSED_BYTES: usize = 16 * ProducerConfig::MAX_BATCH_BYTES;
 
-const LIMITS: BatchLimits = BatchLimits {
-    max_batch_bytes: ProducerConfig::MAX_BATCH_BYTES,
-    max_decompressed_bytes: MAX_DECOMPRESSED_BYTES,
-    // The decoder reads each record right after.
-    check_records: false,
-};
-
-/// Decodes received batches into records with contiguous offsets.
+/// Decodes received batches into records with ascending offsets.
 pub(super) struct RecordDecoder {
     position: Offset,
     remaining: Option<u64>,
@@ -38,6 +32,8 @@ pub(super) struct RecordDecoder {
     begun: bool,
     /// Size of the batches that were started, in bytes.
     bytes: u64,
+    /// Offsets before this one may have no record.
+    gaps_end: Offset,
 }
 
 struct CurrentBatch {
@@ -54,7 +50,15 @@ pub(super) enum DecodeError {
 
 impl RecordDecoder {
     pub(super) fn new(position: Offset, max_records: Option<u64>) -> Self {
-        Self { position, remaining: max_records, batches: VecDeque::new(), records: None, begun: false, bytes: 0 }
+        Self {
+            position,
+            remaining: max_records,
+            batches: VecDeque::new(),
+            records: None,
+            begun: false,
+            bytes: 0,
+            gaps_end: Offset::ZERO,
+        }
     }
 
     /// Returns the offset of the next record.
@@ -88,6 +92,27 @@ impl RecordDecoder {
         self.batches.extend(batches);
     }
 
+    pub(super) fn gaps_end(&self) -> Offset {
+        self.gaps_end
+    }
+
+    /// Accepts gaps before `end`.
+    pub(super) fn allow_gaps(&mut self, end: Offset) {
+        self.gaps_end = self.gaps_end.max(end);
+    }
+
+    pub(super) fn remove_bound(&mut self) {
+        self.remaining = None;
+    }
+
+    /// Returns the next batch as it has arrived. Not to be mixed with [`next`](Self::next).
+    pub(super) fn next_batch(&mut self) -> Result<Option<(BatchHeader, Bytes)>, DecodeError> {
+        let Some(batch) = self.batches.pop_front() else { return Ok(None) };
+        let header = self.begin(&batch)?;
+        self.position = header.end();
+        Ok(Some((header, batch)))
+    }
+
     /// Returns the next record, if it has arrived.
     pub(super) fn next(&mut self) -> Result<Option<ReadRecord>, DecodeError> {
         if self.is_full() {
@@ -98,7 +123,7 @@ impl RecordDecoder {
                 match current.records.next() {
                     Some(Ok((offset, _))) if offset < self.position => {}
                     Some(Ok((offset, record))) => {
-                        if offset != self.position {
+                        if offset > self.position.max(self.gaps_end) {
                             return Err(DecodeError::NotContiguous { found: offset });
                         }
                         self.position = offset.next();
@@ -113,23 +138,25 @@ impl RecordDecoder {
                 }
             }
             let Some(batch) = self.batches.pop_front() else { return Ok(None) };
-            self.records = Some(self.begin(&batch)?);
+            let end = self.begin(&batch)?.end();
+            let records = batch::records(&batch, MAX_DECOMPRESSED_BYTES).map_err(DecodeError::Corrupt)?;
+            self.records = Some(CurrentBatch { records, end });
         }
     }
 
     /// Checks that `batch` is intact and the next one.
-    fn begin(&mut self, batch: &Bytes) -> Result<CurrentBatch, DecodeError> {
-        let header = batch::validate(batch, &LIMITS).map_err(DecodeError::Corrupt)?;
+    fn begin(&mut self, batch: &Bytes) -> Result<BatchHeader, DecodeError> {
+        let header = BatchHeader::parse_intact(batch).map_err(DecodeError::Corrupt)?;
         let base = header.base_offset;
-        let end = base.advance(u64::from(header.count));
-        let next = if self.begun { base == self.position } else { base <= self.position && self.position < end };
+        let next = base <= self.position.max(self.gaps_end)
+            && self.position < header.end()
+            && (!self.begun || base >= self.position);
         if !next {
             return Err(DecodeError::NotContiguous { found: base });
         }
         self.begun = true;
         self.bytes += batch.len() as u64;
-        let records = batch::records(batch, MAX_DECOMPRESSED_BYTES).map_err(DecodeError::Corrupt)?;
-        Ok(CurrentBatch { records, end })
+        Ok(header)
     }
 }
 

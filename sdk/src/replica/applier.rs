@@ -36,6 +36,8 @@ pub(super) struct Applier<M: StateMachine> {
     comparisons: Option<(u64, mpsc::Sender<(Offset, Image)>)>,
     /// Number and size of the records since a checkpoint was restored or due.
     pub(super) since_checkpoint: (u64, u64),
+    /// A state before this offset lacks records that key compaction has removed.
+    gaps_end: Offset,
 }
 
 /// Result of a series of `apply` calls.
@@ -55,12 +57,16 @@ impl<M: StateMachine> Applier<M> {
         position: Option<ResyncPosition>,
         comparisons: Option<(u64, mpsc::Sender<(Offset, Image)>)>,
     ) -> Self {
-        Self { shared, position, comparisons, since_checkpoint: (0, 0) }
+        Self { shared, position, comparisons, since_checkpoint: (0, 0), gaps_end: Offset::ZERO }
     }
 
     /// Offset of the next record to apply.
     pub(super) fn next(&self) -> Offset {
         self.position.map_or(Offset::ZERO, |position| position.next)
+    }
+
+    pub(super) fn allow_gaps(&mut self, end: Offset) {
+        self.gaps_end = self.gaps_end.max(end);
     }
 
     /// Applies `records`, which begin at [`next`](Self::next).
@@ -70,11 +76,15 @@ impl<M: StateMachine> Applier<M> {
                 ((self.shared.cluster_id, self.shared.log_id), Arc::clone(&self.shared.environment().clock));
             let until =
                 self.comparisons.as_ref().map(|(every, _)| self.next().advance(every - self.next().get() % every));
-            let fingerprints = self.comparisons.as_ref().map(|(_, fingerprints)| fingerprints.clone());
+            let (gaps_end, is_in_gaps) = (self.gaps_end, self.next() < self.gaps_end);
+            let until = if is_in_gaps { Some(gaps_end) } else { until };
+            let fingerprints =
+                self.comparisons.as_ref().filter(|_| !is_in_gaps).map(|(_, fingerprints)| fingerprints.clone());
             let mut view = self.lock().await?;
             let is_few = records.len() <= FEW_RECORDS;
             let job = move || {
-                let series = view.apply(&mut records, log, until, &*clock)?;
+                let series = view.apply(&mut records, log, until, gaps_end, &*clock)?;
+                view.is_valid &= view.next >= gaps_end;
                 // A replica that hashes too slowly leaves offsets out.
                 if let Some(Ok(place)) =
                     fingerprints.as_ref().filter(|_| until == Some(view.next)).map(mpsc::Sender::try_reserve)
@@ -96,7 +106,11 @@ impl<M: StateMachine> Applier<M> {
             self.since_checkpoint.0 += series.outputs.len() as u64;
             self.since_checkpoint.1 += series.bytes;
             self.shared.on_applied(self.next());
-            self.shared.waiters.lock().on_applied(series.outputs);
+            match is_in_gaps {
+                // These outputs stem from a state that the log never had.
+                true => self.shared.waiters.lock().skip_to(self.next()),
+                false => self.shared.waiters.lock().on_applied(series.outputs),
+            }
             series.undecodable.map_or(Ok(()), Err)?;
         }
         Ok(())
@@ -137,6 +151,7 @@ impl<M: StateMachine> Applier<M> {
         restored?;
         point!("replica-restored");
         (self.position, self.since_checkpoint) = (Some(position), (0, 0));
+        self.gaps_end = Offset::ZERO;
         self.shared.on_checkpoint_at(position.next);
         self.shared.waiters.lock().skip_to(position.next);
         self.shared.on_applied(position.next);
@@ -187,13 +202,17 @@ impl<M: StateMachine> View<M> {
         records: &mut VecDeque<ReadRecord>,
         (cluster, log): (ClusterId, LogId),
         until: Option<Offset>,
+        gaps_end: Offset,
         clock: &dyn Clock,
     ) -> Result<Series<M::Output>, ReplicaError> {
         let mut series =
             Series { outputs: Vec::with_capacity(records.len()), bytes: 0, position: None, undecodable: None };
         let (deadline, mut last) = (clock.monotonic() + SERIES_TIME, None);
         while let Some(record) = records.pop_front() {
-            assert_eq!(record.offset, self.next, "a record does not follow the state");
+            assert!(
+                (self.next..=self.next.max(gaps_end)).contains(&record.offset),
+                "a record does not follow the state"
+            );
             let command = match M::decode(&record) {
                 Ok(command) => command,
                 Err(source) => {
@@ -205,7 +224,7 @@ impl<M: StateMachine> View<M> {
             self.is_valid = false;
             series.outputs.push((record.timestamp, self.machine.apply(command)));
             series.bytes += size(&record) as u64;
-            (self.next, last) = (self.next.next(), Some(record));
+            (self.next, last) = (record.offset.next(), Some(record));
             if until == Some(self.next) || clock.monotonic() >= deadline {
                 break;
             }

@@ -104,6 +104,7 @@ impl<M: StateMachine> Follower<M> {
                 records.push(record);
                 event = if records.is_full() { None } else { session.next().now_or_never() };
             }
+            self.applier.allow_gaps(session.gaps_end());
             self.applier.apply(records.records).await?;
             match event {
                 None | Some(Ok(Some(ResyncEvent::Record(_)))) => continue,
@@ -187,6 +188,7 @@ impl<M: StateMachine> Follower<M> {
         }
         self.shared.raise_known_end(reader.as_ref().and_then(Reader::end).unwrap_or_default());
         source.patience = FIRST_PATIENCE;
+        self.applier.allow_gaps(reader.as_ref().map(Reader::gaps_end).unwrap_or_default());
         self.applier.apply(records.records).await?;
         read.transpose().map(drop).map_err(|error| ResyncError::from(error).into())
     }
@@ -200,7 +202,7 @@ impl<M: StateMachine> Follower<M> {
     fn reader(&self) -> Result<Reader, ReplicaError> {
         let config =
             ReaderConfig { from: ReadFrom::Offset(self.applier.next()), follow: true, ..ReaderConfig::default() };
-        Ok(self.shared.client.reader(self.shared.log(), config)?)
+        Ok(self.shared.client.reader(self.shared.log(), config)?.for_state(self.applier.next() == Offset::ZERO))
     }
 
     fn request_checkpoint(&mut self) {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quipu_protocol::{Offset, WriterEpoch};
 
 use super::proposer::Proposer;
+use super::waiters::Content;
 use super::{Replica, StateMachine, View};
 use crate::{Lost, ProposeError, ReplicaError, WriterError, WriterLease};
 
@@ -71,15 +72,20 @@ impl<M: StateMachine> Leadership<M> {
     /// [`ProposeError::NotLeader`] once the leadership is lost. A proposal that was under way then has an
     /// unknown outcome if the cluster does not answer within `request_timeout`.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<M::Output, ProposeError> {
-        self.propose_if(None, command.into()).await
+        self.propose_if(None, Content::from(command)).await
+    }
+
+    /// Same as [`propose`](Self::propose), as a record with a key, for a compacted log. Without a value, it is a tombstone.
+    pub async fn propose_keyed(&self, key: impl Into<Bytes>, value: Option<Bytes>) -> Result<M::Output, ProposeError> {
+        self.propose_if(None, Content { key: Some(key.into()), value }).await
     }
 
     /// Same as [`Replica::propose_at`], under this leader's epoch.
     pub async fn propose_at(&self, expected: Offset, command: impl Into<Bytes>) -> Result<M::Output, ProposeError> {
-        self.propose_if(Some(expected), command.into()).await
+        self.propose_if(Some(expected), Content::from(command)).await
     }
 
-    async fn propose_if(&self, expected_end: Option<Offset>, command: Bytes) -> Result<M::Output, ProposeError> {
+    async fn propose_if(&self, expected_end: Option<Offset>, command: Content) -> Result<M::Output, ProposeError> {
         let outcome = self.proposer.propose(expected_end, command).await;
         if let Err(ProposeError::NotLeader(lost)) = &outcome {
             self.lease.state().end(lost.clone());

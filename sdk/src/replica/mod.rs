@@ -36,6 +36,7 @@ use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::{Checkpoint, ClusterId, LogId, LogName, Offset};
 use tokio::sync::{Notify, Semaphore, SetOnce, watch};
 
+use self::waiters::Content;
 use crate::election::LeaseState;
 use crate::{Client, LogError, LogRef, Lost, ProducerConfig, ProposeError, ReplicaError, ResyncConfig};
 use barriers::SharedCalls;
@@ -114,14 +115,19 @@ impl<M: StateMachine> Replica<M> {
     /// The command was not appended and never will be, unless the error is
     /// [`OutputLost`](ProposeError::OutputLost) or [`OutcomeUnknown`](ProposeError::OutcomeUnknown).
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<M::Output, ProposeError> {
-        self.inner.proposer.propose(None, command.into()).await
+        self.inner.proposer.propose(None, Content::from(command)).await
+    }
+
+    /// Same as [`propose`](Self::propose), as a record with a key, for a compacted log. Without a value, it is a tombstone.
+    pub async fn propose_keyed(&self, key: impl Into<Bytes>, value: Option<Bytes>) -> Result<M::Output, ProposeError> {
+        self.inner.proposer.propose(None, Content { key: Some(key.into()), value }).await
     }
 
     /// Same as [`propose`](Self::propose), but only if the log ends at `expected`. With the
     /// [`next_offset`](View::next_offset) of a read, the command is applied to exactly the state that was
     /// read, or fails with [`ProposeError::OffsetMismatch`].
     pub async fn propose_at(&self, expected: Offset, command: impl Into<Bytes>) -> Result<M::Output, ProposeError> {
-        self.inner.proposer.propose(Some(expected), command.into()).await
+        self.inner.proposer.propose(Some(expected), Content::from(command)).await
     }
 
     /// Calls `look` with a state that includes every command that was acknowledged anywhere before this

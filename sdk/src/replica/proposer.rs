@@ -10,14 +10,13 @@ use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesOrdered, StreamExt as _};
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::{Offset, OffsetRange, WriterEpoch};
 use tokio::sync::{OwnedSemaphorePermit, SetOnce, mpsc, oneshot};
 
-use super::waiters::{self, Batch, Proposal};
+use super::waiters::{self, Batch, Content, Proposal};
 use super::{Shared, StateMachine};
 use crate::{AppendError, Producer, ProducerConfig, ProposeError, Record, ReplicaError};
 
@@ -62,11 +61,11 @@ impl<M: StateMachine> Proposer<M> {
     pub(super) async fn propose(
         &self,
         expected_end: Option<Offset>,
-        command: Bytes,
+        command: Content,
     ) -> Result<M::Output, ProposeError> {
         let record = waiters::record(Offset::ZERO, self.shared.environment().clock.wall(), command);
         M::decode(&record).map_err(|error| ProposeError::Undecodable(error.into()))?;
-        let (command, (reply, output)) = (record.value.unwrap_or_default(), oneshot::channel());
+        let (command, (reply, output)) = (Content { key: record.key, value: record.value }, oneshot::channel());
         if self.proposals.send(Proposal { command, expected_end, reply }).await.is_err() {
             return Err(self.refusal.get().cloned().unwrap_or(ProposeError::Stopped(ReplicaError::Closed)));
         }
@@ -139,7 +138,8 @@ impl<M: StateMachine> Appender<M> {
         let count = self.waiting.iter().take(self.shared.producer.batch_records as usize).take_while(fits).count();
         let proposals: Vec<_> = self.waiting.drain(..count.max(1)).collect();
         let timestamp = self.shared.environment().clock.wall();
-        let records = proposals.iter().map(|proposal| Record::new(timestamp, proposal.command.clone())).collect();
+        let record = |Content { key, value }| Record { timestamp, key, value, headers: Vec::new() };
+        let records = proposals.iter().map(|proposal| record(proposal.command.clone())).collect();
         let expected_end = proposals[0].expected_end;
         self.shared.waiters.lock().on_sent(timestamp);
         self.sent.push_back(Batch { timestamp, proposals, permit });
@@ -180,7 +180,7 @@ impl<M: StateMachine> Appender<M> {
 }
 
 fn size<O>(proposal: &Proposal<O>) -> usize {
-    proposal.command.len() + RECORD_OVERHEAD
+    proposal.command.key.iter().chain(&proposal.command.value).map(bytes::Bytes::len).sum::<usize>() + RECORD_OVERHEAD
 }
 
 fn fail<O>(proposals: impl IntoIterator<Item = Proposal<O>>, error: &ProposeError) {

@@ -21,9 +21,22 @@ use crate::{ProposeError, ReadRecord};
 /// only writer.
 const SOLE_WRITER_BATCHES: u32 = 64;
 
+/// Key and value of a command's record.
+#[derive(Clone)]
+pub(super) struct Content {
+    pub(super) key: Option<Bytes>,
+    pub(super) value: Option<Bytes>,
+}
+
+impl<T: Into<Bytes>> From<T> for Content {
+    fn from(value: T) -> Self {
+        Self { key: None, value: Some(value.into()) }
+    }
+}
+
 /// A command, and the caller that waits for its output.
 pub(super) struct Proposal<O> {
-    pub(super) command: Bytes,
+    pub(super) command: Content,
     /// The log must end there; `None` for any end.
     pub(super) expected_end: Option<Offset>,
     pub(super) reply: oneshot::Sender<Result<O, ProposeError>>,
@@ -164,8 +177,8 @@ impl<O> Waiters<O> {
 }
 
 /// The record of a command, as every reader gets it.
-pub(super) const fn record(offset: Offset, timestamp: Timestamp, command: Bytes) -> ReadRecord {
-    ReadRecord { offset, timestamp, key: None, value: Some(command), headers: Vec::new() }
+pub(super) fn record(offset: Offset, timestamp: Timestamp, Content { key, value }: Content) -> ReadRecord {
+    ReadRecord { offset, timestamp, key, value, headers: Vec::new() }
 }
 
 #[cfg(test)]
@@ -185,7 +198,7 @@ mod tests {
         let mut proposals = Vec::new();
         let replies = [(); 2].map(|()| {
             let (reply, output) = oneshot::channel();
-            proposals.push(Proposal { command: Bytes::new(), expected_end: None, reply });
+            proposals.push(Proposal { command: Bytes::new().into(), expected_end: None, reply });
             output
         });
         let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();

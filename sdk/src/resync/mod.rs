@@ -54,7 +54,7 @@ pub enum ResyncEvent {
     /// is a checkpoint again: after [`ChunkMissing`](crate::CheckpointError::ChunkMissing) an older one,
     /// which may also be older than the state.
     Checkpoint(Box<CheckpointDownload>),
-    /// Apply this record. It follows the last one, or the checkpoint, without a gap.
+    /// Apply this record. It follows the last one, or the checkpoint, without a gap other than those of key compaction.
     Record(ReadRecord),
     /// The state includes everything that was acknowledged before the plan was made.
     CaughtUp,
@@ -105,6 +105,7 @@ pub struct ResyncSession {
     /// Time of the first request for data of the plan.
     began: Option<Duration>,
     speed: Speed,
+    gaps_end: Offset,
 }
 
 enum Step {
@@ -166,6 +167,7 @@ impl Client {
             checkpoint_bytes: 0,
             began: None,
             speed: Speed::default(),
+            gaps_end: Offset::ZERO,
         })
     }
 }
@@ -187,6 +189,11 @@ impl ResyncSession {
             (.., Origin::At(position)) => Some(ResyncPosition { cluster: self.plan.cluster, ..position }),
             (.., Origin::Empty | Origin::Unknown) => None,
         }
+    }
+
+    /// See [`Reader::gaps_end`]. A state before this offset may lack keys.
+    pub const fn gaps_end(&self) -> Offset {
+        self.gaps_end
     }
 
     /// Returns the next event; `None` after [`CaughtUp`](ResyncEvent::CaughtUp) if `follow` is false.
@@ -211,10 +218,12 @@ impl ResyncSession {
                 Step::Records(reader) | Step::Live(reader) => match reader.next().await {
                     Ok(Some(record)) => {
                         self.last = Some(record.clone());
+                        self.gaps_end = self.gaps_end.max(reader.gaps_end());
                         return Ok(Some(ResyncEvent::Record(record)));
                     }
                     Ok(None) => {
-                        self.begin_following();
+                        let next = reader.next_offset().unwrap_or(self.plan.records.end());
+                        self.begin_following(next);
                         return Ok(Some(ResyncEvent::CaughtUp));
                     }
                     Err(ReadError::BelowStart { .. }) => self.step = Step::Plan,
@@ -308,15 +317,17 @@ impl ResyncSession {
         self.step = Step::Records(self.reader(records.start(), config, 0));
     }
 
-    fn begin_following(&mut self) {
+    fn begin_following(&mut self, next: Offset) {
         let config = ReaderConfig { follow: true, ..ReaderConfig::default() };
-        let reader = self.config.follow.then(|| self.reader(self.plan.records.end(), config, self.plan.record_bytes));
+        let reader = self.config.follow.then(|| self.reader(next, config, self.plan.record_bytes));
         self.step = reader.map_or(Step::Done, Step::Live);
     }
 
     fn reader(&self, from: Offset, config: ReaderConfig, record_bytes: u64) -> Reader {
         let config = ReaderConfig { from: ReadFrom::Offset(from), ..config };
-        Reader::new(Arc::clone(self.client.cluster()), self.log(), config).in_session(self.report(record_bytes))
+        Reader::new(Arc::clone(self.client.cluster()), self.log(), config)
+            .in_session(self.report(record_bytes))
+            .for_state(from == Offset::ZERO)
     }
 
     /// The report for nodes, after so many bytes of the plan's records.

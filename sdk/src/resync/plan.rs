@@ -70,7 +70,11 @@ pub(super) async fn make(
         let has_moved = start.replace(listed.range.start()) < Some(listed.range.start());
         match (Planner { client, name: log.name(), listed }).plan(origin).await {
             Err(ResyncError::Read(ReadError::BelowStart { .. })) if has_moved => {}
-            Err(error @ (ResyncError::CannotCatchUp { .. } | ResyncError::CheckpointGone)) => {
+            Err(
+                error @ (ResyncError::CannotCatchUp { .. }
+                | ResyncError::TombstonesRemoved { .. }
+                | ResyncError::CheckpointGone),
+            ) => {
                 return Err(skipped.map_or(error, |it| ResyncError::CheckpointDamaged { id: it.id }));
             }
             planned => return planned,
@@ -87,6 +91,8 @@ struct Planner<'a> {
 impl Planner<'_> {
     async fn plan(&self, origin: Origin) -> Result<ResyncPlan, ResyncError> {
         let (start, newest) = (self.listed.range.start(), self.listed.checkpoints.last().copied());
+        let has_state = matches!(origin, Origin::At(position) if position.next > Offset::ZERO);
+        let start = if has_state { start.max(self.listed.tombstones_from) } else { start };
         let (checkpoint, next) = match (origin, newest) {
             (Origin::At(position), _) => {
                 self.compare(position).await?;
@@ -105,6 +111,9 @@ impl Planner<'_> {
             (Origin::Empty, None) => (None, Offset::ZERO),
             (Origin::Unknown, None) => return Err(ResyncError::CheckpointGone),
         };
+        if next < start && next >= self.listed.range.start() {
+            return Err(ResyncError::TombstonesRemoved { next, before: start });
+        }
         if next < start {
             return Err(ResyncError::CannotCatchUp { next, start });
         }
@@ -119,11 +128,11 @@ impl Planner<'_> {
         let (Listed { log, range, .. }, ResyncPosition { cluster, next, .. }) = (&self.listed, position);
         let last_record = position.last_record.filter(|_| next > range.start());
         let saved = Position { cluster, log: position.log, next };
-        match saved_position::check(self.client.cluster(), self.name, saved).await? {
-            Validity::Valid => {}
-            Validity::Unconfirmed(_) if last_record.is_some() => {}
+        let is_confirmed = match saved_position::check(self.client.cluster(), self.name, saved).await? {
+            Validity::Valid => true,
+            Validity::Unconfirmed(_) if last_record.is_some() => false,
             Validity::Unconfirmed(why) | Validity::Invalid(why) => return Err(ResyncError::Diverged(why)),
-        }
+        };
         if position.log != *log {
             return Err(ResyncError::Diverged(Divergence::OtherLog { saved: position.log, present: *log }));
         }
@@ -136,6 +145,8 @@ impl Planner<'_> {
         let mut reader = Reader::new(self.client.cluster().clone(), LogRef::new(self.name, *log), config);
         match reader.next().await? {
             Some(record) if record.digest() == expected => Ok(()),
+            // Key compaction has removed it.
+            Some(record) if record.offset > offset && is_confirmed => Ok(()),
             _ => Err(ResyncError::Diverged(Divergence::OtherRecord { offset })),
         }
     }

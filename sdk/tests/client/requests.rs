@@ -29,7 +29,7 @@ async fn log_is_created_once_and_found_again() {
     assert!(!client.create_log(&name, config).await.expect("there").created);
 
     let error = client.create_log(&name, LogConfig::default()).await.expect_err("another configuration");
-    assert!(matches!(&error, CreateLogError::Exists { config: found, .. } if *found == config), "{error}");
+    assert!(matches!(&error, CreateLogError::Exists { config: found, .. } if **found == config), "{error}");
     let wide = "wide".parse().expect("a name");
     let error = client.create_log(&wide, LogConfig { replicas: Some(4), ..config }).await.expect_err("three nodes");
     assert!(matches!(error, CreateLogError::TooFewNodes { replicas: 4, nodes: 3 }), "{error}");

@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 mod bench;
+mod cloud;
 mod completions;
 mod config;
 mod core_dumps;
@@ -193,7 +194,7 @@ async fn dispatch(arguments: Arguments) -> ExitCode {
         Command::Man(arguments) => man::run(&arguments),
         Command::Demo(arguments) => demo::run(arguments, environment).await,
         Command::Bench(command) => command.run(&connection, &environment).await,
-        Command::Client(command) => command.run(&connection, &environment).await,
+        Command::Client(command) => command.run(&connection, &environment, cloud::open).await,
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

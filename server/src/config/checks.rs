@@ -97,6 +97,7 @@ impl Draft {
             otlp_endpoint: self.otlp_endpoint.as_deref().map(without_scheme).map(ToOwned::to_owned),
             join: self.join,
             zone: self.zone,
+            store: self.store.map(|address| quipu_objects::Location { address, key_file: self.key_file }),
             peers: self.peers,
             data_directory: self.data_directory,
             settings: self.settings,

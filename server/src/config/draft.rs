@@ -8,8 +8,8 @@ use toml::{Table, Value};
 
 use super::ConfigError;
 use super::keys::{
-    CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, LISTEN, METRICS, NODE_ID, OTHERS,
-    OTLP_ENDPOINT, PEERS, ZONE,
+    CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, KEY_FILE, LISTEN, METRICS,
+    NODE_ID, OTHERS, OTLP_ENDPOINT, PEERS, STORE, ZONE,
 };
 use super::nearest::nearest;
 use super::origin::{Entry, Origin};
@@ -33,6 +33,8 @@ pub struct Draft {
     pub(super) zone: Option<String>,
     pub(super) peers: BTreeMap<NodeId, String>,
     pub(super) data_directory: Option<PathBuf>,
+    pub(super) store: Option<String>,
+    pub(super) key_file: Option<PathBuf>,
     pub(super) settings: Settings,
     pub(super) ignored_variables: Vec<IgnoredVariable>,
     /// Source of the values that are being set.
@@ -101,6 +103,8 @@ impl Draft {
             Value::String(path) if key == CERTS_DIR => Ok(self.certs_directory(path)),
             Value::String(address) if key == KAFKA_LISTEN => Ok(self.kafka(address)),
             Value::String(address) if key == KAFKA_ADVERTISE => Ok(self.kafka_advertise(address)),
+            Value::String(address) if key == STORE => Ok(self.store(address)),
+            Value::String(path) if key == KEY_FILE => Ok(self.key_file(path)),
             value if OTHERS.contains(&key) => Err(bad(key, value, "a string")),
             _ if Setting::find(key).is_none() => Err(unknown(key)),
             Value::Boolean(yes) if Setting::find(key).is_some_and(|setting| setting.unit == Unit::Switch) => {
@@ -217,6 +221,20 @@ impl Draft {
         self.says(ZONE)
     }
 
+    /// Sets the object store: a directory or a URL.
+    #[must_use]
+    pub fn store(mut self, address: impl Into<String>) -> Self {
+        self.store = Some(address.into());
+        self.says(STORE)
+    }
+
+    /// Sets the file with the keys of the object store.
+    #[must_use]
+    pub fn key_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.key_file = Some(path.into());
+        self.says(KEY_FILE)
+    }
+
     /// Sets the addresses of all nodes, including this one.
     #[must_use]
     pub fn peers(mut self, peers: BTreeMap<NodeId, String>) -> Self {
@@ -257,6 +275,8 @@ impl Draft {
         match key {
             OTLP_ENDPOINT => Ok(self.otlp_endpoint(value)),
             CERTS_DIR => Ok(self.certs_directory(value)),
+            STORE => Ok(self.store(value)),
+            KEY_FILE => Ok(self.key_file(value)),
             KAFKA_LISTEN => Ok(self.kafka(value)),
             KAFKA_ADVERTISE => Ok(self.kafka_advertise(value)),
             _ => self.set(key, number(Setting::find(key).ok_or_else(|| unknown(key))?, value)?),
@@ -283,6 +303,8 @@ impl Draft {
             (JOIN, self.join.clone()),
             (ZONE, self.zone.clone()),
             (PEERS, (!peers.is_empty()).then(|| peers.join(","))),
+            (STORE, self.store.clone()),
+            (KEY_FILE, self.key_file.as_ref().map(|path| path.display().to_string())),
             (KAFKA_LISTEN, self.kafka.clone()),
             (KAFKA_ADVERTISE, self.kafka_advertise.clone()),
             (CERTS_DIR, self.certs_directory.as_ref().map(|path| path.display().to_string())),
@@ -328,7 +350,7 @@ fn is_section(name: &str) -> bool {
 
 fn unknown(key: &str) -> ConfigError {
     let known = SETTINGS.iter().map(|setting| setting.key).chain(OTHERS);
-    let sections = ["raft", "log", "journal", "storage", "server", "kafka", "security", "telemetry"];
+    let sections = ["raft", "log", "journal", "storage", "archive", "server", "kafka", "security", "telemetry"];
     ConfigError::UnknownKey { key: key.to_owned(), nearest: nearest(key, known.chain(sections)) }
 }
 

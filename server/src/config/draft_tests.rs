@@ -181,5 +181,5 @@ fn each_value_is_shown_with_its_origin() {
     check("http", None, "default");
     check("raft.heartbeat_ms", Some("60"), "QUIPU_RAFT_HEARTBEAT_MS");
     check("log.check_records", Some("true"), "default");
-    assert_eq!(entries.len(), SETTINGS.len() + 12);
+    assert_eq!(entries.len(), SETTINGS.len() + 14);
 }

@@ -11,8 +11,8 @@ use std::ffi::{OsStr, OsString};
 
 use super::draft::Draft;
 use super::keys::{
-    self, CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, LISTEN, METRICS, NODE_ID,
-    OTLP_ENDPOINT, PEERS, PREFIX, ZONE, variable_of,
+    self, CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, KEY_FILE, LISTEN, METRICS,
+    NODE_ID, OTLP_ENDPOINT, PEERS, PREFIX, STORE, ZONE, variable_of,
 };
 use super::nearest::nearest;
 use super::origin::Origin;
@@ -20,7 +20,9 @@ use super::settings::SETTINGS;
 use super::{ConfigError, Setting};
 
 /// Variables of the command line.
-const OTHERS: [&str; 12] = [
+const OTHERS: [&str; 14] = [
+    "QUIPU_BACKUP_KEY_FILE",
+    "QUIPU_BACKUP_STORE",
     "QUIPU_BOOTSTRAP",
     "QUIPU_CERTS",
     "QUIPU_CONFIG",
@@ -99,6 +101,8 @@ impl Draft {
         let text = value.to_str().ok_or_else(|| bad("text in UTF-8"))?.trim();
         match key {
             LISTEN => Ok(self.listen(text)),
+            STORE => Ok(self.store(text)),
+            KEY_FILE => Ok(self.key_file(text)),
             JOIN => Ok(self.join(text)),
             ZONE => Ok(self.zone(text)),
             HTTP => Ok(self.http(text)),

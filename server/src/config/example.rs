@@ -52,6 +52,17 @@ pub fn example() -> String {
         if section != current {
             let _ = write!(text, "\n[{section}]");
             current = section;
+            if section == "archive" {
+                text.push_str(
+                    "\n# Object store for the records beyond the local retention of logs: s3://, gs://\n\
+                     # or az:// with a bucket and a prefix, or a directory that all nodes share. The\n\
+                     # same on all nodes. Default: none.\n\
+                     # store = \"s3://bucket/quipu\"\n\
+                     \n\
+                     # File with the keys that encrypt its objects. Default: none.\n\
+                     # key_file = \"/etc/quipu/archive.key\"\n",
+                );
+            }
             if section == "kafka" {
                 text.push_str(
                     "\n# Address to listen on for Kafka's clients. Default: none.\n\

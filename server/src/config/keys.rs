@@ -12,11 +12,13 @@ pub(super) const DATA_DIR: &str = "data_dir";
 pub(super) const JOIN: &str = "join";
 pub(super) const ZONE: &str = "zone";
 pub(super) const PEERS: &str = "peers";
+pub(super) const STORE: &str = "archive.store";
+pub(super) const KEY_FILE: &str = "archive.key_file";
 pub(super) const KAFKA_LISTEN: &str = "kafka.listen";
 pub(super) const KAFKA_ADVERTISE: &str = "kafka.advertise";
 pub(super) const OTLP_ENDPOINT: &str = "telemetry.otlp_endpoint";
 /// All of them, in order of the example file.
-pub(super) const OTHERS: [&str; 12] = [
+pub(super) const OTHERS: [&str; 14] = [
     NODE_ID,
     LISTEN,
     HTTP,
@@ -25,6 +27,8 @@ pub(super) const OTHERS: [&str; 12] = [
     JOIN,
     ZONE,
     PEERS,
+    STORE,
+    KEY_FILE,
     KAFKA_LISTEN,
     KAFKA_ADVERTISE,
     CERTS_DIR,

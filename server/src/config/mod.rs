@@ -30,6 +30,7 @@ mod settings;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use quipu_objects::Location;
 use quipu_protocol::NodeId;
 
 pub use draft::Draft;
@@ -59,6 +60,7 @@ pub struct ServerConfig {
     zone: Option<String>,
     peers: BTreeMap<NodeId, String>,
     data_directory: Option<PathBuf>,
+    store: Option<Location>,
     settings: Settings,
 }
 
@@ -131,6 +133,11 @@ impl ServerConfig {
     /// Data directory; `None` in a simulation.
     pub fn data_directory(&self) -> Option<&Path> {
         self.data_directory.as_deref()
+    }
+
+    /// Object store for old records; `None` without one.
+    pub fn store(&self) -> Option<&Location> {
+        self.store.as_ref()
     }
 
     /// The settings.

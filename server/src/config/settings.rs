@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quipu_raft::{GroupOptions, LogOptions, NodeConfig};
+use quipu_raft::{ArchiveOptions, GroupOptions, LogOptions, NodeConfig};
 use quipu_storage::journal::JournalConfig;
 
 /// Unit of a setting.
@@ -165,6 +165,12 @@ settings! {
             "Minimum time between the starts of two searches through all stored data.";
         replaces_lost_disk = "storage.replaces_lost_disk", Switch, 0, 0 => 1,
             "Confirms that this node's former data directory is lost. With an empty one, the node can then rejoin even while another node's lost directory is still being replaced, or at another address although a log is lost with it.";
+        archive_cache_bytes = "archive.cache_bytes", Bytes, ArchiveOptions::CACHE_BYTES, KIB => 1024 * GIB,
+            "Memory for records that were read from compacted logs and from the object store. Allow 32 MiB for each reader of the store.";
+        archive_max_keys = "archive.max_keys", Count, ArchiveOptions::MAX_KEYS as u64, 1 => 1_000_000_000,
+            "Number of new keys that one pass of key compaction handles. The default needs 75 MiB. More keys take further passes.";
+        archive_bytes_per_second = "archive.bytes_per_second", Bytes, ArchiveOptions::BUSY_BYTES_PER_SECOND, MIB => 1024 * GIB,
+            "Amount of data per second that key compaction and uploads read while the node replicates appends. A log that grows gets four times its growth in addition. An idle node has no limit.";
         max_connections = "server.max_connections", Count, 4_096, 8 => 1_000_000,
             "Maximum number of open connections. Further ones are closed at once.";
         background_read_bytes_per_second = "server.background_read_bytes_per_second", Bytes, 32 * MIB, MIB => 1024 * GIB,
@@ -217,6 +223,8 @@ settings! {
             "Largest max_batch_bytes of a log. At least log.max_batch_bytes.";
         floor_step_bytes = "log.floor_step_bytes", Bytes, GROUP.floor_step_bytes, 1 => GIB,
             "Amount of trimmed records of a log after which their entries are purged. Each purge writes the log's state once more.";
+        archive_step_bytes = "archive.step_bytes", Bytes, ArchiveOptions::STEP_BYTES, 1 => 64 * MIB,
+            "Size of an object, and of new records that are worth a pass.";
         http_connections = "server.http_connections", Count, 64, 1 => 4_096,
             "Maximum number of open HTTP connections. Further ones are closed at once.";
         http_connection_ms = "server.http_connection_ms", Milliseconds, 10_000, 100 => 60_000,

@@ -116,6 +116,16 @@ calls! {
 }
 
 calls! {
+    v1::backups_server::Backups {
+        export_cluster(v1::ExportClusterRequest) -> v1::ExportClusterResponse;
+        import_cluster(v1::ImportClusterRequest) -> v1::ImportClusterResponse;
+        export_log(v1::ExportLogRequest) -> v1::ExportLogResponse;
+        import_records(v1::ImportRecordsRequest) -> v1::ImportRecordsResponse;
+        import_log(v1::ImportLogRequest) -> v1::ImportLogResponse;
+    }
+}
+
+calls! {
     v1::resync_server::Resync {
         count_bytes(v1::CountBytesRequest) -> v1::CountBytesResponse;
         list_sessions(v1::ListSessionsRequest) -> v1::ListSessionsResponse;

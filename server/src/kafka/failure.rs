@@ -79,6 +79,7 @@ impl From<v1::Error> for Failure {
             Kind::BadBatch(_) | Kind::OffsetMismatch(_) => ErrorCode::INVALID_RECORD,
             Kind::Fenced(_) | Kind::EpochAhead(_) | Kind::WriterRequired(_) => ErrorCode::INVALID_RECORD,
             Kind::NotAccepted(refused) if refused.setting == "codecs" => ErrorCode::UNSUPPORTED_COMPRESSION_TYPE,
+            Kind::NotAccepted(refused) if refused.setting == "cleanup_policy" => ErrorCode::INVALID_RECORD,
             Kind::NotAccepted(_) => ErrorCode::INVALID_TIMESTAMP,
             Kind::InvalidArgument(invalid) => match invalid.field.as_str() {
                 "name" => ErrorCode::INVALID_TOPIC_EXCEPTION,

@@ -62,6 +62,7 @@ pub struct MetricsSnapshot {
     /// Holds of the logs that are shown and led here.
     holds: Vec<(String, Vec<HoldUsage>)>,
     chunks: ChunkCounters,
+    archive: quipu_protocol::v1::ArchiveStatus,
     sessions: Vec<Session>,
     security: security::SecurityMetrics,
 }
@@ -134,6 +135,7 @@ impl MetricsSnapshot {
             cursors_left_out,
             holds,
             chunks: node.checkpoints().counters(),
+            archive: node.archives().status(),
             sessions: shared.resync_sessions.list(shared.environment.clock.monotonic()),
             failed_replicas: node.failed_replicas(),
             absences: node.readiness().absences(),
@@ -317,6 +319,22 @@ impl MetricsSnapshot {
         page.counter("quipu_chunks_fetched_bytes", "Bytes of chunks of checkpoints fetched from peers", fetched_bytes)?;
         page.counter("quipu_chunks_removed", "Chunks removed because no checkpoint names them", removed)?;
         page.gauge("quipu_chunks_missing", "Chunks of checkpoints that are missing or damaged here", missing)?;
+        let archive = &self.archive;
+        page.gauge(
+            "quipu_archive_upload_lag_bytes",
+            "Bytes that are due for the object store",
+            archive.upload_lag_bytes,
+        )?;
+        page.gauge(
+            "quipu_archive_compaction_lag_bytes",
+            "Bytes that are due for key compaction",
+            archive.compaction_lag_bytes,
+        )?;
+        page.gauge(
+            "quipu_archive_failing_logs",
+            "Logs whose last key compaction or upload has failed",
+            archive.failing_logs,
+        )?;
         let phases = [("checkpoint", Phase::Checkpoint), ("records", Phase::Records), ("live", Phase::Live)];
         let count = |phase| self.sessions.iter().filter(|session| session.phase() == phase).count() as u64;
         let counts = phases.map(|(name, phase)| ([("phase", name)], count(phase)));

@@ -25,9 +25,11 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
+use quipu_objects::{Store, StoreError, no_cloud};
 use quipu_protocol::environment::{BoxFuture, Environment, Task};
 use quipu_protocol::transport::{AddressError, MAX_FRAME_BYTES};
 use quipu_protocol::v1::access_server::AccessServer;
+use quipu_protocol::v1::backups_server::BackupsServer;
 use quipu_protocol::v1::checkpoints_server::CheckpointsServer;
 use quipu_protocol::v1::cluster_server::ClusterServer;
 use quipu_protocol::v1::consumer_groups_server::ConsumerGroupsServer;
@@ -104,6 +106,8 @@ pub struct NodeEnvironment {
     pub log_filter: Option<LogFilter>,
     /// Maximum number of open file descriptors of the process, if there is one.
     pub max_descriptors: Option<u64>,
+    /// The object store. Without one, the node opens the directory that its configuration names.
+    pub store: Option<Store>,
 }
 
 /// A running node. Dropping it ends the node like a crash; see [`shutdown`](Self::shutdown).
@@ -127,6 +131,9 @@ pub struct Server {
 /// Reason why a node did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
+    /// The object store or its keys cannot be used.
+    #[error("archive.store: {0}")]
+    Store(#[from] StoreError),
     /// The node cannot listen on its address.
     #[error("cannot listen on {address}: {source}")]
     Listen {
@@ -175,7 +182,7 @@ impl Server {
     }
 
     async fn assemble(config: ServerConfig, outside: NodeEnvironment) -> Result<Self, StartError> {
-        let NodeEnvironment { mut environment, disk, kv, cpu_micros, log_filter, max_descriptors } = outside;
+        let NodeEnvironment { mut environment, disk, kv, cpu_micros, log_filter, max_descriptors, store } = outside;
         features::check(&config)?;
         let severed = CancellationToken::new();
         let max_connections = connections_within(config.settings(), max_descriptors);
@@ -199,6 +206,8 @@ impl Server {
         };
         let mut node_config = NodeConfig { process, ..node_config(&config) };
         node_config.bootstrap.kafka_address.clone_from(&ports.kafka_advertised);
+        let directory = || config.store().map(|location| location.create(no_cloud, &environment));
+        node_config.archive.store = store.map(Ok).or_else(directory).transpose()?;
         let node = RaftNode::start(node_config, environment.clone(), Arc::clone(&disk), || kv()).await?;
         security::downgrade::mark(&*disk, secured.is_some());
 
@@ -257,6 +266,7 @@ impl Server {
             .add_service(ConsumerGroupsServer::new(grpc.clone()))
             .add_service(CursorsServer::new(grpc.clone()))
             .add_service(CheckpointsServer::new(grpc.clone()))
+            .add_service(BackupsServer::new(grpc.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES))
             .add_service(ResyncServer::new(grpc.clone()))
             .add_service(PlacementServer::new(grpc.clone()))
             .add_service(OperatorServer::new(grpc.clone()))

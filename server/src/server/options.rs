@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use quipu_raft::{BootstrapOptions, GroupOptions, LogOptions, NodeConfig, SleepOptions, StorageOptions};
+use quipu_raft::{
+    ArchiveOptions, BootstrapOptions, GroupOptions, LogOptions, NodeConfig, SleepOptions, StorageOptions,
+};
 use quipu_storage::journal::JournalConfig;
 
 use crate::config::{ServerConfig, Settings};
@@ -40,6 +42,13 @@ pub(super) fn node_config(config: &ServerConfig) -> NodeConfig {
             scrub_bytes_per_second: settings.scrub_bytes_per_second,
             scrub_interval: Duration::from_millis(settings.scrub_interval_ms),
             ..defaults.storage
+        },
+        archive: ArchiveOptions {
+            store: None,
+            cache_bytes: settings.archive_cache_bytes,
+            step_bytes: settings.archive_step_bytes,
+            max_keys: count(settings.archive_max_keys),
+            busy_bytes_per_second: settings.archive_bytes_per_second,
         },
         max_clock_skew: Duration::from_millis(settings.max_clock_skew_ms),
         default_batch_bytes: u32::try_from(settings.max_batch_bytes).unwrap_or(u32::MAX),

@@ -18,7 +18,7 @@ pub(super) async fn begin_upload(
     request: v1::BeginUploadRequest,
 ) -> Result<v1::BeginUploadResponse, v1::Error> {
     let v1::BeginUploadRequest { offset, request_id, unless_checkpoint_from, .. } = request;
-    let log = Log::open(permit, request.log_id).await?;
+    let log = Log::open_for_restore(permit, request.log_id).await?;
     let begin = stored::BeginUpload { offset, request_id, unless_checkpoint_from };
     match permit.node().checkpoints().begin_upload(log.replica()?, begin).await {
         Ok(upload) => Ok(v1::BeginUploadResponse { upload: upload.get(), log_id: log.id().get() }),
@@ -46,7 +46,7 @@ pub(super) async fn put_chunks(
     let chunk = |v1::Chunk { hash, data }| Ok((digest("chunks", &hash)?, Some(data).filter(|data| !data.is_empty())));
     let chunks = request.chunks.into_iter().map(chunk).collect::<Result<_, v1::Error>>()?;
     let upload = CheckpointId::new(request.upload);
-    let log = Log::open(permit, request.log_id).await?;
+    let log = Log::open_for_restore(permit, request.log_id).await?;
     let answer = permit.node().checkpoints().put_chunks(log.replica()?, upload, chunks).await;
     Ok(v1::PutChunksResponse { missing: answer.map_err(|error| refused(Some(&log), upload, error))? })
 }
@@ -57,7 +57,7 @@ pub(super) async fn commit_checkpoint(
 ) -> Result<v1::CommitCheckpointResponse, v1::Error> {
     let content = (digest("root", &request.root)?, request.bytes);
     let upload = CheckpointId::new(request.upload);
-    let log = Log::open(permit, request.log_id).await?;
+    let log = Log::open_for_restore(permit, request.log_id).await?;
     let answer = permit.node().checkpoints().commit_checkpoint(log.replica()?, upload, content).await;
     let checkpoint = answer.map_err(|error| refused(Some(&log), upload, error))?;
     Ok(v1::CommitCheckpointResponse { checkpoint: checkpoint.map(Into::into) })
@@ -68,7 +68,7 @@ pub(super) async fn abort_upload(
     request: v1::AbortUploadRequest,
 ) -> Result<v1::AbortUploadResponse, v1::Error> {
     let upload = CheckpointId::new(request.upload);
-    let log = Log::open(permit, request.log_id).await?;
+    let log = Log::open_for_restore(permit, request.log_id).await?;
     let answer = permit.node().checkpoints().abort_upload(log.replica()?, upload).await;
     Ok(v1::AbortUploadResponse { aborted: answer.map_err(|error| refused(Some(&log), upload, error))? })
 }
@@ -77,9 +77,10 @@ pub(super) async fn list_checkpoints(
     permit: &Permit,
     request: v1::ListCheckpointsRequest,
 ) -> Result<v1::ListCheckpointsResponse, v1::Error> {
-    let log = Log::open(permit, request.log_id).await?;
+    let log = Log::open_for_restore(permit, request.log_id).await?;
     let (checkpoints, range) = log.replica()?.checkpoints().await.map_err(|error| log.unanswered(error))?;
     Ok(v1::ListCheckpointsResponse {
+        tombstones_from: log.replica()?.compaction().tombstones_from,
         checkpoints: checkpoints.into_iter().map(Into::into).collect(),
         start: range.start().get(),
         end: range.end().get(),
@@ -92,7 +93,7 @@ pub(super) async fn delete_checkpoint(
     request: v1::DeleteCheckpointRequest,
 ) -> Result<v1::DeleteCheckpointResponse, v1::Error> {
     let id = CheckpointId::new(request.id);
-    let log = Log::open(permit, request.log_id).await?;
+    let log = Log::open_for_restore(permit, request.log_id).await?;
     let answer = permit.node().checkpoints().delete_checkpoint(log.replica()?, id).await;
     Ok(v1::DeleteCheckpointResponse { deleted: answer.map_err(|error| refused(Some(&log), id, error))? })
 }

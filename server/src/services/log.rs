@@ -10,8 +10,8 @@ use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::trace::TraceContext;
 use quipu_protocol::{CursorName, LogId, LogName, OffsetRange, v1};
 use quipu_raft::{
-    AppendConditions, Appended, BarrierError, CommandError, CursorAction, CursorAnswer, LogHandle, LogReplica,
-    Newcomers, WeakReplica, check_batch, limits_timestamps,
+    AppendConditions, Appended, BarrierError, BatchRefusal, CommandError, CursorAction, CursorAnswer, LogHandle,
+    LogReplica, Newcomers, WeakReplica, check_batch, limits_timestamps,
 };
 
 use super::permit::{LogRef, Permit};
@@ -53,6 +53,15 @@ impl Log {
     /// Opens the log of `permit` for an operation of its leader. `id` is the request's field `log_id`.
     /// Waits a short time during an election.
     pub(super) async fn open(permit: &Permit, id: u64) -> Result<Self, v1::Error> {
+        let log = Self::open_for_restore(permit, id).await?;
+        if log.replica.settings().restoring.is_some() {
+            check_is_restored(permit, log.id())?;
+        }
+        Ok(log)
+    }
+
+    /// Like [`open`](Self::open), even while a restore fills the log.
+    pub(super) async fn open_for_restore(permit: &Permit, id: u64) -> Result<Self, v1::Error> {
         let LogRef { name, id, lane } = permit.log(id);
         let replica = permit.node().log_in_lane(name, id, lane).await;
         let replica = replica.map_err(|error| error_mapping::of_lookup_for_leader(name, error))?;
@@ -103,13 +112,13 @@ impl Log {
         if self.shared.shutdown.is_cancelled() {
             return Err(shutting_down());
         }
-        let accepted = check_batch(
-            &self.replica.settings(),
-            &inspected.header,
-            inspected.oldest,
-            self.shared.environment.clock.wall(),
-        );
+        let settings = self.replica.settings();
+        let accepted =
+            check_batch(&settings, &inspected.header, inspected.oldest, self.shared.environment.clock.wall());
         accepted.map_err(|refused| v1::Error::not_accepted(refused.setting(), refused))?;
+        if inspected.lacks_key && settings.is_compacted() {
+            return Err(v1::Error::not_accepted(BatchRefusal::NoKey.setting(), BatchRefusal::NoKey));
+        }
         let producer = inspected.header.producer;
         for carried in &mut conditions.cursors {
             carried.commit = carried.commit.take().map(|commit| self.check_commit(commit)).transpose()?;
@@ -130,11 +139,11 @@ impl Log {
     }
 
     fn limits(&self) -> BatchLimits {
-        let settings = &self.shared.settings;
+        let (settings, config) = (&self.shared.settings, self.replica.settings());
         BatchLimits {
             max_batch_bytes: in_memory(self.replica.max_batch_bytes()),
             max_decompressed_bytes: in_memory(settings.max_decompressed_bytes),
-            check_records: settings.check_records == 1 || limits_timestamps(&self.replica.settings()),
+            check_records: settings.check_records == 1 || limits_timestamps(&config) || config.is_compacted(),
         }
     }
 
@@ -188,5 +197,15 @@ pub(super) fn in_memory(bytes: u64) -> usize {
 pub(super) async fn open_local(permit: &Permit, id: u64) -> Result<LogHandle, v1::Error> {
     let LogRef { name, id, .. } = permit.log(id);
     let replica = permit.node().local_log(name, id).await;
-    replica.map_err(|error| error_mapping::of_lookup_for_replica(permit.shared(), name, error))
+    let replica = replica.map_err(|error| error_mapping::of_lookup_for_replica(permit.shared(), name, error))?;
+    check_is_restored(permit, replica.view().key().group).map(|()| replica)
+}
+
+fn check_is_restored(permit: &Permit, log: LogId) -> Result<(), v1::Error> {
+    match permit.node().restore_of(log) {
+        Some(_) => Err(v1::Error::unavailable(
+            "the log is being restored: wait for `quipu restore`, run it again, or delete the log",
+        )),
+        None => Ok(()),
+    }
 }

@@ -1,6 +1,6 @@
 //! Logs of the cluster, their trims, ids for their producers, and the status of the cluster.
 
-use quipu_protocol::{ClusterId, LogId, LogName, LogPattern, NodeAddress, Offset, v1};
+use quipu_protocol::{ClusterId, LogConfig, LogId, LogName, LogPattern, NodeAddress, Offset, v1};
 use quipu_raft::{HoldPolicy, TrimError, Trimmed};
 
 use super::log::Log;
@@ -22,6 +22,7 @@ pub(super) async fn create_log(
             format!("{name} is the name of the audit log: choose another one"),
         ));
     }
+    check_store(permit, request.config.unwrap_or_default())?;
     let created = permit.node().create_log_of(permit.caller().user(), name, request.config.unwrap_or_default());
     created.await.map_err(error_mapping::of_create_log)
 }
@@ -35,6 +36,7 @@ pub(super) async fn alter_log(
     if name.is_audit() {
         check_audit_alteration(change)?;
     }
+    check_store(permit, change.applied_to(LogConfig::default())?)?;
     permit.node().alter_log(name, id, change).await.map_err(|error| error_mapping::of_change_log(name, error))
 }
 
@@ -109,6 +111,11 @@ pub(super) async fn status(permit: &Permit, request: v1::StatusRequest) -> Resul
     }
     let mut answer = permit.node().reports().cluster_status().await;
     answer.nodes.iter_mut().for_each(|node| node.largest_logs.retain(|usage| permit.caller().sees(&usage.log)));
+    for archive in answer.nodes.iter_mut().flat_map(|node| &mut node.archive) {
+        if !permit.caller().sees(&archive.failing_log) {
+            (archive.failing_log, archive.failure) = Default::default();
+        }
+    }
     let absent = answer.nodes.iter_mut().flat_map(|node| &mut node.absent_replicas);
     for problems in absent.chain(&mut answer.without_majority).chain(&mut answer.lost).chain(&mut answer.zone_risks) {
         problems.first.retain(|problem| permit.caller().sees_group(&problem.name));
@@ -127,4 +134,13 @@ pub(super) async fn allocate_producer(
     // The local copy of the catalog is at least as new as the allocation.
     let log_id = parse_optional("log", &request.log)?.and_then(|log| permit.node().log_id(&log)).map_or(0, LogId::get);
     Ok(v1::AllocateProducerResponse { producer_id: id.get(), allocated_at: allocated_at.get(), log_id })
+}
+
+/// Refuses a local retention on a node without an object store.
+pub(super) fn check_store(permit: &Permit, config: LogConfig) -> Result<(), v1::Error> {
+    if !config.is_tiered() || permit.node().archives().has_store() {
+        return Ok(());
+    }
+    let setting = if config.local_retention_bytes.is_some() { "local_retention_bytes" } else { "local_retention_ms" };
+    Err(v1::Error::invalid_argument(setting, quipu_raft::ArchiveError::NoStore(permit.node().id())))
 }

@@ -17,6 +17,7 @@ mod access;
 mod admission;
 mod append;
 pub(crate) mod background;
+mod backups;
 mod checkpoints;
 mod consumer_groups;
 mod cursors;

@@ -167,6 +167,13 @@ permissions! {
     checkpoints::read_chunk(v1::ReadChunkRequest) -> Buffered<v1::ReadChunkResponse> =
         |it| log(&[Read], &it.log)?.waits().costs(Cost::Answer);
 
+    backups::export_cluster(v1::ExportClusterRequest) -> v1::ExportClusterResponse = |_| administer().urgent("users".to_owned());
+    backups::import_cluster(v1::ImportClusterRequest) -> v1::ImportClusterResponse = |it|
+        administer().audited(format!("backup of the time {}", it.created_at));
+    backups::export_log(v1::ExportLogRequest) -> v1::ExportLogResponse = |it| log(&[Read], &it.log)?.costs(Cost::Answer);
+    backups::import_records(v1::ImportRecordsRequest) -> v1::ImportRecordsResponse = |it|
+        log(&[Action::Administer], &it.log)?.costs(Cost::Data);
+    backups::import_log(v1::ImportLogRequest) -> v1::ImportLogResponse = |it| log(&[Action::Administer], &it.log)?.audited(it.log.clone());
     resync::count_bytes(v1::CountBytesRequest) -> v1::CountBytesResponse = |it| log(&[Monitor], &it.log)?;
     // Lists only the sessions of logs that the caller may monitor.
     resync::list_sessions(v1::ListSessionsRequest) -> v1::ListSessionsResponse =

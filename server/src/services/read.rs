@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_protocol::access::Action;
-use quipu_protocol::batch::PlacedBatch;
+use quipu_protocol::batch::{BatchHeader, PlacedBatch};
 use quipu_protocol::v1::read_request::From as Start;
 use quipu_protocol::v1::session::Phase;
 use quipu_protocol::{LogName, Offset, OffsetRange, Timestamp, v1};
@@ -139,8 +139,10 @@ pub struct Reader {
 /// End of a read.
 #[derive(Clone, Copy)]
 struct Stop {
-    /// Records from this offset on are not sent.
-    before: Option<Offset>,
+    /// Offset after the last of `max_records`, unless there are further gaps before it.
+    counted: Option<Offset>,
+    /// `None` if the read follows the log.
+    end: Option<Offset>,
 }
 
 impl Stop {
@@ -149,12 +151,33 @@ impl Stop {
     fn of(max_records: Option<u64>, from: Offset, follow: bool, end: Offset) -> Self {
         // A count beyond the last offset is no limit.
         let counted = max_records.and_then(|count| from.get().checked_add(count)).map(Offset::new);
-        let before = if follow { counted } else { Some(counted.map_or(end, |counted| counted.min(end))) };
-        Self { before }
+        Self { counted, end: (!follow).then_some(end) }
+    }
+
+    /// Records from this offset on are not sent.
+    fn before(self) -> Option<Offset> {
+        self.counted.into_iter().chain(self.end).min()
     }
 
     fn reached(self, next: Offset) -> bool {
-        self.before.is_some_and(|before| next >= before)
+        self.before().is_some_and(|before| next >= before)
+    }
+
+    /// Extends the read by the gaps in `read`, which was made from `next` on.
+    fn skip_gaps(&mut self, mut next: Offset, read: &ReadResult) {
+        let Some(gaps_end) = read.compaction.map(|it| Offset::new(it.gaps_end)).filter(|end| next < *end) else {
+            return;
+        };
+        // The records that replace the removed ones may be newer than the read.
+        self.end = self.end.map(|end| end.max(gaps_end));
+        for header in read.batches.iter().filter_map(|batch| BatchHeader::parse_sparse(batch.shared()).ok()) {
+            if self.reached(next) {
+                break;
+            }
+            let gaps = header.base_offset.get().saturating_sub(next.get()) + u64::from(header.span - header.count);
+            self.counted = self.counted.and_then(|counted| counted.get().checked_add(gaps)).map(Offset::new);
+            next = header.end();
+        }
     }
 }
 
@@ -283,11 +306,11 @@ impl Reader {
             if !read.batches.is_empty() || self.progress == Progress::NotStarted || self.stop.reached(self.next) {
                 let local = self.consistency == Consistency::Local;
                 let staleness = local.then(|| staleness::of(&self.shared, before));
-                let ReadResult { batches, next, range } = self.take(read);
+                let ReadResult { batches, next, range, compaction } = self.take(read);
                 let start = range.start().get();
                 let end = range.end().get();
                 let log_id = self.replica.view().key().group.get();
-                let message = v1::ReadResponse { batches, start, end, next: next.get(), log_id, staleness };
+                let message = v1::ReadResponse { batches, start, end, next: next.get(), log_id, staleness, compaction };
                 return Ok(Buffered { message, buffer });
             }
             self.wait_for_more().await?;
@@ -296,16 +319,17 @@ impl Reader {
 
     /// Cuts `read` at the end of the read, and advances behind it.
     fn take(&mut self, read: ReadResult) -> ReadResult {
-        let ReadResult { mut batches, mut next, range } = read;
+        self.stop.skip_gaps(self.next, &read);
+        let ReadResult { mut batches, mut next, range, compaction } = read;
         assert!(next >= self.next, "a read went back: from {} to {next}", self.next);
-        if let Some(before) = self.stop.before
+        if let Some(before) = self.stop.before()
             && next > before
         {
             batches.retain(|batch| starts_before(batch, before));
             next = before;
         }
         self.next = next;
-        ReadResult { batches, next, range }
+        ReadResult { batches, next, range, compaction }
     }
 
     /// Waits until the log has grown beyond the reader's position. A linearizable read leaves a replica

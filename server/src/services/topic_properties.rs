@@ -1,6 +1,6 @@
 //! Settings of Kafka's topics that a log's configuration does not have, in one table.
 //!
-//! Only `cleanup.policy` has an effect. The others are stored and reported, because Kafka's tools set them.
+//! None has an effect. They are stored and reported, because Kafka's tools set them.
 //! A value that would promise other records than Quipu returns is refused.
 
 use quipu_protocol::v1;
@@ -13,42 +13,31 @@ const MAX_VALUE_BYTES: usize = 64;
 pub(crate) enum Values {
     /// A whole number from this one on.
     From(i64),
-    /// A number from 0 to 1.
-    Ratio,
     OneOf(&'static [&'static str]),
 }
 
-use Values::{From, OneOf, Ratio};
+use Values::{From, OneOf};
 
 const SWITCH: Values = OneOf(&["false", "true"]);
-const UNLIMITED: &str = "9223372036854775807";
 
 /// Name, default and values of each property.
 pub(crate) const PROPERTIES: &[(&str, &str, Values)] = &[
-    ("cleanup.policy", "delete", OneOf(&["delete", "compact", "compact,delete", "delete,compact"])),
     ("compression.gzip.level", "-1", From(-1)),
     ("compression.lz4.level", "9", From(1)),
     ("compression.type", "producer", OneOf(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"])),
     ("compression.zstd.level", "3", From(-131_072)),
-    ("delete.retention.ms", "86400000", From(0)),
     ("file.delete.delay.ms", "60000", From(0)),
     ("flush.messages", "1", From(1)),
     ("flush.ms", "0", From(0)),
     ("index.interval.bytes", "4096", From(0)),
-    ("local.retention.bytes", "-2", From(-2)),
-    ("local.retention.ms", "-2", From(-2)),
-    ("max.compaction.lag.ms", UNLIMITED, From(1)),
     ("message.downconversion.enable", "false", SWITCH),
     ("message.timestamp.type", "CreateTime", OneOf(&["CreateTime"])),
-    ("min.cleanable.dirty.ratio", "0.5", Ratio),
-    ("min.compaction.lag.ms", "0", From(0)),
     ("min.insync.replicas", "1", From(1)),
     ("preallocate", "false", SWITCH),
-    ("remote.storage.enable", "false", OneOf(&["false"])),
+    ("remote.storage.enable", "false", SWITCH),
     ("segment.bytes", "1073741824", From(1)),
     ("segment.index.bytes", "10485760", From(4)),
     ("segment.jitter.ms", "0", From(0)),
-    ("segment.ms", "604800000", From(1)),
     ("unclean.leader.election.enable", "false", SWITCH),
 ];
 
@@ -58,7 +47,10 @@ pub(super) fn check(properties: &[v1::TopicProperty]) -> Result<(), v1::Error> {
     for (position, v1::TopicProperty { name, value }) in properties.iter().enumerate() {
         let Some((.., values)) = PROPERTIES.iter().find(|(known, ..)| known == name) else {
             let known: Vec<&str> = PROPERTIES.iter().map(|(name, ..)| *name).collect();
-            return invalid(format!("unknown property {name:.100}: expected one of {}", known.join(", ")));
+            return invalid(format!(
+                "unknown property {name:.100}: expected a setting of logs, or one of {}",
+                known.join(", ")
+            ));
         };
         if properties[..position].iter().any(|earlier| earlier.name == *name) {
             return invalid(format!("{name} is set twice"));
@@ -66,7 +58,6 @@ pub(super) fn check(properties: &[v1::TopicProperty]) -> Result<(), v1::Error> {
         let Some(value) = value else { continue };
         let (is_valid, expected) = match *values {
             From(least) => (value.parse().is_ok_and(|it: i64| it >= least), format!("a number from {least}")),
-            Ratio => (value.parse().is_ok_and(|it: f64| (0.0..=1.0).contains(&it)), "a number from 0 to 1".to_owned()),
             OneOf(words) => (words.contains(&value.as_str()), words.join(" or ")),
         };
         if !is_valid || value.len() > MAX_VALUE_BYTES {

@@ -3,9 +3,10 @@
 use quipu_formats::stored::change_topic::Change;
 use quipu_formats::stored::{AlterTopic, ChangeTopicDefaults, CreateTopic};
 use quipu_protocol::access::Action;
-use quipu_protocol::{LogId, NodeId, v1};
+use quipu_protocol::{LogConfig, LogId, NodeId, v1};
 
 use super::directory::Directory;
+use super::logs::check_store;
 use super::permit::Permit;
 use super::{error_mapping, log_id, page_size, topic_properties};
 use crate::security::check_audit_alteration;
@@ -15,6 +16,7 @@ pub(super) async fn create_topic(
     request: v1::CreateTopicRequest,
 ) -> Result<v1::TopicChanged, v1::Error> {
     topic_properties::check(&request.properties)?;
+    check_store(permit, request.config.unwrap_or_default())?;
     let v1::CreateTopicRequest { name, partitions, config, properties, placement, dry_run } = request;
     change(permit, None, Change::Create(CreateTopic { name, partitions, config, properties, placement, dry_run })).await
 }
@@ -32,6 +34,7 @@ pub(super) async fn alter_topic(
     if topic.name.as_log().is_audit() {
         check_audit_alteration(request.change.unwrap_or_default())?;
     }
+    check_store(permit, request.change.unwrap_or_default().applied_to(LogConfig::default())?)?;
     let v1::AlterTopicRequest { name, partitions, properties, placement, dry_run, .. } = request;
     let alteration = AlterTopic { name, partitions, change: request.change, properties, placement, dry_run };
     change(permit, Some(topic.id()), Change::Alter(alteration)).await

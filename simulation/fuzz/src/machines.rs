@@ -310,7 +310,7 @@ fn topic_commands(now: i64) -> Vec<Bytes> {
     use stored::change_topic::Change;
     let name = || "events".to_owned();
     let config = Some(v1::LogConfig { max_batch_bytes: Some(1 << 20), ..v1::LogConfig::default() });
-    let properties = vec![v1::TopicProperty { name: "cleanup.policy".to_owned(), value: Some("compact".to_owned()) }];
+    let properties = vec![v1::TopicProperty { name: "segment.bytes".to_owned(), value: Some("1024".to_owned()) }];
     let placement = vec![v1::PartitionNodes { nodes: vec![3, 1, 2] }];
     let create = Change::Create(stored::CreateTopic { name: name(), partitions: 2, config, ..Default::default() });
     let alter = stored::AlterTopic { name: name(), partitions: 3, properties, placement, ..Default::default() };

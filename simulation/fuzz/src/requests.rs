@@ -397,7 +397,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
 /// The calls for topics and consumer groups, and those of peers.
 fn topic_seeds() -> [Vec<u8>; 11] {
     let (name, group) = (|| "events".to_owned(), || "consumers".to_owned());
-    let properties = vec![v1::TopicProperty { name: "cleanup.policy".to_owned(), value: Some("compact".to_owned()) }];
+    let properties = vec![v1::TopicProperty { name: "segment.bytes".to_owned(), value: Some("1024".to_owned()) }];
     let placement = vec![v1::PartitionNodes { nodes: vec![1] }];
     let offsets = vec![v1::PartitionOffset { topic: LOG.to_owned(), partition: 0, offset: 3 }];
     let replicas = vec![peer::LastEntry { group: 1, last: Some(peer::EntryId { term: 1, index: 2 }) }];

@@ -30,6 +30,7 @@ use self::second_process::SecondProcess;
 use crate::checkers::always::Tasks;
 use crate::checkers::rules::Rules;
 use crate::environment::Host;
+use crate::environment::bucket::Objects;
 use crate::environment::clock::{Suspensions, now};
 use crate::environment::disk::{DiskBehaviour, SimulatedDisk};
 use crate::environment::kv::KvBehaviour;
@@ -74,6 +75,8 @@ pub(crate) struct Node {
     pub(crate) medium: Arc<Medium>,
     config: ServerConfig,
     recorder: Recorder,
+    /// The object store, if the scenario has one.
+    pub(crate) objects: Option<Arc<Objects>>,
     state: Mutex<NodeState>,
     shut_down: Notify,
     hand_over: Notify,
@@ -251,6 +254,7 @@ impl Node {
             // Not measured: the process of the run is not that of the node.
             cpu_micros: Arc::new(|| 0),
             max_descriptors: None,
+            store: self.objects.as_ref().map(|objects| objects.store_of(self.host.environment())),
             log_filter: None,
         };
         let server = match Server::start(self.config.clone(), outside).await {
@@ -325,6 +329,7 @@ pub(crate) struct Cluster<'a> {
 impl Cluster<'_> {
     /// Creates the nodes of `scenario`. They start with the first step.
     pub(crate) fn new(scenario: &Scenario, recorder: &Recorder) -> Result<Self, ConfigError> {
+        let objects = scenario.has_archive().then(Arc::default);
         let tick = Duration::from_millis(scenario.timing.tick_ms);
         let mut sim = turmoil::Builder::new()
             .rng_seed(scenario.seed)
@@ -361,6 +366,7 @@ impl Cluster<'_> {
                 medium: Medium::new(number, &rules, recorder),
                 config: node_config(scenario, number)?,
                 recorder: recorder.clone(),
+                objects: objects.clone(),
                 state: Mutex::new(NodeState {
                     disk: Arc::new(MemoryDisk::new(scenario.seed ^ number)),
                     kv: Arc::new(MemoryKv::new()),
@@ -564,6 +570,7 @@ fn add_other_cluster(
                 cpu_micros: Arc::new(|| 0),
                 log_filter: None,
                 max_descriptors: None,
+                store: None,
             };
             let server = Server::start(config, outside).await.expect("nothing keeps it from starting");
             server.ready().await.expect("nothing keeps it from its cluster");

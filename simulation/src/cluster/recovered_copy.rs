@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use quipu_protocol::{ClusterId, NodeId};
 use quipu_sdk::{
     Client, ClientConfig, Divergence, LogConfig, LogName, Offset, OnTrimmed, Position, ProducerConfig, ReadError,
-    ReadFrom, ReadRecord, ReaderConfig,
+    ReadFrom, ReadRecord, ReaderConfig, Record,
 };
 use quipu_server::config::{ConfigError, Draft, ServerConfig};
 use quipu_server::{LogCopy, NodeEnvironment, RecoveryMode, Server};
@@ -151,6 +151,7 @@ impl RecoveredCopy {
                 kv: Arc::new(move || Ok(Arc::clone(&kv))),
                 cpu_micros: Arc::new(|| 0),
                 max_descriptors: None,
+                store: None,
                 log_filter: None,
             }
         };
@@ -196,7 +197,9 @@ async fn use_log(
     let epoch = client.acquire_writer(&log.name, HOST).await?.epoch;
     restoration.numbers.push(epoch.get());
     let producer = client.producer(&log.name, ProducerConfig { writer_epoch: Some(epoch), ..Default::default() })?;
-    let next = producer.append_at(survived.end, vec![producer.record(HOST)]).await?.end();
+    // A compacted log needs the key.
+    let record = Record { key: Some(HOST.into()), ..producer.record(HOST) };
+    let next = producer.append_at(survived.end, vec![record]).await?.end();
     let lost = Position { cluster: from, log: log.id, next };
     match client.reader_at(&log.name, lost, ReaderConfig::default())?.next().await {
         Err(ReadError::Diverged(Divergence::LostInRecovery { .. })) => Ok(()),

@@ -91,6 +91,7 @@ impl SecondProcess {
             kv: Arc::new(move || Ok(Arc::clone(&kv))),
             cpu_micros: Arc::new(|| 0),
             max_descriptors: None,
+            store: None,
             log_filter: None,
         };
         let server = Server::start(config, outside).await.expect("nothing keeps it from starting");

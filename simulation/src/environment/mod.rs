@@ -13,6 +13,7 @@
 //! A node or a client gets these and nothing else, through the same interface by which a real one
 //! gets the operating system's.
 
+pub(crate) mod bucket;
 pub(crate) mod clock;
 pub(crate) mod cpu;
 pub(crate) mod disk;

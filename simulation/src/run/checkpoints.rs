@@ -28,7 +28,7 @@ impl Run<'_> {
         Some((plan.clone(), self.cluster.nodes.values().find_map(|node| node.server()?.node().log_id(&name))?))
     }
 
-    fn disks(&self) -> Vec<Arc<MemoryDisk>> {
+    pub(super) fn disks(&self) -> Vec<Arc<MemoryDisk>> {
         self.cluster.nodes.values().map(|node| node.disk()).collect()
     }
 

@@ -12,6 +12,7 @@
 //! the run observes all nodes, ends and begins faults, and starts nodes in place of an operator.
 
 mod access;
+mod archive;
 mod audit;
 mod burst;
 mod checkpoints;
@@ -159,6 +160,8 @@ pub(crate) struct Run<'a> {
     /// The voters of the log with checkpoints, and its checkpoints, as they were last observed.
     chunk_voters: (BTreeSet<quipu_protocol::ReplicaId>, Vec<quipu_protocol::Checkpoint>),
     chunks_at: Duration,
+    /// The first archive that was seen with each end.
+    archives: BTreeMap<quipu_protocol::Offset, quipu_protocol::Checkpoint>,
 }
 
 /// Runs a scenario.
@@ -208,6 +211,7 @@ impl<'a> Run<'a> {
             access: Arc::default(),
             database: Arc::default(),
             kafka: Arc::default(),
+            objects: cluster.nodes.values().find_map(|node| node.objects.clone()).unwrap_or_default(),
             program,
             revocation_limit: scenario.revocation_limit(),
             has_exact_clocks: scenario.has_exact_clocks(),
@@ -261,6 +265,7 @@ impl<'a> Run<'a> {
             reshaped: Rc::default(),
             chunk_voters: Default::default(),
             chunks_at: Duration::ZERO,
+            archives: BTreeMap::new(),
         };
         run.listen();
         run
@@ -558,6 +563,7 @@ impl<'a> Run<'a> {
         if now.saturating_sub(self.chunks_at) >= CHUNKS_EVERY {
             self.chunks_at = now;
             self.check_chunks_on_a_majority();
+            self.check_archive();
             if self.scenario.judgement != Judgement::Full {
                 self.check_snapshots(1 + now.as_secs() % self.scenario.nodes);
             }

@@ -206,6 +206,15 @@ pub enum Job {
         /// Longest pause between two reads, in milliseconds.
         pause_ms: u64,
     },
+    /// Appends to, reads, holds, trims and backs up a log with an archive, and deletes it at the end.
+    Archive {
+        /// True for the object store, and false for key compaction.
+        is_tiered: bool,
+        /// Number of keys.
+        keys: u64,
+        /// True if the log is trimmed.
+        trims: bool,
+    },
     /// Creates a log, uses it a little, deletes it, and begins again under the same name.
     Recreate {
         /// Number of replicas.

@@ -271,6 +271,11 @@ impl Scenario {
         self.faults.iter().any(|fault| fault.kind.spoils())
     }
 
+    /// Returns true if a log has an archive, and the nodes have an object store.
+    pub(crate) fn has_archive(&self) -> bool {
+        self.clients.iter().flat_map(|client| &client.jobs).any(|job| matches!(job, Job::Archive { .. }))
+    }
+
     /// Returns true if logs never sleep.
     pub(crate) fn keeps_logs_awake(&self) -> bool {
         self.settings.get("raft.sleep_after_ms") == Some(&0)

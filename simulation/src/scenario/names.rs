@@ -12,3 +12,6 @@ pub(crate) const REPLICATED: &str = "replicated";
 pub(crate) const WAL: &str = "wal";
 /// Topic and number of each partition that Kafka's clients use.
 pub(crate) const PARTITIONS: [(&str, i32); 3] = [("events", 0), ("events", 1), ("table", 0)];
+
+/// The log that is compacted, or moved to the object store.
+pub(crate) const ARCHIVED: &str = "archived";

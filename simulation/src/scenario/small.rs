@@ -139,9 +139,16 @@ pub(super) const FOCUSES: &[Focus] = &[
         it.calm().drowsy().with_leaders_cut_off(chance, 500).with(Scenario::with_kafka)
     }),
     focus("stability", 1, 300, |it, _| it.patient()),
+    focus("archives", 0, 7_000, |it, chance| it.calm().archiving(chance)),
 ];
 
+/// From this seed on, one in so many has the last focus. A weight would give the seeds of the seeded bugs other scenarios.
+const ARCHIVE_SEEDS: (u64, u64) = (1_000_000, 25);
+
 pub(super) fn focus_of(seed: u64) -> &'static Focus {
+    if seed >= ARCHIVE_SEEDS.0 && seed % ARCHIVE_SEEDS.1 == 1 {
+        return &FOCUSES[FOCUSES.len() - 1];
+    }
     let mut lots = FOCUSES.iter().flat_map(|focus| std::iter::repeat_n(focus, focus.weight));
     let lot = StdRng::seed_from_u64(seed ^ OF_FOCUS).random_range(0..lots.clone().count());
     lots.nth(lot).expect("it was drawn below their number")
@@ -210,6 +217,45 @@ impl Scenario {
 
     fn calm(self) -> Self {
         Self { faults: Vec::new(), ..self }
+    }
+
+    /// A log with an archive of tiny extents, whose leaders change and whose replicas fall behind.
+    fn archiving(mut self, chance: &mut StdRng) -> Self {
+        let settings = [
+            ("archive.step_bytes", pick(chance, &[300, 1_000, 3_000])),
+            ("archive.max_keys", pick(chance, &[8, 1_000])),
+            ("archive.cache_bytes", pick(chance, &[1 << 10, 1 << 20])),
+            ("log.floor_step_bytes", 1),
+        ];
+        self.settings.extend(settings.map(|(key, value)| (key.to_owned(), value)));
+        self.timing = Timing {
+            latency_ms: pick(chance, &[2, 5]),
+            disk_us: pick(chance, &[(50, 1_000), (500, 5_000)]),
+            ..self.timing
+        };
+        self.clients = vec![ClientPlan {
+            jobs: vec![Job::Archive {
+                is_tiered: chance.random_ratio(2, 5),
+                keys: pick(chance, &[5, 20, 60]),
+                trims: chance.random_ratio(1, 3),
+            }],
+        }];
+        let kinds = [
+            Kind::Kill,
+            Kind::EmptyDisk,
+            Kind::LostMetadata,
+            Kind::PowerLossMany,
+            Kind::SlowDisk,
+            Kind::Pause,
+            Kind::Partition,
+            Kind::DeposedLeader,
+            Kind::LeaderTransferAll,
+        ];
+        for _ in 0..2 {
+            let kind = pick(chance, &kinds);
+            self = self.often(chance, &[kind]);
+        }
+        if chance.random_ratio(1, 3) { self.drowsy() } else { self }
     }
 
     /// Adds about four faults of these kinds.

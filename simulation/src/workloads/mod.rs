@@ -5,6 +5,7 @@
 
 mod access;
 mod append;
+mod archive;
 mod barrier;
 pub(crate) mod burst;
 pub(crate) mod checkpoints;
@@ -105,6 +106,7 @@ pub(crate) struct Shared {
     pub(crate) database: Arc<Mutex<wal::Database>>,
     /// Requests and answers of Kafka's clients.
     pub(crate) kafka: Arc<Mutex<kafka::KafkaClients>>,
+    pub(crate) objects: Arc<crate::environment::bucket::Objects>,
     /// A user's program.
     pub(crate) program: Option<Arc<dyn program::Program>>,
     /// Time after which a revocation holds on every node; `None` if there is no limit.
@@ -307,6 +309,7 @@ async fn do_job(context: Context, job: Job) {
         Job::End { log, pause_ms } => read::end(context, log, pause_ms).await,
         Job::Hold { log, pause_ms } => hold::run(context, log, pause_ms).await,
         Job::Checkpoints { log, keep, pause_ms } => checkpoints::run(context, log, keep, pause_ms).await,
+        Job::Archive { is_tiered, keys, trims } => Box::pin(archive::run(&context, is_tiered, keys, trims)).await,
         Job::Resync { log, pause_ms } => resync::run(context, log, pause_ms).await,
         Job::Replica { log, plan } => Box::pin(replica::run(context, log, plan)).await,
         Job::Access { log, pause_ms } => Box::pin(access::run(context, log, pause_ms)).await,

@@ -51,6 +51,7 @@ pub(super) async fn run(context: Context, log: usize, pause_ms: u64) {
             Ok(Err(
                 error @ (ResyncError::CannotCatchUp { .. }
                 | ResyncError::Diverged(_)
+                | ResyncError::TombstonesRemoved { .. }
                 | ResyncError::CheckpointGone
                 | ResyncError::CheckpointDamaged { .. }),
             )) => {

@@ -408,6 +408,12 @@ impl Journal {
         self.shared.drive();
     }
 
+    /// Takes a step towards freeing the oldest segments, if they are mostly dead. Otherwise they wait until another
+    /// segment is full. The node calls this again and again while it writes little.
+    pub fn collect_quietly(&self) {
+        self.shared.collect_quietly();
+    }
+
     /// Sets the callback after each commit that still needs a mark.
     pub fn set_activity_hook(&self, hook: Hook) {
         self.shared.hooks.activity.set(hook);

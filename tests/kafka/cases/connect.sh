@@ -20,6 +20,7 @@ main() {
 
   # Only a second start reads the internal topics back, and checks that they are compacted.
   stop worker
+  compact_and_lose_a_disk connect-{configs,offsets,status}
   seq -f 'after the restart: %g' 100 | tee -a "$run/sent" >>"$run/input"
   start_worker
   exactly_once "the topic" read_topic numbers

@@ -7,14 +7,18 @@ output=streams-wordcount-output
 
 count_is() { [ "$(read_topic $output -s 'value=>q' -f '%k %s\n' | grep '^quipu ' | tail -n 1)" = "quipu $1" ]; }
 
+start_streams() {
+  start streams "${JAVA[@]}" -Djava.io.tmpdir="$run" -cp "$cache/apps/*" \
+    org.apache.kafka.streams.examples.wordcount.WordCountDemo "$run/streams.properties"
+}
+
 main() {
   create_topic $input 2
   create_topic $output 2
   printf '%s\n' "bootstrap.servers=$brokers" application.id=wordcount "state.dir=$run/state" \
     processing.guarantee=at_least_once "replication.factor=$replicas" \
-    commit.interval.ms=100 repartition.purge.interval.ms=500 >"$run/streams.properties"
-  start streams "${JAVA[@]}" -Djava.io.tmpdir="$run" -cp "$cache/apps/*" \
-    org.apache.kafka.streams.examples.wordcount.WordCountDemo "$run/streams.properties"
+    session.timeout.ms=10000 commit.interval.ms=100 repartition.purge.interval.ms=500 >"$run/streams.properties"
+  start_streams
   start producer feed_topic $input
   let_flow $output
   at_least_once "the output" read_topic $output -f '%k\n'
@@ -22,4 +26,12 @@ main() {
   printf 'quipu\n%.0s' {1..500} | kc -P -t $input -X enable.idempotence=true
   await "the count of a repeated word" count_is 500
   say "a repeated word is counted 500 times"
+
+  stop streams
+  rm -rf "$run/state"
+  compact_and_lose_a_disk "$(kc -L | grep -oP 'wordcount-[^"]*-changelog')"
+  start_streams
+  echo quipu | kc -P -t $input -X enable.idempotence=true
+  await "the count after a restore" count_is 501
+  say "without its state directory, it counts on from the changelog"
 }

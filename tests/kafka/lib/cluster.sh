@@ -6,6 +6,7 @@ auto_create=true
 default_partitions=1
 rebalance_delay_ms=0
 user=tester
+peers=1=127.0.0.1:$((PORT + 1)),2=127.0.0.1:$((PORT + 2)),3=127.0.0.1:$((PORT + 3))
 apache_broker=127.0.0.1:$((PORT + 20))
 
 unset QUIPU_CERTS QUIPU_USER QUIPU_SECRET QUIPU_SECRET_FILE QUIPU_CONFIG
@@ -48,18 +49,21 @@ check_running() {
   done
 }
 
+start_node() {
+  local node=$1 flags
+  read -ra flags <<<"${SERVE:-}"
+  if $tls; then flags+=(--certs "$run/certs/node-$node"); fi
+  start "node-$node" "$quipu" serve --node-id "$node" --peers "$peers" --data-dir "$run/node-$node" \
+    --kafka "127.0.0.1:$((PORT + 10 + node))" --metrics "127.0.0.1:$((PORT + 5 + node))" \
+    --set kafka.auto_create_topics="$auto_create" \
+    --set kafka.default_partitions="$default_partitions" \
+    --set kafka.initial_rebalance_delay_ms="$rebalance_delay_ms" \
+    --set journal.segment_bytes=16777216 "${flags[@]}"
+}
+
 start_quipu() {
-  local node flags peers=1=127.0.0.1:$((PORT + 1)),2=127.0.0.1:$((PORT + 2)),3=127.0.0.1:$((PORT + 3))
-  for node in 1 2 3; do
-    read -ra flags <<<"${SERVE:-}"
-    if $tls; then flags+=(--certs "$run/certs/node-$node"); fi
-    start "node-$node" "$quipu" serve --node-id "$node" --peers "$peers" --data-dir "$run/node-$node" \
-      --kafka "127.0.0.1:$((PORT + 10 + node))" --metrics "127.0.0.1:$((PORT + 5 + node))" \
-      --set kafka.auto_create_topics="$auto_create" \
-      --set kafka.default_partitions="$default_partitions" \
-      --set kafka.initial_rebalance_delay_ms="$rebalance_delay_ms" \
-      --set journal.segment_bytes=16777216 "${flags[@]}"
-  done
+  local node
+  for node in 1 2 3; do start_node "$node"; done
   export QUIPU_BOOTSTRAP=${peers//?=/}
   if $tls; then export QUIPU_CERTS=$run/certs/admin; fi
   await "three nodes" quipu_is_up_or_ended
@@ -197,6 +201,36 @@ kill_leader() {
     await "another leader of $1" find_leader "$1" "$leader"
   fi
   say "node $leader leads now"
+}
+
+# is_compacted TOPIC: true once key compaction has reached the end of each partition.
+is_compacted() {
+  local log
+  for log in $("$quipu" log list --json | grep -oP "\"\K$1/\\d+"); do
+    "$quipu" log describe "$log" | grep -zP '(?s)records +0\.\.(0 |(\d+) .*compacted up to \2\n)' >/dev/null || return
+  done
+  [ -n "${log:-}" ]
+}
+
+# compact_and_lose_a_disk TOPIC...: compacts the topics. Then their clients depend on a node that has lost its disk.
+compact_and_lose_a_disk() {
+  local topic log
+  [ "$broker_kind" = quipu ] || return 0
+  for topic; do
+    "$quipu" topic alter "$topic" --max-compaction-lag-ms 100 >"$run/topic.log"
+    await "the compaction of $topic" is_compacted "$topic"
+  done
+  say "compacted: $*"
+  # Not beside a killed node.
+  "$quipu" status --check >/dev/null 2>&1 || return 0
+  stop node-1 KILL
+  rm -rf "$run/node-1"
+  start_node 1
+  await "the resync of node 1" "$quipu" status --check
+  for topic; do
+    for log in $("$quipu" log list --json | grep -oP "\"\K$topic/\\d+"); do await "node 1 as the leader" "$quipu" log lead "$log" --node 1; done
+  done
+  say "node 1 has lost its disk, and leads these topics now"
 }
 
 # Fails if a node has crashed. The two others would hide that from the clients.

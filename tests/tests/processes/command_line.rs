@@ -100,7 +100,7 @@ async fn describe_and_status_print_the_documented_json_fields() {
     let described = cluster.quipu(["log", "describe", "orders", "--json"]).succeeds().await.json();
     let mut promised = BTreeSet::from(["name", "id", "config", "start", "end", "records", "bytes", "entries"]);
     promised.extend(["leader", "term", "replicas", "age_retention_held", "retention_delayed_until_ms"]);
-    promised.extend(["cursors", "cursor_bytes", "cursor_entry_bytes", "holds"]);
+    promised.extend(["cursors", "cursor_bytes", "cursor_entry_bytes", "holds", "archive"]);
     assert_eq!(keys(&described), promised);
     assert_eq!(keys(&described["config"]), BTreeSet::from(["replicas", "max_batch_bytes"]), "what is set");
     assert_eq!((&described["name"], &described["start"], &described["end"]), (&"orders".into(), &0.into(), &2.into()));

@@ -233,7 +233,7 @@ async fn status_names_every_byte_and_a_full_follower_frees_a_deleted_checkpoint(
         if is_right { Ok(()) } else { Err(disk.to_string()) }
     })
     .await;
-    status_shows(&cluster, &["the disk of node 1:", ", and 4 MB in checkpoints and uploads"]).await;
+    status_shows(&cluster, &["the disk of node 1:", ", and 4 MB in checkpoints and archives"]).await;
 
     cluster.quipu(["checkpoint", "delete", &orders, "1"]).succeeds().await;
     eventually("the follower removes the chunks", async || {

@@ -6,6 +6,7 @@
 
 mod administration;
 mod appending;
+mod archive;
 mod balance;
 mod benchmarks;
 mod cache;

@@ -130,7 +130,7 @@ async fn existing_log_with_another_configuration_is_left_unchanged() {
     let other = LogConfig { max_batch_bytes: Some(2 << 20), ..LogConfig::default() };
     match cluster.client().create_log(&name, other).await {
         Err(CreateLogError::Exists { config, .. }) => {
-            assert_eq!(config, before.config, "the error carries the configuration");
+            assert_eq!(*config, before.config, "the error carries the configuration");
         }
         other => panic!("{other:?}"),
     }

@@ -55,13 +55,13 @@ async fn topic_is_created_changed_and_deleted_as_a_whole() {
     cluster.quipu(["log", "delete", "orders/1", "--yes"]).is_refused().await;
     cluster.quipu(["topic", "alter", "orders", "--partitions", "2"]).is_refused().await;
     cluster
-        .quipu(["topic", "alter", "orders", "--partitions", "4", "--property", "cleanup.policy=compact"])
+        .quipu(["topic", "alter", "orders", "--partitions", "4", "--property", "segment.bytes=1024"])
         .succeeds()
         .await;
     let topic = cluster.quipu(["topic", "describe", "orders", "--json"]).succeeds().await.json();
     assert_eq!(topic["logs"][3]["name"], "orders/3");
-    assert_eq!(topic["properties"], json!({ "cleanup.policy": "compact" }));
-    let removal = cluster.quipu(["topic", "alter", "orders", "--remove-property", "cleanup.policy", "--json"]);
+    assert_eq!(topic["properties"], json!({ "segment.bytes": "1024" }));
+    let removal = cluster.quipu(["topic", "alter", "orders", "--remove-property", "segment.bytes", "--json"]);
     assert_eq!(removal.succeeds().await.json()["properties"], json!({}));
 
     cluster.create("plain").await;

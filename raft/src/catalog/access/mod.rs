@@ -118,6 +118,14 @@ fn writes(permission: &Permission, log: &LogName) -> bool {
 }
 
 impl AccessRules {
+    /// Adds the users and the revoked keys of a backup. A present user stays as it is.
+    pub(super) fn add_missing(&mut self, backup: Self) {
+        for (name, user) in backup.users.into_iter().filter(|(name, _)| !name.is_admin()) {
+            self.users.entry(name).or_insert(user);
+        }
+        self.revoked_keys.extend(backup.revoked_keys);
+    }
+
     /// Removes all join tokens. An older copy of the rules cannot know which were redeemed since.
     pub(super) fn remove_tokens(&mut self) {
         self.tokens.clear();

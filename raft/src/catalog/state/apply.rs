@@ -53,6 +53,9 @@ impl Machine for Catalog {
             Some(Command::ChangeTopic(change)) => {
                 self.change_topic(change).map_or_else(Outcome::Error, Outcome::TopicChanged)
             }
+            Some(Command::ImportCluster(import)) => {
+                self.import(import).map_or_else(Outcome::Error, |()| Outcome::Done(true))
+            }
             Some(Command::AllocateProducers(request)) => self.allocate_producers(request),
             Some(Command::ReplaceReplica(damaged)) => self.replace_replica(&damaged),
             Some(Command::CreateCoordinators(creation)) => self.create_coordinators(&creation),
@@ -247,6 +250,7 @@ impl Catalog {
             return Err(ApiError::invalid_argument("max_batch_bytes", "the proposing node has to choose it"));
         }
         asked.check()?;
+        asked.check_relations()?;
         if self.count() as u64 >= MAX_LOGS {
             return Err(ApiError::too_large("max_logs", MAX_LOGS, MAX_LOGS + 1));
         }
@@ -299,6 +303,10 @@ impl Catalog {
         let log = self.logs.get(&id).filter(|log| log.kind == GroupKind::Records);
         let log = log.ok_or_else(|| ApiError::unknown_log(&format!("with id {id}")))?;
         let config = change.applied_to(log.config)?;
+        config.check_relations()?;
+        if change.restoring.flatten().is_some() {
+            return Err(ApiError::invalid_argument("restoring", "a restore fills only new logs"));
+        }
         let replicas = match config.replicas {
             asked if asked == log.config.replicas => return Ok(config),
             asked if log.name.is_audit() => self.audit_replicas(asked)?,

@@ -8,6 +8,7 @@ mod phases;
 mod placement;
 mod policy;
 mod recovery;
+mod restore;
 mod topics;
 mod zones;
 
@@ -77,6 +78,8 @@ pub struct Catalog {
     pub(super) next_log: u64,
     pub(super) next_replica: u64,
     pub(super) next_producer: i64,
+    /// Numbers up to this one may have been issued by the original of a restore.
+    pub(super) numbered_after: u64,
     pub(super) time: Timestamp,
     pub(super) version: u64,
     /// Not part of the state.
@@ -173,6 +176,7 @@ impl Default for Catalog {
             next_log: LogId::CATALOG.get() + 1,
             next_replica: FIRST_ALLOTTED_REPLICA,
             next_producer: 1,
+            numbered_after: 0,
             time: Timestamp::default(),
             version: 0,
             changes: Changes::default(),
@@ -398,6 +402,7 @@ impl Catalog {
             next_log: self.next_log,
             next_replica: self.next_replica,
             next_producer: self.next_producer,
+            numbered_after: self.numbered_after,
             time: self.time.get(),
             version: self.version,
             access: self.access.to_stored(),
@@ -426,6 +431,7 @@ impl Catalog {
             next_log: snapshot.next_log,
             next_replica: snapshot.next_replica,
             next_producer: snapshot.next_producer,
+            numbered_after: snapshot.numbered_after,
             time: Timestamp::new(snapshot.time),
             version: snapshot.version,
             policy: Policy::default().with(snapshot.policy.unwrap_or_default()).map_err(|error| bad(error.message))?,

@@ -29,7 +29,11 @@ impl Catalog {
     /// counters would give two recoveries of one backup the same numbers. With a clock that is
     /// obviously wrong, the distance is random.
     pub(crate) fn unissued_number(&self, now: Timestamp, random: &dyn Random) -> u64 {
-        let known = self.origins.last().map_or(0, |origin| origin.numbered_after);
+        self.unissued_number_after(self.origins.last().map_or(0, |origin| origin.numbered_after), now, random)
+    }
+
+    /// Like [`unissued_number`](Self::unissued_number), also for a cluster that had reached the number `known`.
+    pub(crate) fn unissued_number_after(&self, known: u64, now: Timestamp, random: &dyn Random) -> u64 {
         let known = known.max(self.next_log).max(self.next_replica).max(SKIPPED_NUMBERS);
         let micros = u64::try_from(now.get()).unwrap_or(0).saturating_mul(1_000);
         match known < micros && micros < MAX_MICROS {

@@ -6,7 +6,6 @@
 //!
 //! # Invariants
 //! - Beside a topic `T`, there is no log `T`, and no log `T/<number>` but its partitions.
-//! - The partitions of a topic with `cleanup.policy=compact` have no retention.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -95,14 +94,6 @@ impl Topic {
             is_plain_log: false,
             resumes_below: ProducerId::default(),
             creation: 0,
-        }
-    }
-
-    /// Programs keep their only copy of a state in a compacted topic, so that retention must not trim it.
-    fn partition_config(&self) -> LogConfig {
-        match self.properties.get("cleanup.policy").is_some_and(|policy| policy == "compact") {
-            true => LogConfig { retention_bytes: None, retention_ms: None, ..self.config },
-            false => self.config,
         }
     }
 }
@@ -300,7 +291,7 @@ impl Catalog {
         placement: Vec<v1::PartitionNodes>,
         by: &Proposer,
     ) -> v1::TopicSummary {
-        let config = topic.partition_config();
+        let config = topic.config;
         let mut loads = Loads::default();
         for id in &topic.partitions {
             let Some(log) = self.logs.get_mut(id) else { continue };
@@ -334,7 +325,7 @@ impl Catalog {
     /// Deletes the log of a partition, and creates an empty one in its place. Nodes propose that only for a lost log.
     pub(super) fn replace_partition(&mut self, topic: &Topic, number: u32) -> Result<(), ApiError> {
         let (lost, name) = topic.partition(number).ok_or_else(|| ApiError::unknown_log(topic.name.as_str()))?;
-        let (config, owner) = (self.config(&name, topic.partition_config())?, self.owners.of(lost).cloned());
+        let (config, owner) = (self.config(&name, topic.config)?, self.owners.of(lost).cloned());
         self.remove_log(lost);
         self.add_log(name.clone(), config, owner, &[]);
         let mut topic = Topic { resumes_below: ProducerId::new(self.next_producer), ..topic.clone() };
@@ -354,6 +345,10 @@ impl Catalog {
 }
 
 impl Topics {
+    pub(super) fn add_missing_defaults(&mut self, defaults: Vec<v1::TopicProperty>) {
+        self.defaults = changed(changed(BTreeMap::new(), defaults), listed(&self.defaults));
+    }
+
     pub(super) fn to_stored(&self) -> (Vec<stored::Topic>, Vec<stored::DeletedTopic>, Vec<v1::TopicProperty>) {
         let topic = |it: &Arc<Topic>| stored::Topic {
             summary: Some(it.summary()),
@@ -395,6 +390,6 @@ fn changed(mut properties: BTreeMap<String, String>, changes: Vec<v1::TopicPrope
     properties
 }
 
-fn listed(properties: &BTreeMap<String, String>) -> Vec<v1::TopicProperty> {
+pub(super) fn listed(properties: &BTreeMap<String, String>) -> Vec<v1::TopicProperty> {
     properties.clone().into_iter().map(|(name, value)| v1::TopicProperty { name, value: Some(value) }).collect()
 }

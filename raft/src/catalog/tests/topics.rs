@@ -16,8 +16,10 @@ impl Story {
     }
 
     fn alter_topic(&mut self, partitions: u32, policy: &str) -> Result<bool, String> {
-        let properties = vec![v1::TopicProperty { name: "cleanup.policy".into(), value: Some(policy.into()) }];
-        let request = AlterTopic { name: "t".into(), partitions, properties, ..Default::default() };
+        let (setting, mut change) =
+            (quipu_protocol::LOG_SETTINGS.iter().find(|it| it.name == "cleanup_policy").unwrap(), Default::default());
+        setting.alter(&mut change, setting.parse(policy)?);
+        let request = AlterTopic { name: "t".into(), partitions, change: Some(change), ..Default::default() };
         self.change_topic(self.id("t/0").get(), Change::Alter(request))
     }
 }
@@ -76,7 +78,10 @@ fn compacted_topic_has_no_retention_in_old_or_new_partitions() {
     story.change_topic(1, topic("t", 1)).unwrap();
     for (policy, retention) in [("compact", None), ("compact,delete", Some(5))] {
         story.alter_topic(2, policy).unwrap();
-        assert_eq!(["t/0", "t/1"].map(|log| story.log(log).config.retention_ms), [retention; 2]);
+        assert_eq!(
+            ["t/0", "t/1"].map(|log| crate::Retention::of(&story.log(log).config).age.map(|age| age.as_millis())),
+            [retention; 2]
+        );
     }
     assert!(story.alter_topic(1, "delete").unwrap_err().contains("can only be added"));
 }

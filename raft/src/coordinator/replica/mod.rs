@@ -370,7 +370,8 @@ impl Shared {
     where
         Result<T, Refused>: Outcome<CoordinatorAnswer>,
     {
-        match self.group.outcome_of::<Result<T, Refused>>(commands::encode(self.stamps.stamp(), command).into()).await {
+        let command = commands::encode_after(self.catalog.view(Catalog::numbered_after), self.stamps.stamp(), command);
+        match self.group.outcome_of::<Result<T, Refused>>(command.into()).await {
             Ok(outcome) => Ok(outcome?),
             Err(ProposeError::NotLeader { leader }) => Err(CoordinatorError::NotLeader { leader }),
             Err(ProposeError::OutcomeUnknown) => Err(CoordinatorError::OutcomeUnknown),

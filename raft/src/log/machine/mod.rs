@@ -20,9 +20,12 @@
 //! Invariant: Writer epochs, expected ends and commits of cursors are checked when a batch is applied, not when it is
 //! proposed: the leader may have changed in between.
 
+mod passes;
+mod restore;
 mod retained;
 pub(super) mod retention;
 
+pub(crate) use passes::{Due, Work};
 pub use retained::{HoldUsage, Retained};
 pub use retention::Retention;
 
@@ -36,6 +39,7 @@ use quipu_protocol::{Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence, T
 use quipu_storage::Kv;
 use quipu_storage::journal::{EntryId, ReplicaKey};
 
+use super::archive::Archive;
 use super::checkpoints::LogCheckpoints;
 use super::cursors::Cursors;
 use super::offsets::{MAX_APPENDED_BYTES, MAX_OFFSET, OffsetRow, RecentRows, saved_from};
@@ -58,6 +62,8 @@ pub struct LogMachine {
     checkpoints: LogCheckpoints,
     /// Uploads get higher ids, since the cluster was recovered.
     numbered_after: u64,
+    /// Id of the restore that has filled the log; 0 for none.
+    restored_by: u64,
     /// True if appends require a writer epoch. Set when the log is created, and therefore equal on
     /// all replicas.
     exclusive: bool,
@@ -84,6 +90,7 @@ impl PartialEq for LogMachine {
             cursors,
             checkpoints,
             numbered_after,
+            restored_by,
             exclusive,
             bytes,
             times,
@@ -92,6 +99,7 @@ impl PartialEq for LogMachine {
             since_compaction: _,
         } = self;
         (start, end, time, bytes, times) == (&other.start, &other.end, &other.time, &other.bytes, &other.times)
+            && *restored_by == other.restored_by
             && (producers, writer, cursors) == (&other.producers, &other.writer, &other.cursors)
             && (checkpoints, numbered_after, exclusive) == (&other.checkpoints, &other.numbered_after, &other.exclusive)
     }
@@ -140,10 +148,25 @@ impl LogMachine {
         &self.checkpoints
     }
 
+    pub(crate) fn archive(&self) -> &Archive {
+        self.checkpoints.archive()
+    }
+
+    /// Range from the log's start to its end.
+    pub fn range(&self) -> OffsetRange {
+        OffsetRange::new(self.start, self.end)
+    }
+
     /// Readable range on this replica. It begins after the log's start only while this replica
     /// applies the entries after its snapshot.
-    pub fn range(&self) -> OffsetRange {
-        OffsetRange::new(self.start.max(self.local_start.offset), self.end)
+    pub fn local_range(&self) -> OffsetRange {
+        let lacks_records = self.local_start.offset > self.start.max(self.archive().end());
+        OffsetRange::new(if lacks_records { self.local_start.offset } else { self.start }, self.end)
+    }
+
+    /// First offset that is read from the journal.
+    pub(super) fn journal_start(&self) -> Offset {
+        self.start.max(self.archive().end()).max(self.local_start.offset)
     }
 
     /// Size of all appended batches in bytes.
@@ -182,7 +205,7 @@ impl LogMachine {
             let state = if *offset < past_before { HoldState::TooManyBytes } else { HoldState::Trimmed };
             self.cursors.end_hold(cursor, state);
         }
-        LogReply::Trim(Trimmed { range: self.full_range(), ended: holds })
+        LogReply::Trim(Trimmed { range: self.range(), ended: holds })
     }
 
     fn run_checkpoint_command(&mut self, command: stored::CheckpointCommand) -> Result<LogReply, MachineError> {
@@ -191,7 +214,10 @@ impl LogMachine {
         if matches!(action, stored::checkpoint_command::Action::Begin(_)) {
             self.checkpoints.number_after(self.numbered_after);
         }
-        let answer = self.checkpoints.run(&action, self.full_range(), self.time)?;
+        if let stored::checkpoint_command::Action::CommitArchive(commit) = action {
+            return self.commit_archive(commit).map(LogReply::Checkpoint);
+        }
+        let answer = self.checkpoints.run(&action, self.range(), self.time)?;
         if let (stored::checkpoint_command::Action::Commit(commit), Ok(_)) = (action, answer)
             && let Some(oldest) = self.checkpoints.kept().first().filter(|_| commit.trim)
         {
@@ -202,21 +228,6 @@ impl LogMachine {
             });
         }
         Ok(LogReply::Checkpoint(answer))
-    }
-
-    /// Ends the work of the former cluster's clients, and skips the numbers that they may have.
-    fn recover(&mut self, recovery: &stored::RecoverLog) -> Result<LogReply, MachineError> {
-        let number = check_number(recovery.numbered_after)?;
-        self.numbered_after = self.numbered_after.max(number);
-        self.writer.recover(WriterEpoch::new(number), self.time.by_clock(self.time.now()));
-        self.cursors.recover(number, &recovery.ends);
-        self.checkpoints.end_uploads();
-        Ok(LogReply::None)
-    }
-
-    /// Range from the log's start to its end, even if this replica does not have all of it.
-    fn full_range(&self) -> OffsetRange {
-        OffsetRange::new(self.start, self.end)
     }
 
     /// Holds that are active at the current log time, by cursor.
@@ -244,8 +255,16 @@ impl LogMachine {
         &self.rows
     }
 
-    /// Row that contains `offset`, from memory or from Kv.
+    /// Row that contains `offset`, from memory or from Kv. A span stands for the rows in the archive.
     pub(super) fn row(&self, offset: Offset, kv: &dyn Kv, key: ReplicaKey) -> Result<OffsetRow, MachineError> {
+        if offset < self.archive().end() {
+            self.archived_row(offset, kv, key)
+        } else {
+            self.journal_row(offset, kv, key)
+        }
+    }
+
+    fn journal_row(&self, offset: Offset, kv: &dyn Kv, key: ReplicaKey) -> Result<OffsetRow, MachineError> {
         let missing = |reason: String| MachineError::new("the row of an offset", reason);
         let row = match self.rows.from(offset, 1) {
             Some(rows) => rows.into_iter().next(),
@@ -282,7 +301,7 @@ impl LogMachine {
         let run = |command: stored::CursorCommand| {
             self.cursors.count(command.encoded_len());
             let action = command.action.ok_or_else(|| unknown("a command to a cursor"))?;
-            Ok(self.cursors.run(command.cursor, action, self.full_range(), self.time.now()))
+            Ok(self.cursors.run(command.cursor, action, self.range(), self.time.now()))
         };
         commands.into_iter().map(run).collect()
     }
@@ -445,6 +464,9 @@ impl Machine for LogMachine {
             }
             Some(Command::Trim(trim)) => Ok(self.trim(&trim)),
             Some(Command::Checkpoint(command)) => self.run_checkpoint_command(command),
+            Some(Command::Import(import)) => {
+                Ok(LogReply::Imported(self.import(&import).map_err(|error| error.to_string())))
+            }
             Some(Command::Recover(recovery)) => self.recover(&recovery),
             Some(Command::ReleaseHold(release)) => {
                 self.cursors.count(release.encoded_len());
@@ -485,6 +507,7 @@ impl Machine for LogMachine {
             times: Some(self.times.snapshot()),
             checkpoints: self.checkpoints.snapshot(),
             numbered_after: self.numbered_after,
+            restored_by: self.restored_by,
             ..stored::LogState::default()
         };
         snapshot.next_producer = self.producers.next().get();
@@ -515,6 +538,7 @@ impl Machine for LogMachine {
             cursors,
             checkpoints,
             numbered_after: check_number(state.numbered_after)?,
+            restored_by: state.restored_by,
             exclusive: self.exclusive,
             bytes: state.bytes,
             times: TimeIndex::from_snapshot(state.times, Offset::new(state.end))?,
@@ -543,7 +567,7 @@ impl Machine for LogMachine {
     }
 
     fn compaction_trigger(&self) -> (u64, u64) {
-        let is_empty = self.start == self.end;
+        let is_empty = self.start.max(self.archive().end()) == self.end;
         (self.start.get(), if is_empty { self.since_compaction / EMPTY_STEP_BYTES } else { 0 })
     }
 
@@ -569,7 +593,7 @@ impl Machine for LogMachine {
         if start <= self.local_start.offset {
             return Ok(None);
         }
-        let row = self.row(start, kv, key)?;
+        let row = self.journal_row(start, kv, key)?;
         let bytes = row.position.saturating_sub(self.local_start.bytes);
         Ok(Some(Purgeable { first_needed: Some(row.entry.index), bytes }))
     }

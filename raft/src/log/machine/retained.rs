@@ -39,7 +39,7 @@ impl LogMachine {
         kv: &dyn Kv,
         key: ReplicaKey,
     ) -> Result<Vec<HoldUsage>, MachineError> {
-        let range = self.range();
+        let range = self.local_range();
         let usage = |hold: Hold| {
             let first = hold.offset.max(range.start());
             Ok(HoldUsage { records: range.end().since(first), bytes: self.bytes_from(first, kv, key)?, hold })
@@ -54,7 +54,7 @@ impl LogMachine {
         kv: &dyn Kv,
         key: ReplicaKey,
     ) -> Result<(u64, Option<Hold>), MachineError> {
-        let start = self.range().start();
+        let start = self.journal_start();
         let bytes = self.bytes_from(start, kv, key)?;
         let holds = self.holds().into_iter().filter(|hold| hold.until > now);
         let Some(first) = holds.min_by_key(|hold| (hold.offset, Reverse(hold.until))) else { return Ok((bytes, None)) };
@@ -64,8 +64,11 @@ impl LogMachine {
 
     /// Size of the batches from the entry with `offset` to the end, in bytes.
     pub(in crate::log) fn bytes_from(&self, offset: Offset, kv: &dyn Kv, key: ReplicaKey) -> Result<u64, MachineError> {
-        if offset >= self.range().end() {
+        if offset >= self.local_range().end() {
             return Ok(0);
+        }
+        if offset < self.archive().end() {
+            return Ok(self.archive().bytes_from(offset) + self.bytes_from(self.archive().end(), kv, key)?);
         }
         Ok(self.bytes().saturating_sub(self.row(offset, kv, key)?.position))
     }
@@ -77,14 +80,14 @@ impl LogMachine {
         kv: &dyn Kv,
         key: ReplicaKey,
     ) -> Result<Retained, MachineError> {
-        let range = self.range();
-        if range.is_empty() {
-            return Ok(Retained::default());
+        let bytes = self.bytes_from(self.local_range().start(), kv, key)?;
+        if self.journal_start() == self.end {
+            return Ok(Retained { bytes, entries: 0 });
         }
-        let first = self.row(range.start(), kv, key)?;
+        let first = self.row(self.journal_start(), kv, key)?;
         let last = applied.map_or(0, |applied| applied.index.next().get());
         Ok(Retained {
-            bytes: self.bytes().saturating_sub(first.position),
+            bytes,
             // `applied` may be a little older than the state.
             entries: last.saturating_sub(first.entry.index.get()).max(1),
         })

@@ -17,7 +17,7 @@
 use std::time::Duration;
 
 use quipu_formats::stored;
-use quipu_protocol::{LogConfig, Offset, RetentionDelay, Timestamp};
+use quipu_protocol::{CleanupPolicy, LogConfig, Offset, RetentionDelay, Timestamp};
 use quipu_storage::Kv;
 use quipu_storage::journal::ReplicaKey;
 
@@ -50,6 +50,9 @@ pub struct Retention {
 impl Retention {
     /// Limits of a log's configuration.
     pub fn of(config: &LogConfig) -> Self {
+        if config.cleanup_policy == CleanupPolicy::Compact || config.restoring.is_some() {
+            return Self::default();
+        }
         Self { bytes: config.retention_bytes, age: config.retention_ms.map(Duration::from_millis) }
     }
 
@@ -59,7 +62,7 @@ impl Retention {
     }
 
     /// Returns true if `row` exceeds a limit. `bytes` is the size of all batches ever appended.
-    fn is_exceeded_by(&self, row: &OffsetRow, is_last: bool, bytes: u64, now: Now) -> bool {
+    pub(super) fn is_exceeded_by(&self, row: &OffsetRow, is_last: bool, bytes: u64, now: Now) -> bool {
         let too_many = self.bytes.is_some_and(|most| !is_last && bytes.saturating_sub(row.position) > most);
         too_many || self.age.is_some_and(|most| now.age(row) > most)
     }
@@ -67,18 +70,18 @@ impl Retention {
 
 /// Current time of a log, and of its leader's clock.
 #[derive(Clone, Copy)]
-struct Now {
-    log: Timestamp,
+pub(super) struct Now {
+    pub(super) log: Timestamp,
     clock: Timestamp,
 }
 
 impl Now {
-    fn of(time: GroupTime, stamp: Stamp) -> Self {
+    pub(super) fn of(time: GroupTime, stamp: Stamp) -> Self {
         Self { log: time.at(stamp), clock: stamp.at }
     }
 
     /// Age of `row`: the smaller one of its ages in log time and by the clock.
-    fn age(self, row: &OffsetRow) -> Duration {
+    pub(super) fn age(self, row: &OffsetRow) -> Duration {
         let by_log = self.log.get().saturating_sub(row.time.get());
         let by_clock = self.clock.get().saturating_sub(row.clock.get());
         milliseconds(if by_clock < 0 { by_log } else { by_log.min(by_clock) })
@@ -95,7 +98,7 @@ fn time_step(age: Duration) -> Duration {
     (age / TIME_STEPS_PER_AGE).max(MIN_TIME_STEP)
 }
 
-fn milliseconds(passed: i64) -> Duration {
+pub(super) fn milliseconds(passed: i64) -> Duration {
     u64::try_from(passed).map_or(Duration::ZERO, Duration::from_millis)
 }
 
@@ -108,7 +111,7 @@ impl LogMachine {
         kv: &dyn Kv,
         key: ReplicaKey,
     ) -> Result<Option<Offset>, MachineError> {
-        let range = self.range();
+        let range = self.local_range();
         let mut start = range.start();
         for _ in 0..MAX_ROWS {
             if start >= range.end() {
@@ -154,8 +157,8 @@ impl LogMachine {
         kv: &dyn Kv,
         key: ReplicaKey,
     ) -> Result<Option<Duration>, MachineError> {
-        let (retention, start) = (Retention::of(config), self.range().start());
-        if !retention.is_some() || self.range().is_empty() {
+        let (retention, start) = (Retention::of(config), self.local_range().start());
+        if !retention.is_some() || self.local_range().is_empty() {
             return Ok(None);
         }
         if self.next_trim(config, clock, kv, key)?.is_some() {
@@ -164,11 +167,12 @@ impl LogMachine {
         let (now, oldest) = (Now::of(self.log_time(), clock.stamp()), self.row(start, kv, key)?);
         let hold_end = self.holds().iter().filter(|hold| hold.offset <= start).map(|hold| hold.until).max();
         let held = hold_end.map(|end| milliseconds(end.get().saturating_sub(now.log.get())));
-        let expires = match retention.is_exceeded_by(&oldest, oldest.end() == self.range().end(), self.bytes(), now) {
-            // Kept by a hold, or because the clock may be wrong.
-            true => Some(held.unwrap_or_default()),
-            false => retention.age.map(|most| most.saturating_sub(now.age(&oldest))),
-        };
+        let expires =
+            match retention.is_exceeded_by(&oldest, oldest.end() == self.local_range().end(), self.bytes(), now) {
+                // Kept by a hold, or because the clock may be wrong.
+                true => Some(held.unwrap_or_default()),
+                false => retention.age.map(|most| most.saturating_sub(now.age(&oldest))),
+            };
         let passed = milliseconds(now.log.get().saturating_sub(self.time().get()));
         let time_due = retention.age.map(|most| time_step(most).saturating_sub(passed));
         Ok(expires.into_iter().chain(time_due).min().map(|left| left.max(CHECK_INTERVAL)))
@@ -184,7 +188,7 @@ impl LogMachine {
         key: ReplicaKey,
     ) -> Result<Option<stored::Trim>, MachineError> {
         let now = Now::of(self.log_time(), stamp);
-        let (start, end) = (self.range().start(), self.range().end());
+        let (start, end) = (self.local_range().start(), self.local_range().end());
         // Checked before any other row is read: the answer is the same as long as the hold is
         // active.
         let first: Vec<Hold> = self.holds().into_iter().filter(|it| it.offset <= start && it.until > now.log).collect();
@@ -205,7 +209,7 @@ impl LogMachine {
     fn is_time_due(&self, most: Option<Duration>, stamp: Stamp) -> bool {
         let passed = milliseconds(self.log_time().at(stamp).get().saturating_sub(self.time().get()));
         let is_much = most.is_some_and(|most| passed >= time_step(most));
-        !self.range().is_empty() && (is_much || self.log_time().is_put_back(stamp))
+        !self.local_range().is_empty() && (is_much || self.log_time().is_put_back(stamp))
     }
 
     /// Set while the oldest records are older than `most` by the leader's clock, but are kept
@@ -217,7 +221,7 @@ impl LogMachine {
         kv: &dyn Kv,
         key: ReplicaKey,
     ) -> Result<Option<RetentionDelay>, MachineError> {
-        let (range, now) = (self.range(), Now::of(self.log_time(), stamp));
+        let (range, now) = (self.local_range(), Now::of(self.log_time(), stamp));
         if range.is_empty() {
             return Ok(None);
         }
@@ -245,8 +249,8 @@ impl LogMachine {
         if most.is_none() {
             return Ok(before);
         }
-        let start = self.range().start();
-        for hold in self.holds().into_iter().filter(|hold| hold.offset < to.min(self.range().end())) {
+        let start = self.local_range().start();
+        for hold in self.holds().into_iter().filter(|hold| hold.offset < to.min(self.local_range().end())) {
             let row = self.row(hold.offset.max(start), kv, key)?;
             if self.is_over(&row, kept, most) {
                 before = before.max(row.end());

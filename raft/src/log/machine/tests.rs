@@ -340,7 +340,7 @@ fn compacted_records_are_not_readable_even_after_the_start() {
     let mut installed = LogMachine::new();
     installed.install(&snapshot).unwrap();
     installed.compacted(&snapshot).unwrap();
-    assert_eq!(installed.range(), range(4, 4));
+    assert_eq!(installed.local_range(), range(4, 4));
     assert_eq!(installed.snapshot(), snapshot, "the compaction point is no part of the state");
 }
 

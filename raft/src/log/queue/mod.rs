@@ -48,6 +48,8 @@ const USUAL_BATCHES: usize = 64;
 /// Limits and batching of a log's appends.
 #[derive(Clone, Debug)]
 pub struct LogOptions {
+    /// Access to the archive. The node sets it.
+    pub archives: super::ArchiveAccess,
     /// Maximum size of the waiting batches in bytes. A single batch may always wait.
     pub append_queue_bytes: u64,
     /// Maximum number of waiting batches.
@@ -113,6 +115,7 @@ impl Default for LogOptions {
             clock: None,
             issued_producers: None,
             rounds: None,
+            archives: super::ArchiveAccess::default(),
             peer_space: None,
         }
     }

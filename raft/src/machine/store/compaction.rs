@@ -107,8 +107,20 @@ impl<M: Machine> Shared<M> {
         self.reported.lock().clone()
     }
 
+    /// Records that this node has the records before `end` outside of the journal.
+    pub(crate) fn on_archived(&self, end: u64) {
+        if self.archived_end.fetch_max(end, Ordering::Relaxed) < end {
+            self.reported_trim.notify_one();
+        }
+    }
+
+    pub(crate) fn archived_end(&self) -> u64 {
+        self.archived_end.load(Ordering::Relaxed)
+    }
+
+    /// Offset before which no entries are needed, apart from the machine's own state.
     fn reported_start(&self) -> u64 {
-        self.reported.lock().as_ref().map_or(0, |reported| reported.start)
+        self.reported.lock().as_ref().map_or(0, |reported| reported.start).max(self.archived_end())
     }
 
     /// Waits until a report moves the log's start.

@@ -66,6 +66,8 @@ pub(crate) struct Shared<M> {
     reported: Mutex<Option<quipu_formats::peer::Retained>>,
     /// Notified when such a report has a new start.
     reported_trim: Notify,
+    /// See [`Self::on_archived`].
+    archived_end: AtomicU64,
 }
 
 pub(super) struct AppliedState<M> {
@@ -156,6 +158,7 @@ impl<M: Machine> Shared<M> {
             lacks_rows: Notify::new(),
             reported: Mutex::default(),
             reported_trim: Notify::new(),
+            archived_end: 0.into(),
         }))
     }
 

@@ -44,6 +44,14 @@ impl Fetcher<'_> {
         Ok(self.owner.chunks.on_disk(move |store| store.read(log, hash)).await?)
     }
 
+    async fn fetch_or_read_again(&mut self, hash: Digest) -> Result<Bytes, CheckpointError> {
+        // This node may have stored it meanwhile, and the peers may have lost it.
+        match self.fetch(hash).await {
+            Err(missing @ CheckpointError::ChunkMissing(_)) => self.read_here(hash).await?.ok_or(missing),
+            fetched => fetched,
+        }
+    }
+
     /// Gets a chunk from a peer.
     pub(crate) async fn fetch(&mut self, hash: Digest) -> Result<Bytes, CheckpointError> {
         let Self { owner, log, .. } = *self;
@@ -79,6 +87,15 @@ impl Checkpoints {
         Fetcher { owner: self, log, source: None }.read_here(hash.try_into()?).await
     }
 
+    /// Returns a chunk of `log` from this node's disk, or else from a peer.
+    pub(crate) async fn chunk(&self, log: LogId, hash: Digest) -> Result<Bytes, CheckpointError> {
+        let mut fetcher = Fetcher { owner: self, log, source: None };
+        match fetcher.read_here(hash).await {
+            Ok(Some(data)) => Ok(data),
+            _ => fetcher.fetch_or_read_again(hash).await,
+        }
+    }
+
     /// Returns a chunk of `checkpoint` of the log of `view`. Gets it from a peer if this node has no
     /// intact copy. Does not wake the log.
     ///
@@ -99,10 +116,6 @@ impl Checkpoints {
             return Err(CheckpointRefusal::Gone.into());
         }
         point!("chunk-read-from-a-peer");
-        // This node may have stored it meanwhile, and the peers may have lost it.
-        match fetcher.fetch(hash).await {
-            Err(missing @ CheckpointError::ChunkMissing(_)) => fetcher.read_here(hash).await?.ok_or(missing),
-            fetched => fetched,
-        }
+        fetcher.fetch_or_read_again(hash).await
     }
 }

@@ -16,10 +16,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use quipu_protocol::chunk_list::{ChunkList, ChunkRef, Level};
-use quipu_protocol::{CheckpointId, Digest, LogId, point};
+use quipu_protocol::{CheckpointId, Digest, LogId, Offset, point};
 
 use super::fetch::Fetcher;
-use super::{CheckpointError, Checkpoints, Chunks};
+use super::{CheckpointError, Checkpoints, Chunks, Room};
 use crate::RateLimiter;
 use crate::log::{LogCheckpoints, LogView};
 use crate::node::config::MIN_SCRUB_INTERVAL;
@@ -34,6 +34,9 @@ const FETCH_TIME: Duration = Duration::from_secs(10);
 const COUNT_PAUSES: [Duration; 3] = [Duration::from_secs(5), Duration::from_millis(50), Duration::from_micros(100)];
 /// Number of chunks that one operation of the disk removes.
 const REMOVALS_AT_ONCE: usize = 256;
+
+/// Number of chunks that an upload to the object store usually changes at most.
+const INDEX_CHUNKS: usize = 8;
 
 /// Logs with checkpoints or chunks, and the order of their passes.
 #[derive(Default)]
@@ -57,6 +60,8 @@ struct Tracked {
     missing: usize,
     /// Number of chunks that the checkpoints named in the last complete pass.
     named: usize,
+    /// End of the last archive of which this node has fsynced every chunk.
+    archived_end: Offset,
     due_at: Option<Duration>,
     retry_delay: Duration,
 }
@@ -111,7 +116,9 @@ impl Chunks {
             return;
         }
         let before = std::mem::replace(&mut self.schedule.lock().logs.entry(log).or_default().state, state.clone());
-        if (before.last_id(), before.kept(), before.running()) != (state.last_id(), state.kept(), state.running()) {
+        let archived_end = self.schedule.lock().logs.get(&log).map(|it| it.archived_end).unwrap_or_default();
+        view.on_archive_stored(archived_end);
+        if (before.last_id(), before.roots(), before.running()) != (state.last_id(), state.roots(), state.running()) {
             self.check_soon(log);
         }
     }
@@ -134,7 +141,7 @@ impl Chunks {
 
     /// Same as [`has_checked`](Self::has_checked) for all checkpoints that were [followed](Self::follow).
     pub(crate) fn has_checked_all(&self, log: LogId) -> bool {
-        let is_checked = |it: &Tracked| it.state.kept().iter().all(|checkpoint| it.checked.contains(&checkpoint.id));
+        let is_checked = |it: &Tracked| it.state.roots().iter().all(|(id, _)| it.checked.contains(id));
         self.schedule.lock().logs.get(&log).is_none_or(is_checked)
     }
 
@@ -218,7 +225,7 @@ impl Checkpoints {
         let chunks = &self.chunks;
         if self.catalog.view(|catalog| catalog.is_deleted(log)) == Some(true) || self.catalog.is_elsewhere(log) {
             // The log may be moved back.
-            chunks.update(log, |tracked| tracked.checked.clear());
+            chunks.update(log, |tracked| (tracked.checked, tracked.archived_end) = (Vec::new(), Offset::ZERO));
             while !chunks.on_disk(move |store| store.remove_log(log)).await? {}
             let mut schedule = chunks.schedule.lock();
             if schedule.logs.get(&log).is_some_and(|tracked| tracked.due_at.is_none()) {
@@ -228,7 +235,7 @@ impl Checkpoints {
         }
         let last = state.last_id();
         let running = state.running();
-        let ids: Vec<CheckpointId> = state.kept().iter().map(|checkpoint| checkpoint.id).collect();
+        let ids: Vec<CheckpointId> = state.roots().into_iter().map(|(id, _)| id).collect();
         let newest = ids.iter().copied().max().unwrap_or_default();
         let may_remove = chunks.on_disk(move |store| store.begin_collection(log, last, &running, newest)).await?;
         let mut pass =
@@ -241,6 +248,7 @@ impl Checkpoints {
         }
         let is_missing = |hash: &&Digest| stored.binary_search(hash).is_err() || damaged.contains(hash);
         let missing: Vec<Digest> = pass.named.iter().filter(is_missing).copied().collect();
+        let frees_space = state.archive().stored_bytes > 0 && missing.len() <= INDEX_CHUNKS;
         let deadline = self.context.clock().monotonic() + FETCH_TIME;
         for (done, hash) in missing.iter().enumerate() {
             chunks.update(log, |tracked| tracked.missing = missing.len() - done + pass.lost.len());
@@ -249,10 +257,14 @@ impl Checkpoints {
                 chunks.schedule.lock().add(log, now);
                 return Ok(());
             }
-            pass.restore(*hash).await?;
+            pass.restore(*hash, Room::of(frees_space)).await?;
         }
         chunks.on_disk(move |store| store.sync(log)).await?;
         chunks.update(log, |it| (it.checked, it.missing, it.named) = (ids, pass.lost.len(), pass.named.len()));
+        if pass.lost.is_empty() && state.archive().root().is_some() {
+            chunks.update(log, |it| it.archived_end = state.archive().end());
+            self.table.lock().schedule_check(log, self.context.clock().monotonic());
+        }
         pass.lost.first().map_or(Ok(()), |hash| Err(CheckpointError::ChunkMissing(*hash)))
     }
 
@@ -311,8 +323,8 @@ struct Pass<'a> {
 impl Pass<'_> {
     async fn read_lists(&mut self, state: &LogCheckpoints) -> Result<(), CheckpointError> {
         let mut lists = BTreeSet::new();
-        for checkpoint in state.kept() {
-            lists.extend(self.entries(ChunkRef { hash: checkpoint.root, bytes: checkpoint.bytes }, Level::Root).await?);
+        for (_, root) in state.roots() {
+            lists.extend(self.entries(root, Level::Root).await?);
         }
         for list in lists {
             let entries = self.entries(list, Level::List).await?;
@@ -348,9 +360,9 @@ impl Pass<'_> {
     }
 
     /// Fetches and stores a chunk, unless it is lost.
-    async fn restore(&mut self, hash: Digest) -> Result<(), CheckpointError> {
+    async fn restore(&mut self, hash: Digest, room: Room) -> Result<(), CheckpointError> {
         let Fetcher { owner, log, .. } = self.fetcher;
-        owner.chunks.check_space().await?;
+        owner.chunks.check_space(room).await?;
         if let Some(data) = self.fetch(hash).await? {
             owner.chunks.on_disk(move |store| store.restore(log, hash, &data)).await?;
             point!("chunk-restored");

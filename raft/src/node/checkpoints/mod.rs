@@ -119,7 +119,7 @@ impl Checkpoints {
         self.context.spawn("chunk-scrub", Arc::clone(self).scrub());
     }
 
-    pub(crate) fn chunks(&self) -> &Chunks {
+    pub(crate) fn chunks(&self) -> &Arc<Chunks> {
         &self.chunks
     }
 
@@ -129,6 +129,24 @@ impl Checkpoints {
         let (missing, unchecked_logs) = chunks.backlog();
         let [fetched_bytes, removed] = [&chunks.fetched_bytes, &chunks.removed].map(|it| it.load(Ordering::Relaxed));
         ChunkCounters { fetched_bytes, removed, missing, unchecked_logs }
+    }
+}
+
+/// Part of a disk that a chunk may use.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Room {
+    Spare,
+    /// Also most of the reserve. A disk that has filled while the object store was away needs it to get empty again.
+    Reserve,
+}
+
+impl Room {
+    fn of(frees_space: bool) -> Self {
+        if frees_space { Self::Reserve } else { Self::Spare }
+    }
+
+    fn bound(self, min_free_bytes: u64) -> u64 {
+        if self == Self::Reserve { min_free_bytes / 16 } else { min_free_bytes }
     }
 }
 
@@ -216,9 +234,9 @@ impl Chunks {
     }
 
     /// Fails if there is no space for another chunk.
-    async fn check_space(&self) -> Result<(), CheckpointError> {
+    async fn check_space(&self, room: Room) -> Result<(), CheckpointError> {
         let disk = Arc::clone(&self.disk);
-        let bound = self.min_free_bytes;
+        let bound = room.bound(self.min_free_bytes);
         self.on_disk(move |_| check_space(&*disk, bound)).await?
     }
 
@@ -230,9 +248,10 @@ impl Chunks {
         upload: CheckpointId,
         hash: Digest,
         data: Option<Bytes>,
+        room: Room,
     ) -> Result<Option<u64>, CheckpointError> {
         let disk = Arc::clone(&self.disk);
-        let bound = self.min_free_bytes;
+        let bound = room.bound(self.min_free_bytes);
         let sizes = Arc::clone(&self.sizes);
         let pinned = self.on_disk(move |store| match data {
             Some(data) if data.is_empty() || data.len() > MAX_CHUNK_BYTES || Digest::of(&data) != hash => {

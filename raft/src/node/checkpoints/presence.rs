@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use quipu_protocol::chunk_list::{ChunkList, ChunkRef, Level};
-use quipu_protocol::{Checkpoint, LogId};
+use quipu_protocol::{CheckpointId, LogId};
 use quipu_storage::chunks::ChunkStore;
 
 use super::Chunks;
@@ -13,7 +13,7 @@ use crate::log::LogCheckpoints;
 impl Chunks {
     /// Returns true if every chunk of the checkpoints in `state` is intact. Reads all of them.
     pub(crate) async fn has_all_of(&self, log: LogId, state: &LogCheckpoints) -> io::Result<bool> {
-        let kept = state.kept().to_vec();
+        let kept = state.roots();
         if kept.is_empty() {
             return Ok(true);
         }
@@ -21,14 +21,13 @@ impl Chunks {
     }
 }
 
-fn has_all(store: &mut ChunkStore, log: LogId, checkpoints: &[Checkpoint]) -> io::Result<bool> {
+fn has_all(store: &mut ChunkStore, log: LogId, roots: &[(CheckpointId, ChunkRef)]) -> io::Result<bool> {
     let mut chunks = BTreeSet::new();
     let mut entries = |list: ChunkRef, level| -> io::Result<Option<Vec<ChunkRef>>> {
         let chunk = store.read(log, list.hash)?;
         Ok(chunk.and_then(|chunk| ChunkList::decode(&chunk, level, list.bytes).ok()).map(|list| list.entries))
     };
-    for checkpoint in checkpoints {
-        let root = ChunkRef { hash: checkpoint.root, bytes: checkpoint.bytes };
+    for &(_, root) in roots {
         let Some(lists) = entries(root, Level::Root)? else { return Ok(false) };
         for list in lists {
             let Some(listed) = entries(list, Level::List)? else { return Ok(false) };

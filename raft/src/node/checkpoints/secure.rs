@@ -11,7 +11,7 @@ use quipu_protocol::{CheckpointId, Digest, NodeId, ReplicaId};
 use quipu_storage::journal::ReplicaKey;
 
 use super::fetch::Fetcher;
-use super::{CheckpointError, Checkpoints};
+use super::{CheckpointError, Checkpoints, Room};
 
 /// Time after which a call begins no work on another chunk.
 const WORK_TIME: Duration = Duration::from_millis(500);
@@ -34,6 +34,7 @@ impl Checkpoints {
             fetcher: Fetcher { owner: self, log, source },
             upload: CheckpointId::new(upload),
             deadline,
+            room: Room::of(matches!(chunks, Chunks::Part(part) if part.frees_space)),
         };
         let is_complete = match chunks {
             Chunks::Part(part) => work(part.upload).pin_part(part).await?,
@@ -58,7 +59,11 @@ impl Checkpoints {
         }
         let hashes = self.chunks.on_disk(move |store| store.of_upload(key.group, CheckpointId::new(upload))).await?;
         for hashes in hashes.chunks(MAX_CHUNKS_PER_CALL) {
-            let part = Chunks::Part(Part { upload, hashes: hashes.iter().map(|hash| hash.to_bytes()).collect() });
+            let part = Chunks::Part(Part {
+                upload,
+                hashes: hashes.iter().map(|hash| hash.to_bytes()).collect(),
+                frees_space: false,
+            });
             if self.context.peers().secure_chunks(node, to, part, 2 * WORK_TIME).await != Ok(Ok(true)) {
                 return Ok(false);
             }
@@ -72,6 +77,7 @@ struct Work<'a> {
     fetcher: Fetcher<'a>,
     upload: CheckpointId,
     deadline: Duration,
+    room: Room,
 }
 
 impl Work<'_> {
@@ -144,13 +150,13 @@ impl Work<'_> {
         let chunks = &self.fetcher.owner.chunks;
         let log = self.fetcher.log;
         let upload = self.upload;
-        if let Some(size) = chunks.pin(log, upload, hash, None).await? {
+        if let Some(size) = chunks.pin(log, upload, hash, None, self.room).await? {
             return Ok(size);
         }
-        chunks.check_space().await?;
+        chunks.check_space(self.room).await?;
         let data = self.fetcher.fetch(hash).await?;
         let size = data.len() as u64;
-        chunks.pin(log, upload, hash, Some(data)).await?;
+        chunks.pin(log, upload, hash, Some(data), self.room).await?;
         Ok(size)
     }
 

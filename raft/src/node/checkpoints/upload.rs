@@ -16,7 +16,7 @@ use quipu_protocol::{Checkpoint, CheckpointId, Digest, KEPT_CHECKPOINTS, LogId, 
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::{OwnedRwLockWriteGuard, oneshot};
 
-use super::{CheckpointError, Checkpoints};
+use super::{CheckpointError, Checkpoints, Room};
 use crate::group::{Membership, MembershipChange, Role};
 use crate::log::LogReplica;
 use crate::peers::convert;
@@ -58,17 +58,28 @@ impl Checkpoints {
         chunks: Vec<(Digest, Option<Bytes>)>,
     ) -> Result<Vec<u32>, CheckpointError> {
         renew(log, upload).await?;
+        self.store_chunks(log, upload, chunks, Room::Spare).await
+    }
+
+    /// Like [`put_chunks`](Self::put_chunks), also for a pass over the archive.
+    pub(crate) async fn store_chunks(
+        &self,
+        log: &LogReplica,
+        upload: CheckpointId,
+        chunks: Vec<(Digest, Option<Bytes>)>,
+        room: Room,
+    ) -> Result<Vec<u32>, CheckpointError> {
         let mut missing = Vec::new();
         let mut hashes = Vec::new();
         for (position, (hash, data)) in (0..).zip(chunks) {
-            let pinned = self.chunks.pin(log.key().group, upload, hash, data).await;
+            let pinned = self.chunks.pin(log.key().group, upload, hash, data, room).await;
             match end_without_space(log, upload, pinned).await? {
                 Some(_) => hashes.push(hash.to_bytes()),
                 None => missing.push(position),
             }
         }
         let is_empty = hashes.is_empty();
-        let part = Chunks::Part(Part { upload: upload.get(), hashes });
+        let part = Chunks::Part(Part { upload: upload.get(), hashes, frees_space: room == Room::Reserve });
         if is_empty {
             return Ok(missing);
         }
@@ -248,7 +259,7 @@ impl Checkpoints {
             .await
             .map(drop)
             .map_err(|_| NotReady)?;
-        let checkpoints: Vec<u64> = log.local_checkpoints().kept().iter().map(|it| it.id.get()).collect();
+        let checkpoints: Vec<u64> = log.local_checkpoints().roots().iter().map(|(id, _)| id.get()).collect();
         for replica in added {
             let node = *status.membership.replicas.get(&replica).ok_or(NotReady)?;
             // Each confirmed chunk is on a majority, but not always on this replica.

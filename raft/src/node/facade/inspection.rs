@@ -62,6 +62,22 @@ impl RaftNode {
         Some((replica.applied()?.index, replica.local_checkpoints().kept().to_vec()))
     }
 
+    /// The last applied entry of the replica of `log`, and its archive as a checkpoint at its end, if it runs and has one.
+    /// Also returns the offset before which it may purge archived entries.
+    pub fn applied_archive(&self, log: LogId) -> Option<(Index, Checkpoint, u64)> {
+        let replica = self.parts.table.lock().get(log)?.state.log()?.clone();
+        let archive = replica.archive();
+        let (id, root) = archive.root()?;
+        let archive = Checkpoint {
+            id,
+            offset: archive.end(),
+            bytes: root.bytes,
+            root: root.hash,
+            created_at: Default::default(),
+        };
+        Some((replica.applied()?.index, archive, replica.group().state().archived_end()))
+    }
+
     /// Time since the journal's last commit.
     pub fn since_last_write(&self) -> Duration {
         self.parts.context.activity().since_last_write()

@@ -65,6 +65,7 @@ impl Components {
         self.context.spawn("repair", Arc::clone(&self.repair).run());
         self.context.spawn("planner", Arc::clone(&self.placement).run());
         self.checkpoints.spawn_tasks();
+        self.context.spawn("archives", Arc::clone(self.replicas.archives()).run());
         self.replicas.allow_wake_ups();
         self.comparisons.spawn_tasks();
         if self.context.identity().boot_count <= 1 {

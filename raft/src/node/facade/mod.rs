@@ -11,6 +11,7 @@
 //! its service for that. [`RaftNode::ready`] waits until the node takes part in the cluster.
 
 mod access;
+mod backups;
 mod coordinators;
 mod footprint;
 mod inspection;
@@ -32,6 +33,7 @@ use tokio::sync::watch;
 
 use crate::catalog::{self, Catalog};
 use crate::log::LogReplica;
+use crate::node::archives::Archives;
 use crate::node::catalog_client::{self, CatalogClient};
 use crate::node::checkpoints::{Checkpoints, Chunks};
 use crate::node::comparisons::Comparisons;
@@ -95,6 +97,7 @@ impl Components {
         let table = Arc::new(ReplicaTable::new());
         let chunks = Arc::new(Chunks::new(&context));
         let checkpoints = Arc::new(Checkpoints::new(context.clone(), catalog.clone(), table.clone(), chunks.clone()));
+        let archives = Arc::new(Archives::new(context.clone(), catalog.clone(), table.clone(), checkpoints.clone()));
         let comparisons = Arc::new(Comparisons::new(context.clone(), catalog.clone(), table.clone()));
         let leadership =
             Arc::new(Leadership::new(context.clone(), catalog.clone(), table.clone(), reconcile_queue.clone()));
@@ -103,7 +106,7 @@ impl Components {
             reconcile_queue.clone(),
             catalog.clone(),
             table.clone(),
-            chunks.clone(),
+            archives,
             comparisons.clone(),
             leadership.clone(),
         ));
@@ -170,6 +173,11 @@ impl RaftNode {
     /// Uploads and reads of checkpoints.
     pub fn checkpoints(&self) -> &Checkpoints {
         &self.parts.checkpoints
+    }
+
+    /// Key compaction, and records in the object store.
+    pub fn archives(&self) -> &Archives {
+        self.parts.replicas.archives()
     }
 
     /// Transfers of leaderships.

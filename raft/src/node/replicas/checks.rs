@@ -69,8 +69,8 @@ impl Replicas {
     async fn check(self: &Arc<Self>, key: ReplicaKey, sleep: SleepId, permit: OwnedSemaphorePermit) {
         let Some(log) = self.catalog.log(key.group) else { return };
         let view = self.load_view(key, &log).await;
-        let work = view.as_ref().map_or(Work::Replicate, |view| self.work_of(view, &log));
         view.iter().for_each(|view| self.chunks.follow(view));
+        let work = view.as_ref().map_or(Work::Replicate, |view| self.work_of(view, &log));
         let usage = view.as_ref().and_then(|view| view.disk_usage().ok());
         let record_bytes = view.as_ref().map_or(0, LogView::record_bytes);
         let is_full = self.context.journal().low_space().is_some();

@@ -30,7 +30,7 @@ impl Replicas {
         let journal = self.context.journal().clone();
         let kv = Arc::clone(self.context.kv());
         let clock = self.context.peers().clock().clone();
-        let loaded = LogView::load(key, &log.config, journal, kv, clock).await;
+        let loaded = LogView::load(key, &log.config, journal, kv, clock, self.archives.access()).await;
         loaded.inspect_err(|error| tracing::debug!(%key, %error, "cannot load the state of a sleeping replica")).ok()
     }
 

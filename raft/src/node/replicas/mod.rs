@@ -48,6 +48,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::RoundBudget;
 use crate::gauge::Gauge;
+use crate::node::archives::Archives;
 use crate::node::catalog_client::CatalogClient;
 use crate::node::checkpoints::Chunks;
 use crate::node::comparisons::Comparisons;
@@ -94,13 +95,15 @@ enum Cause {
 /// Starts and stops the replicas in the table.
 #[derive(derive_new::new)]
 pub(crate) struct Replicas {
+    #[new(value = "archives.chunks()")]
+    chunks: Arc<Chunks>,
     #[new(value = "WakeAdmission::new(context.config())")]
     wake_admission: WakeAdmission,
     context: Arc<NodeContext>,
     reconcile_queue: Arc<ReconcileQueue>,
     catalog: Arc<CatalogClient>,
     table: Arc<ReplicaTable>,
-    chunks: Arc<Chunks>,
+    archives: Arc<Archives>,
     comparisons: Arc<Comparisons>,
     leadership: Arc<Leadership>,
     #[new(default)]
@@ -110,6 +113,10 @@ pub(crate) struct Replicas {
 }
 
 impl Replicas {
+    pub(crate) fn archives(&self) -> &Arc<Archives> {
+        &self.archives
+    }
+
     /// Lets peers wake sleeping replicas, and starts the task that checks them for work.
     pub(crate) fn allow_wake_ups(self: &Arc<Self>) {
         self.context.peers().registry().set_sleep_control(Arc::<Self>::downgrade(self));

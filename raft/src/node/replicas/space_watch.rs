@@ -8,6 +8,7 @@
 //! A full node still stands for elections: if all nodes are full, one of them has to propose the trim.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::Notify;
 
@@ -17,6 +18,9 @@ use super::restarts::Restarts;
 /// Checks are this many times as frequent while space is low. Each continues the garbage collection.
 const FASTER_WHILE_LOW: u32 = 5;
 
+/// A journal is quiet if it gains less than a sixteenth of a segment in this time.
+const QUIET_TIME: Duration = Duration::from_secs(5);
+
 impl Replicas {
     /// Watches the space while the node runs.
     pub(crate) async fn watch_space(self: Arc<Self>) {
@@ -24,6 +28,7 @@ impl Replicas {
         let hook = Arc::clone(&is_back);
         self.context.journal().set_space_hook(Box::new(move || hook.notify_one()));
         let mut was_low = false;
+        let (mut since, mut written) = (self.context.clock().monotonic(), 0);
         let mut restarts = Restarts::default();
         loop {
             // The space may have run out and come back since the last check.
@@ -32,6 +37,13 @@ impl Replicas {
                 tracing::warn!(%error, "cannot read the free space of the file system");
             }
             let clock = self.context.clock();
+            if clock.monotonic() >= since + QUIET_TIME {
+                let before = std::mem::replace(&mut written, self.context.journal().counters().payload_bytes);
+                if written - before < self.context.config().storage.journal.segment_bytes / 16 {
+                    self.context.journal().collect_quietly();
+                }
+                since = clock.monotonic();
+            }
             let mut interval = self.context.config().storage.space_check_interval;
             if self.context.journal().low_space().is_some() {
                 // Only a running replica learns of the trim that frees its space.

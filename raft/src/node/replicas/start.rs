@@ -136,6 +136,8 @@ impl Replicas {
             group.on_leader_lost(group.status().term);
         }
         self.publish(group, LogState::Running(replica.clone()));
+        // The log may have been altered during the start.
+        self.catalog.log(key.group).inspect(|log| replica.follow(log.config));
         if matches!(cause, Cause::NeverSleeps) {
             role.take(group).await;
         } else {
@@ -179,6 +181,7 @@ impl Replicas {
         });
         let options = LogOptions {
             settings: log.config,
+            archives: self.archives.access(),
             exclusive: log.config.writers == Writers::Exclusive,
             clock: Some(self.context.peers().clock().clone()),
             issued_producers: Some(issued_producers),
@@ -188,7 +191,11 @@ impl Replicas {
         };
         let mut resources = self.context.resources(key);
         resources.network.set_newest(log.wanted.iter().map(|place| (place.node, place.replica)));
-        LogReplica::start(resources, options).await
+        LogReplica::start(resources, options).await.inspect(|replica| {
+            if replica.archive().root().is_some() {
+                self.chunks.follow(replica);
+            }
+        })
     }
 
     /// Cancels the work that is left for the replica of `log`, which was removed from the table.

@@ -105,6 +105,7 @@ impl Reports {
                 _ => NodeState::Resyncing,
             });
             status.absent_replicas = Some(absent);
+            status.archive = Some(self.replicas.archives().status());
             status.security = (process.security)();
             status.damaged_replicas = self.damaged_logs();
             status.largest_logs = self.largest_logs().into_iter().map(Into::into).collect();
@@ -392,6 +393,7 @@ fn content(log: &LogView, config: &LogConfig) -> v1::DescribeLogResponse {
         end: range.end().get(),
         bytes: retained.bytes,
         entries: retained.entries,
+        archive: log.archive().summary(),
         cursors: cursors.count,
         cursor_bytes: cursors.bytes,
         cursor_entry_bytes: cursors.entry_bytes,

@@ -7,7 +7,8 @@ use owo_colors::OwoColorize as _;
 use quipu_output as output;
 use quipu_output::{Table, counted};
 use quipu_sdk::{
-    Client, Hold, HoldUsage, LogDescription, NodeId, ReplicaDescription, ReplicaRole, ReplicaState, Timestamp,
+    ByteCount, Client, Hold, HoldUsage, LogDescription, NodeId, ReplicaDescription, ReplicaRole, ReplicaState,
+    Timestamp,
 };
 use serde_json::{Value, json};
 
@@ -51,9 +52,20 @@ pub(super) async fn run(arguments: DescribeArguments, client: &Client) -> Result
     } else if let Some(delay) = described.retention_delay {
         writeln!(output, "  {}  {delay}", "warning".yellow())?;
     }
-    writeln!(output, "  records  {range} ({})", counted(range.count(), "record", "records"))?;
+    let gaps_end = described.archive.and_then(|it| it.compaction).map_or(0, |it| it.gaps_end);
+    let (one, many) = if gaps_end > range.start().get() { ("offset", "offsets") } else { ("record", "records") };
+    writeln!(output, "  records  {range} ({})", counted(range.count(), one, many))?;
     let (bytes, entries) = (counted(*bytes, "byte", "bytes"), counted(*entries, "entry", "entries"));
     writeln!(output, "  size     {bytes} of batches in {entries}")?;
+    if let Some(archive) = described.archive {
+        let (local, stored) = (ByteCount(archive.local_bytes), ByteCount(archive.stored_bytes));
+        let gaps = if gaps_end > 0 { format!("; compacted up to {gaps_end}") } else { String::new() };
+        writeln!(
+            output,
+            "  archive  up to {}: {local} on each replica, {stored} in the object store{gaps}",
+            archive.end
+        )?;
+    }
     if described.cursor_entry_bytes > 0 {
         let cursors = counted(described.cursors, "cursor", "cursors");
         let (state, entries) = (described.cursor_bytes, counted(described.cursor_entry_bytes, "byte", "bytes"));
@@ -134,6 +146,12 @@ fn to_json(described: &LogDescription) -> Value {
         "entries": described.entries,
         "age_retention_held": described.age_retention_held,
         "retention_delayed_until_ms": described.retention_delay.map(|delay| delay.until.get()),
+        "archive": described.archive.map(|it| json!({
+            "end": it.end,
+            "local_bytes": it.local_bytes,
+            "stored_bytes": it.stored_bytes,
+            "gaps_end": it.compaction.unwrap_or_default().gaps_end,
+        })),
         "cursors": described.cursors,
         "cursor_bytes": described.cursor_bytes,
         "cursor_entry_bytes": described.cursor_entry_bytes,

@@ -15,7 +15,8 @@ pub(super) fn log(log: &LogSummary, outcome: Option<(&str, bool)>) -> Map<String
 pub(crate) fn config(config: LogConfig) -> Map<String, Value> {
     let entries = config.settings().map(|(setting, value)| {
         let value = match setting.unit {
-            LogUnit::Codecs | LogUnit::Writers => setting.text(value).into(),
+            LogUnit::Codecs | LogUnit::Writers | LogUnit::CleanupPolicy => setting.text(value).into(),
+            LogUnit::Ratio => (value as f64 / LogConfig::WHOLE_RATIO as f64).into(),
             LogUnit::Switch => (value != 0).into(),
             LogUnit::Count | LogUnit::Bytes | LogUnit::Milliseconds => value.into(),
         };

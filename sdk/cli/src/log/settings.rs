@@ -61,7 +61,7 @@ pub(crate) struct AlterationFlags(pub(crate) LogAlteration);
 
 impl Args for ConfigFlags {
     fn augment_args(command: Command) -> Command {
-        command.args(LOG_SETTINGS.iter().map(flag))
+        command.args(LOG_SETTINGS.iter().filter(|setting| setting.has_flag()).map(flag))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -72,7 +72,7 @@ impl Args for ConfigFlags {
 impl FromArgMatches for ConfigFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let mut config = LogConfig::default();
-        for (setting, value) in given(matches, LOG_SETTINGS.iter()) {
+        for (setting, value) in given(matches, LOG_SETTINGS.iter().filter(|setting| setting.has_flag())) {
             setting.set(&mut config, value);
         }
         Ok(Self(config))
@@ -110,7 +110,7 @@ impl FromArgMatches for AlterationFlags {
 }
 
 fn alterable() -> impl Iterator<Item = &'static LogSetting> {
-    LOG_SETTINGS.iter().filter(|setting| setting.is_alterable())
+    LOG_SETTINGS.iter().filter(|setting| setting.has_flag()).filter(|setting| setting.is_alterable())
 }
 
 /// Settings that are given on the command line, and their values.
@@ -131,6 +131,8 @@ fn flag(setting: &'static LogSetting) -> Arg {
         LogUnit::Milliseconds => "MS",
         LogUnit::Codecs => "any|CODECS",
         LogUnit::Writers => "shared|exclusive",
+        LogUnit::CleanupPolicy => "POLICY",
+        LogUnit::Ratio => "RATIO",
         LogUnit::Switch => "on|off",
     };
     let flag = Arg::new(setting.name)

@@ -236,6 +236,9 @@ fn failure(error: ResyncError, directory: &Directory) -> Failure {
         ResyncError::Diverged(_) | ResyncError::CheckpointGone => {
             Failure::Refused(format!("{error}. Discard the state, and remove {}", directory.position.display()))
         }
+        ResyncError::TombstonesRemoved { .. } => {
+            Failure::Refused(format!("{error}, and remove {}", directory.position.display()))
+        }
         ResyncError::CannotCatchUp { .. } => {
             Failure::Refused(format!("{error}. Store the state of another node with quipu checkpoint put"))
         }

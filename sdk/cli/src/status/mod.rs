@@ -1,5 +1,6 @@
 //! `quipu status`: state of the nodes.
 
+mod archives;
 mod disks;
 mod groups;
 mod security;
@@ -35,10 +36,11 @@ fn node_to_json(node: &NodeStatus) -> Value {
         "disk_stalled_ms": node.disk_stalled.map(|stalled| stalled.as_millis()),
         "low_space": node.low_space.map(|low| json!({ "free_bytes": low.free_bytes, "needed_bytes": low.needed_bytes })),
         "largest_logs": Value::from_iter(node.largest_logs.iter().map(usage_to_json)),
+        "archive": archives::to_json(&node.archive),
         "disk": node.disk.map(disks::to_json),
         "security": node.security.map(security::to_json),
     });
-    output::without_nulls(json, &["disk", "security"])
+    output::without_nulls(json, &["archive", "disk", "security"])
 }
 
 fn usage_to_json(usage: &DiskUsage) -> Value {
@@ -205,6 +207,7 @@ fn problems(status: &ClusterStatus) -> Vec<String> {
             };
             problems.push(format!("node {} trims no log by age: {reason}", node.id));
         }
+        problems.extend(archives::problems(node));
         if let Some(stalled) = node.disk_stalled {
             let stalled = TimeSpan(stalled);
             problems.push(format!("node {} leads no log: its disk has completed no write for {stalled}", node.id));

@@ -22,6 +22,7 @@ fn node(id: u64) -> NodeStatus {
         disk_stalled: None,
         low_space: None,
         disk: None,
+        archive: Default::default(),
         largest_logs: vec![
             DiskUsage {
                 log: "events".to_owned(),

@@ -202,6 +202,7 @@ pub(super) mod tests {
             age_retention_held: false,
             disk_stalled: None,
             low_space: None,
+            archive: Default::default(),
             largest_logs: Vec::new(),
             disk: None,
             security: None,
@@ -242,6 +243,7 @@ pub(super) mod tests {
             cursors: 0,
             cursor_bytes: 0,
             cursor_entry_bytes: 0,
+            archive: None,
             holds: Vec::new(),
             replicas: lags.iter().enumerate().map(replica).collect(),
         }

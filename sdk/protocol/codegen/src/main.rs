@@ -19,9 +19,10 @@ use anyhow::{Context as _, bail};
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
 
-const API: [&str; 15] = [
+const API: [&str; 17] = [
     "quipu/v1/log_config.proto",
     "quipu/v1/error.proto",
+    "quipu/v1/archive.proto",
     "quipu/v1/users.proto",
     "quipu/v1/access.proto",
     "quipu/v1/cursors.proto",
@@ -35,6 +36,7 @@ const API: [&str; 15] = [
     "quipu/v1/reader_groups.proto",
     "quipu/v1/topics.proto",
     "quipu/v1/consumer_groups.proto",
+    "quipu/v1/backups.proto",
 ];
 const FORMATS: [&str; 2] = ["quipu/peer/v1/peer.proto", "quipu/stored/v1/stored.proto"];
 
@@ -100,6 +102,7 @@ fn api_builder() -> tonic_prost_build::Builder {
         // Derived from the table of settings.
         .extern_path(".quipu.v1.LogConfig", "crate::LogConfig")
         .extern_path(".quipu.v1.LogAlteration", "crate::LogAlteration")
+        .extern_path(".quipu.v1.CleanupPolicy", "crate::CleanupPolicy")
         .extern_path(".quipu.v1.Writers", "crate::Writers")
         // The largest kind by far: it would determine the size of every error.
         .boxed(".quipu.v1.Error.kind.log_exists")

@@ -113,6 +113,7 @@ impl BatchBuilder {
             max_timestamp: self.max_timestamp,
             producer,
             count: self.count,
+            span: self.count,
         };
         let mut batch = match self.compressor.compress(&self.buffer[HEADER_BYTES..]) {
             Some((compression, frame)) => {

@@ -36,6 +36,8 @@ pub struct BatchHeader {
     pub producer: Option<Producer>,
     /// Number of records, at least 1.
     pub count: u32,
+    /// Number of offsets up to its last record. Above `count` only after key compaction.
+    pub span: u32,
 }
 
 /// Identity of an append: a batch and its retries are appended once.
@@ -53,11 +55,40 @@ impl BatchHeader {
     /// Decodes the header of `batch`, which must be exactly one batch. Checks the fields of the
     /// header, but neither the CRC nor the records.
     pub fn parse(batch: &[u8]) -> Result<Self, BatchError> {
+        Self::parse_sparse(batch)?.without_gaps()
+    }
+
+    /// Like [`parse`](Self::parse), for a batch from which key compaction may have removed records.
+    pub fn parse_sparse(batch: &[u8]) -> Result<Self, BatchError> {
         Self::fields(Self::frame(batch)?)
     }
 
+    /// Like [`parse_sparse`](Self::parse_sparse), and checks the CRC first.
+    pub fn parse_intact(batch: &[u8]) -> Result<Self, BatchError> {
+        let header = Self::frame(batch)?;
+        match (u32::from_be_bytes(field(header, CRC)), checksum(batch)) {
+            (claimed, actual) if claimed != actual => Err(BatchError::Crc { claimed, actual }),
+            _ => Self::fields(header),
+        }
+    }
+
+    /// Offset after the last record.
+    pub const fn end(&self) -> Offset {
+        self.base_offset.advance(self.span as u64)
+    }
+
+    pub(super) fn without_gaps(self) -> Result<Self, BatchError> {
+        match self.count == self.span {
+            true => Ok(self),
+            false => Err(BatchError::Count {
+                count: self.count.cast_signed(),
+                last_offset_delta: self.span.cast_signed() - 1,
+            }),
+        }
+    }
+
     /// Checks the length and the format of `batch`, without which its CRC has no meaning.
-    pub(super) fn frame(batch: &[u8]) -> Result<&[u8; HEADER_BYTES], BatchError> {
+    fn frame(batch: &[u8]) -> Result<&[u8; HEADER_BYTES], BatchError> {
         let Some(header) = batch.first_chunk() else {
             return Err(BatchError::Truncated { bytes: batch.len() });
         };
@@ -73,7 +104,7 @@ impl BatchHeader {
         Ok(header)
     }
 
-    pub(super) fn fields(header: &[u8; HEADER_BYTES]) -> Result<Self, BatchError> {
+    fn fields(header: &[u8; HEADER_BYTES]) -> Result<Self, BatchError> {
         let base_offset = i64::from_be_bytes(field(header, BASE_OFFSET));
         let base_offset = Offset::new(u64::try_from(base_offset).map_err(|_| BatchError::BaseOffset { base_offset })?);
 
@@ -92,7 +123,7 @@ impl BatchHeader {
         if count == 0 {
             return Err(BatchError::Empty);
         }
-        if last_offset_delta.checked_add(1) != Some(count) {
+        if last_offset_delta.checked_add(1).is_none_or(|span| span < count) {
             return Err(BatchError::Count { count, last_offset_delta });
         }
         let count = u32::try_from(count).map_err(|_| BatchError::Count { count, last_offset_delta })?;
@@ -110,11 +141,8 @@ impl BatchHeader {
                 i32::from_be_bytes(field(header, BASE_SEQUENCE)),
             )?,
             count,
+            span: (last_offset_delta + 1).cast_unsigned(),
         })
-    }
-
-    pub(super) fn claimed_checksum(header: &[u8; HEADER_BYTES]) -> u32 {
-        u32::from_be_bytes(field(header, CRC))
     }
 
     /// Writes the header and a new CRC over the front of `batch`, which has space for it before the
@@ -122,7 +150,7 @@ impl BatchHeader {
     pub(super) fn write(&self, batch: &mut [u8]) {
         assert!(batch.len() > HEADER_BYTES, "a batch has a header and records");
         let following = i32::try_from(batch.len() - LENGTH_COUNTS_FROM).expect("the builder bounds a batch's length");
-        let last_offset_delta = i32::try_from(self.count - 1).expect("a record takes more than a byte");
+        let last_offset_delta = i32::try_from(self.span - 1).expect("a record takes more than a byte");
         let mut put = |at: usize, bytes: &[u8]| batch[at..at + bytes.len()].copy_from_slice(bytes);
         put(BASE_OFFSET, &self.base_offset.get().to_be_bytes());
         put(LENGTH, &following.to_be_bytes());
@@ -132,7 +160,7 @@ impl BatchHeader {
         put(LAST_OFFSET_DELTA, &last_offset_delta.to_be_bytes());
         put(BASE_TIMESTAMP, &self.base_timestamp.get().to_be_bytes());
         put(MAX_TIMESTAMP, &self.max_timestamp.get().to_be_bytes());
-        put(COUNT, &(last_offset_delta + 1).to_be_bytes());
+        put(COUNT, &self.count.to_be_bytes());
         put_producer(batch, self.producer);
         put_checksum(batch);
     }

@@ -37,7 +37,7 @@ impl KafkaBatch {
             _ => Ok(()),
         };
         compression::with_plain(header.compression, &bytes[HEADER_BYTES..], limits.max_decompressed_bytes, |plain| {
-            (inspected.oldest, inspected.header.max_timestamp) = records::scan(&header, plain, Some(&mut visit))?;
+            inspected = records::scan(&header, plain, Some(&mut visit))?;
             Ok(())
         })?;
         if inspected.header != header {

@@ -25,6 +25,7 @@ mod kafka;
 mod placed;
 mod record;
 mod records;
+mod sparse;
 mod validate;
 mod varint;
 
@@ -36,8 +37,9 @@ pub use header::{BatchHeader, Producer, patch_position, with_position, with_prod
 pub use kafka::{EXPECTED_OFFSET_HEADER, KafkaBatch, WRITER_EPOCH_HEADER};
 pub use placed::PlacedBatch;
 pub use record::{Header, Record};
-pub use records::{Records, records};
-pub use validate::{BatchLimits, Inspected, inspect, validate};
+pub use records::{Inspected, Records, records};
+pub use sparse::{RecordSummary, retain, split};
+pub use validate::{BatchLimits, inspect, validate};
 
 /// Length of a batch's header, bytes.
 pub const HEADER_BYTES: usize = 61;

@@ -61,7 +61,7 @@ impl PlacedBatch {
     pub fn base_offset(&self) -> Result<Offset, BatchError> {
         match self.place {
             Some(place) => Ok(place.base),
-            None => BatchHeader::parse(&self.bytes).map(|header| header.base_offset),
+            None => BatchHeader::parse_sparse(&self.bytes).map(|header| header.base_offset),
         }
     }
 

@@ -19,12 +19,12 @@ use crate::{Offset, Timestamp};
 /// Returns the records of `batch` with their offsets. Compressed ones are decompressed first, to at
 /// most `max_decompressed_bytes`. Does not check the CRC: see [`validate`](super::validate).
 pub fn records(batch: &Bytes, max_decompressed_bytes: usize) -> Result<Records, BatchError> {
-    let header = BatchHeader::parse(batch)?;
+    let header = BatchHeader::parse_sparse(batch)?;
     let body = match header.compression {
         Compression::None => batch.slice(HEADER_BYTES..),
         codec => Bytes::from(compression::plain(codec, &batch[HEADER_BYTES..], max_decompressed_bytes)?),
     };
-    Ok(Records { header, body, at: 0, next: 0 })
+    Ok(Records { header, body, at: Place::default(), next: 0 })
 }
 
 /// Iterator that [`records`] returns. Ends after the first error. Keys and values are slices of the
@@ -33,7 +33,7 @@ pub fn records(batch: &Bytes, max_decompressed_bytes: usize) -> Result<Records, 
 pub struct Records {
     header: BatchHeader,
     body: Bytes,
-    at: usize,
+    at: Place,
     /// Position in the batch of the record at `at`. After an error, the number of records.
     next: u32,
 }
@@ -49,7 +49,7 @@ impl Records {
         let raw = RawRecord::read(&self.header, &self.body, &mut self.at, position)?;
         self.next += 1;
         if self.next == self.header.count {
-            nothing_follows(&self.body, self.at, self.header.count)?;
+            nothing_follows(&self.body, self.at.byte, self.header.count)?;
         }
         let piece = |piece: &[u8]| self.body.slice_ref(piece);
         let record = Record {
@@ -58,7 +58,7 @@ impl Records {
             value: raw.value.map(piece),
             headers: raw.headers(&self.body, piece),
         };
-        Ok((self.header.base_offset.advance(u64::from(position)), record))
+        Ok((self.header.base_offset.advance(raw.offset_delta.into()), record))
     }
 }
 
@@ -77,30 +77,43 @@ impl Iterator for Records {
     }
 }
 
-/// Compares the decompressed records `body` with `header`. Returns the oldest timestamp.
-pub(super) fn check(header: &BatchHeader, body: &[u8]) -> Result<Timestamp, BatchError> {
-    let (oldest, newest) = scan(header, body, None)?;
+/// Result of [`inspect`](super::inspect).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Inspected {
+    /// Header of the batch.
+    pub header: BatchHeader,
+    /// Oldest timestamp of the records. If they are not checked, that of the first one.
+    pub oldest: Timestamp,
+    /// True if the records are checked, and one has no key.
+    pub lacks_key: bool,
+}
+
+/// Compares the decompressed records `body` with `header`.
+pub(super) fn check(header: &BatchHeader, body: &[u8]) -> Result<Inspected, BatchError> {
+    let inspected = scan(header, body, None)?;
+    let newest = inspected.header.max_timestamp;
     if newest != header.max_timestamp {
         return Err(BatchError::MaxTimestamp { claimed: header.max_timestamp.get(), actual: newest.get() });
     }
-    Ok(oldest)
+    Ok(inspected)
 }
 
 /// Receives the position of a record, and the key and the value of one of its headers.
 pub(super) type HeaderVisitor<'a> = &'a mut dyn FnMut(u32, &str, Option<&[u8]>) -> Result<(), RecordFault>;
 
-/// Checks the decompressed records `body`. Returns their oldest and their newest timestamp.
+/// Checks the decompressed records `body`. The header in the result has their newest timestamp.
 pub(super) fn scan(
     batch: &BatchHeader,
     body: &[u8],
     mut visit: Option<HeaderVisitor<'_>>,
-) -> Result<(Timestamp, Timestamp), BatchError> {
-    let mut at = 0;
+) -> Result<Inspected, BatchError> {
+    let (mut at, mut lacks_key) = (Place::default(), false);
     let (mut oldest, mut newest) = (Timestamp::new(i64::MAX), Timestamp::new(i64::MIN));
     for position in 0..batch.count {
         let raw = RawRecord::read(batch, body, &mut at, position)?;
         let timestamp = raw.timestamp(batch);
         (oldest, newest) = (oldest.min(timestamp), newest.max(timestamp));
+        lacks_key |= raw.key.is_none();
         let Some(visit) = &mut visit else { continue };
         let mut cursor = Cursor::new(body, raw.headers.start);
         for _ in 0..raw.header_count {
@@ -108,8 +121,8 @@ pub(super) fn scan(
             visited.map_err(|fault| BatchError::Record { record: position, fault })?;
         }
     }
-    nothing_follows(body, at, batch.count)?;
-    Ok((oldest, newest))
+    nothing_follows(body, at.byte, batch.count)?;
+    Ok(Inspected { header: BatchHeader { max_timestamp: newest, ..*batch }, oldest, lacks_key })
 }
 
 fn nothing_follows(body: &[u8], at: usize, count: u32) -> Result<(), BatchError> {
@@ -119,26 +132,44 @@ fn nothing_follows(body: &[u8], at: usize, count: u32) -> Result<(), BatchError>
     }
 }
 
+/// Place of the next record in a body.
+#[derive(Debug, Default)]
+pub(super) struct Place {
+    pub(super) byte: usize,
+    least_delta: u32,
+}
+
 /// A record as slices of the body, checked completely.
-struct RawRecord<'a> {
+pub(super) struct RawRecord<'a> {
+    pub(super) offset_delta: u32,
     timestamp_delta: i64,
-    key: Option<&'a [u8]>,
-    value: Option<&'a [u8]>,
+    pub(super) key: Option<&'a [u8]>,
+    pub(super) value: Option<&'a [u8]>,
     header_count: usize,
     /// Position of the headers in the body.
     headers: Range<usize>,
 }
 
 impl<'a> RawRecord<'a> {
-    /// Reads the record at `at`, and moves `at` behind it. Its offset delta must be `position`.
-    fn read(header: &BatchHeader, body: &'a [u8], at: &mut usize, position: u32) -> Result<Self, BatchError> {
-        if *at == body.len() {
+    /// Reads the record at `at`, and moves `at` behind it. Offset deltas ascend, and end with that of the header.
+    pub(super) fn read(
+        header: &BatchHeader,
+        body: &'a [u8],
+        at: &mut Place,
+        position: u32,
+    ) -> Result<Self, BatchError> {
+        if at.byte == body.len() {
             return Err(BatchError::MissingRecords { count: header.count, found: position });
         }
-        Self::framed(body, at, position).map_err(|fault| BatchError::Record { record: position, fault })
+        let most = header.span - (header.count - position);
+        let least = if position + 1 == header.count { most } else { at.least_delta };
+        let raw = Self::framed(body, &mut at.byte, least..most + 1)
+            .map_err(|fault| BatchError::Record { record: position, fault })?;
+        at.least_delta = raw.offset_delta + 1;
+        Ok(raw)
     }
 
-    fn framed(body: &'a [u8], at: &mut usize, position: u32) -> Result<Self, RecordFault> {
+    fn framed(body: &'a [u8], at: &mut usize, deltas: Range<u32>) -> Result<Self, RecordFault> {
         let mut outer = Cursor::new(body, *at);
         let length = outer.length()?;
         let start = outer.at();
@@ -148,7 +179,7 @@ impl<'a> RawRecord<'a> {
         let mut cursor = Cursor::new(&body[..end], start);
         // If a record ends too early because of its own length, and not because of the end of the
         // body, its length is wrong.
-        let raw = Self::fields(&mut cursor, position).map_err(|fault| match fault {
+        let raw = Self::fields(&mut cursor, deltas).map_err(|fault| match fault {
             RecordFault::CutOff => RecordFault::Length,
             fault => fault,
         })?;
@@ -159,15 +190,16 @@ impl<'a> RawRecord<'a> {
         Ok(raw)
     }
 
-    fn fields(cursor: &mut Cursor<'a>, position: u32) -> Result<Self, RecordFault> {
+    fn fields(cursor: &mut Cursor<'a>, deltas: Range<u32>) -> Result<Self, RecordFault> {
         if cursor.byte()? != 0 {
             return Err(RecordFault::Attributes);
         }
         let timestamp_delta = cursor.long()?;
         let found = cursor.int()?;
-        if u32::try_from(found) != Ok(position) {
-            return Err(RecordFault::OffsetDelta { found });
-        }
+        let offset_delta = u32::try_from(found)
+            .ok()
+            .filter(|delta| deltas.contains(delta))
+            .ok_or(RecordFault::OffsetDelta { found })?;
         let key = cursor.piece()?;
         let value = cursor.piece()?;
         let header_count = cursor.length()?;
@@ -175,11 +207,11 @@ impl<'a> RawRecord<'a> {
         for _ in 0..header_count {
             header(cursor)?;
         }
-        Ok(Self { timestamp_delta, key, value, header_count, headers: headers_start..cursor.at() })
+        Ok(Self { offset_delta, timestamp_delta, key, value, header_count, headers: headers_start..cursor.at() })
     }
 
     /// Wraps on overflow, like the encoder: any two timestamps have a difference.
-    fn timestamp(&self, header: &BatchHeader) -> Timestamp {
+    pub(super) fn timestamp(&self, header: &BatchHeader) -> Timestamp {
         Timestamp::new(header.base_timestamp.get().wrapping_add(self.timestamp_delta))
     }
 

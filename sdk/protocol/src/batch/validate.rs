@@ -7,9 +7,7 @@
 //! In this order, damaged bytes are reported as a wrong CRC, and not as an error of the damaged
 //! field. The cheap checks come first.
 
-use super::header::checksum;
-use super::{BatchError, BatchHeader, HEADER_BYTES, compression, records};
-use crate::Timestamp;
+use super::{BatchError, BatchHeader, HEADER_BYTES, Inspected, compression, records};
 
 /// Limits of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,15 +19,6 @@ pub struct BatchLimits {
     /// Checks each record. Without this, a batch with a wrong count is accepted, and its log has
     /// offsets without records.
     pub check_records: bool,
-}
-
-/// Result of [`inspect`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Inspected {
-    /// Header of the batch.
-    pub header: BatchHeader,
-    /// Oldest timestamp of the records. If they are not checked, that of the first one.
-    pub oldest: Timestamp,
 }
 
 /// Checks a batch of a client.
@@ -46,20 +35,14 @@ pub fn inspect(batch: &[u8], limits: &BatchLimits) -> Result<Inspected, BatchErr
             actual: batch.len() as u64,
         });
     }
-    let fields = BatchHeader::frame(batch)?;
-    let claimed = BatchHeader::claimed_checksum(fields);
-    let actual = checksum(batch);
-    if claimed != actual {
-        return Err(BatchError::Crc { claimed, actual });
-    }
-    let header = BatchHeader::fields(fields)?;
-    let mut oldest = header.base_timestamp;
+    let header = BatchHeader::parse_intact(batch)?.without_gaps()?;
+    let mut inspected = Inspected { header, oldest: header.base_timestamp, lacks_key: false };
     if limits.check_records {
         let body = &batch[HEADER_BYTES..];
         compression::with_plain(header.compression, body, limits.max_decompressed_bytes, |plain| {
-            oldest = records::check(&header, plain)?;
+            inspected = records::check(&header, plain)?;
             Ok(())
         })?;
     }
-    Ok(Inspected { header, oldest })
+    Ok(inspected)
 }

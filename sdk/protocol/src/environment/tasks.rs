@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use tokio::sync::oneshot;
 use tokio::task::JoinError;
 
 use super::BoxFuture;
@@ -30,6 +31,33 @@ pub trait Spawn: Send + Sync + 'static {
     /// Only then may a job wait for a task.
     fn has_threads(&self) -> bool {
         false
+    }
+}
+
+impl dyn Spawn {
+    /// Runs `job` beside the tasks, and returns its result; `None` if it has panicked, or the runtime ends.
+    pub async fn compute<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let (sender, result) = oneshot::channel();
+        self.spawn_blocking(name, Box::new(move || drop(sender.send(job()))));
+        result.await.ok()
+    }
+
+    /// Like `compute`, for a future. It begins at once, and is aborted if the result is dropped.
+    pub fn start<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> BoxFuture<'static, Option<T>> {
+        let (sender, result) = oneshot::channel();
+        let task = self.spawn(name, Box::pin(async move { drop(sender.send(future.await)) }));
+        Box::pin(async move {
+            let _task = task;
+            result.await.ok()
+        })
     }
 }
 

@@ -668,6 +668,55 @@ pub struct UserExists {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
+/// The part of a log that key compaction has changed. All 0 if there is none.
+/// `tombstones_from <= compacted_end <= gaps_end <= end of the log`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyCompaction {
+    /// Offsets before this one may have no record. A state that is made of the log is complete only from here on.
+    #[prost(uint64, tag = "1")]
+    pub gaps_end: u64,
+    /// Each key has at most one record before this offset.
+    #[prost(uint64, tag = "2")]
+    pub compacted_end: u64,
+    /// No tombstone was removed for its age from this offset on.
+    #[prost(uint64, tag = "3")]
+    pub tombstones_from: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ArchiveSummary {
+    /// Records before this offset are in the archive.
+    #[prost(uint64, tag = "1")]
+    pub end: u64,
+    /// Bytes of its batches on each replica.
+    #[prost(uint64, tag = "2")]
+    pub local_bytes: u64,
+    /// Bytes of its batches in the object store.
+    #[prost(uint64, tag = "3")]
+    pub stored_bytes: u64,
+    #[prost(message, optional, tag = "4")]
+    pub compaction: ::core::option::Option<KeyCompaction>,
+}
+/// Key compaction and uploads of the logs that a node leads.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ArchiveStatus {
+    /// True if the node has an object store.
+    #[prost(bool, tag = "1")]
+    pub has_store: bool,
+    /// Bytes beyond the local retention that are due for the store.
+    #[prost(uint64, tag = "2")]
+    pub upload_lag_bytes: u64,
+    /// Bytes that are due for key compaction.
+    #[prost(uint64, tag = "3")]
+    pub compaction_lag_bytes: u64,
+    /// Number of logs whose last pass has failed.
+    #[prost(uint64, tag = "4")]
+    pub failing_logs: u64,
+    /// One of them and its error, if the caller may see it.
+    #[prost(string, tag = "5")]
+    pub failing_log: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub failure: ::prost::alloc::string::String,
+}
 /// Allows an action on the logs of a pattern.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Permission {
@@ -3787,6 +3836,9 @@ pub struct ListCheckpointsResponse {
     pub start: u64,
     #[prost(uint64, tag = "4")]
     pub end: u64,
+    /// See KeyCompaction. A state that is older, and not empty, cannot catch up by records.
+    #[prost(uint64, tag = "5")]
+    pub tombstones_from: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteCheckpointRequest {
@@ -6896,6 +6948,9 @@ pub struct DescribeLogResponse {
     /// Clusters from which this one was recovered, oldest first.
     #[prost(message, repeated, tag = "30")]
     pub origins: ::prost::alloc::vec::Vec<LogOrigin>,
+    /// Set if the log has an archive.
+    #[prost(message, optional, tag = "10")]
+    pub archive: ::core::option::Option<ArchiveSummary>,
 }
 /// The records that a log shares with the log of the same id in a cluster from which this
 /// one was recovered. A position that was saved there is valid up to `committed_end`.
@@ -7197,6 +7252,8 @@ pub struct NodeStatus {
     /// failed, or have not caught up since they started. Lost logs do not count.
     #[prost(message, optional, tag = "130")]
     pub absent_replicas: ::core::option::Option<GroupProblems>,
+    #[prost(message, optional, tag = "7")]
+    pub archive: ::core::option::Option<ArchiveStatus>,
 }
 /// Nested message and enum types in `NodeStatus`.
 pub mod node_status {
@@ -12007,6 +12064,714 @@ pub mod consumer_groups_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "quipu.v1.ConsumerGroups";
     impl<T> tonic::server::NamedService for ConsumerGroupsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportClusterRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportClusterResponse {
+    /// Opaque. Contains the hashes of secrets.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub state: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportClusterRequest {
+    /// From ExportCluster, or empty.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub state: ::prost::bytes::Bytes,
+    /// Time of the backup, in ms since 1970.
+    #[prost(int64, tag = "2")]
+    pub created_at: i64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportClusterResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportLogRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub log_id: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExportLogResponse {
+    #[prost(uint64, tag = "1")]
+    pub start: u64,
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
+    /// Size of the batches.
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    #[prost(message, optional, tag = "4")]
+    pub compaction: ::core::option::Option<KeyCompaction>,
+    #[prost(message, repeated, tag = "5")]
+    pub checkpoints: ::prost::alloc::vec::Vec<Checkpoint>,
+    /// Cursors and the writer. Opaque.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub state: ::prost::bytes::Bytes,
+    /// Other logs in which the cursors have positions.
+    #[prost(uint64, repeated, tag = "7")]
+    pub cursor_logs: ::prost::alloc::vec::Vec<u64>,
+    /// The setting `restoring` at the time of ImportLog; 0 without one.
+    #[prost(uint64, tag = "8")]
+    pub restored_by: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportRecordsRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub log_id: u64,
+    /// Nothing is imported unless the log ends here.
+    #[prost(uint64, tag = "3")]
+    pub expected_end: u64,
+    /// Start of the restored log. Its first batch may begin earlier.
+    #[prost(uint64, tag = "4")]
+    pub start: u64,
+    /// Offsets before this one may have no record.
+    #[prost(uint64, tag = "5")]
+    pub gaps_end: u64,
+    /// Whole batches, one after the other.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub batches: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportRecordsResponse {
+    #[prost(uint64, tag = "1")]
+    pub end: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ImportLogRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub log_id: u64,
+    /// From ExportLog.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub state: ::prost::bytes::Bytes,
+    /// Those of its `cursor_logs` that are restored too.
+    #[prost(message, repeated, tag = "4")]
+    pub cursor_logs: ::prost::alloc::vec::Vec<RestoredLog>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoredLog {
+    #[prost(uint64, tag = "1")]
+    pub original_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub id: u64,
+    #[prost(uint64, tag = "3")]
+    pub end: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportLogResponse {}
+/// Generated client implementations.
+pub mod backups_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Each call may be repeated.
+    #[derive(Debug, Clone)]
+    pub struct BackupsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl BackupsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> BackupsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> BackupsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            BackupsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the users, the revoked keys and the defaults of topics.
+        pub async fn export_cluster(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExportClusterRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExportClusterResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Backups/ExportCluster",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Backups", "ExportCluster"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Adds those of them that the cluster lacks, and skips all ids that the original can have issued.
+        pub async fn import_cluster(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ImportClusterRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportClusterResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Backups/ImportCluster",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Backups", "ImportCluster"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the state of a log without its records, as of one moment. Does not wake the log.
+        pub async fn export_log(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExportLogRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExportLogResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Backups/ExportLog",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Backups", "ExportLog"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Adds batches with their offsets to a log that has the setting `restoring`.
+        pub async fn import_records(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ImportRecordsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportRecordsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Backups/ImportRecords",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Backups", "ImportRecords"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Gives such a log its cursors and a new writer epoch. It accepts no further imports.
+        pub async fn import_log(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ImportLogRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportLogResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Backups/ImportLog",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Backups", "ImportLog"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod backups_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with BackupsServer.
+    #[async_trait]
+    pub trait Backups: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the users, the revoked keys and the defaults of topics.
+        async fn export_cluster(
+            &self,
+            request: tonic::Request<super::ExportClusterRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExportClusterResponse>,
+            tonic::Status,
+        >;
+        /// Adds those of them that the cluster lacks, and skips all ids that the original can have issued.
+        async fn import_cluster(
+            &self,
+            request: tonic::Request<super::ImportClusterRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportClusterResponse>,
+            tonic::Status,
+        >;
+        /// Returns the state of a log without its records, as of one moment. Does not wake the log.
+        async fn export_log(
+            &self,
+            request: tonic::Request<super::ExportLogRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExportLogResponse>,
+            tonic::Status,
+        >;
+        /// Adds batches with their offsets to a log that has the setting `restoring`.
+        async fn import_records(
+            &self,
+            request: tonic::Request<super::ImportRecordsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportRecordsResponse>,
+            tonic::Status,
+        >;
+        /// Gives such a log its cursors and a new writer epoch. It accepts no further imports.
+        async fn import_log(
+            &self,
+            request: tonic::Request<super::ImportLogRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportLogResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Each call may be repeated.
+    #[derive(Debug)]
+    pub struct BackupsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> BackupsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for BackupsServer<T>
+    where
+        T: Backups,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/quipu.v1.Backups/ExportCluster" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExportClusterSvc<T: Backups>(pub Arc<T>);
+                    impl<
+                        T: Backups,
+                    > tonic::server::UnaryService<super::ExportClusterRequest>
+                    for ExportClusterSvc<T> {
+                        type Response = super::ExportClusterResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExportClusterRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::export_cluster(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExportClusterSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Backups/ImportCluster" => {
+                    #[allow(non_camel_case_types)]
+                    struct ImportClusterSvc<T: Backups>(pub Arc<T>);
+                    impl<
+                        T: Backups,
+                    > tonic::server::UnaryService<super::ImportClusterRequest>
+                    for ImportClusterSvc<T> {
+                        type Response = super::ImportClusterResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ImportClusterRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::import_cluster(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ImportClusterSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Backups/ExportLog" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExportLogSvc<T: Backups>(pub Arc<T>);
+                    impl<T: Backups> tonic::server::UnaryService<super::ExportLogRequest>
+                    for ExportLogSvc<T> {
+                        type Response = super::ExportLogResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExportLogRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::export_log(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExportLogSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Backups/ImportRecords" => {
+                    #[allow(non_camel_case_types)]
+                    struct ImportRecordsSvc<T: Backups>(pub Arc<T>);
+                    impl<
+                        T: Backups,
+                    > tonic::server::UnaryService<super::ImportRecordsRequest>
+                    for ImportRecordsSvc<T> {
+                        type Response = super::ImportRecordsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ImportRecordsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::import_records(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ImportRecordsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Backups/ImportLog" => {
+                    #[allow(non_camel_case_types)]
+                    struct ImportLogSvc<T: Backups>(pub Arc<T>);
+                    impl<T: Backups> tonic::server::UnaryService<super::ImportLogRequest>
+                    for ImportLogSvc<T> {
+                        type Response = super::ImportLogResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ImportLogRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::import_log(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ImportLogSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for BackupsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "quipu.v1.Backups";
+    impl<T> tonic::server::NamedService for BackupsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

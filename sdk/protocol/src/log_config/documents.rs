@@ -16,6 +16,13 @@ syntax = \"proto3\";
 
 package quipu.v1;
 
+// Records that a log removes by itself.
+enum CleanupPolicy {
+  CLEANUP_POLICY_DELETE = 0;
+  CLEANUP_POLICY_COMPACT = 1;
+  CLEANUP_POLICY_COMPACT_AND_DELETE = 2;
+}
+
 // Clients that may append to a log.
 enum Writers {
   WRITERS_SHARED = 0;
@@ -50,6 +57,7 @@ fn proto_type(setting: &LogSetting) -> &'static str {
     match setting.unit {
         LogUnit::Writers => "Writers",
         LogUnit::Switch => "bool",
+        LogUnit::CleanupPolicy => "CleanupPolicy",
         _ if u32::try_from(setting.most).is_ok() => "uint32",
         _ => "uint64",
     }
@@ -74,7 +82,7 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
 /// The table of settings in `docs/operations.md`.
 fn table() -> String {
     let mut text = "| setting | meaning | default |\n|---|---|---|\n".to_owned();
-    for setting in LOG_SETTINGS {
+    for setting in LOG_SETTINGS.iter().filter(|setting| setting.has_flag()) {
         let _ = writeln!(
             text,
             "| `--{}` | {}{} | {} |",

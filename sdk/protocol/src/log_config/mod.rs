@@ -7,6 +7,8 @@
 //! To add a setting, add a row with a number that is larger than all others, and the code that uses
 //! the field. A number is never used for another setting.
 
+mod values;
+
 use std::fmt;
 
 use prost::DecodeError;
@@ -14,6 +16,9 @@ use prost::bytes::{Buf, BufMut};
 use prost::encoding::{DecodeContext, WireType, skip_field, uint64};
 
 use crate::batch::Codecs;
+use values::Value;
+
+pub use values::{CleanupPolicy, Writers};
 
 /// Time to keep a cursor after its last commit, ms: 7 days.
 pub const CURSOR_EXPIRY_MS: u64 = 7 * 24 * 60 * 60 * 1000;
@@ -179,21 +184,60 @@ log_settings! {
         default: 0, "off";
         help: "Each new checkpoint trims the log up to the oldest kept one, as far as holds allow.";
     }
-}
-
-/// Clients that may append to a log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, derive_more::Display)]
-pub enum Writers {
-    /// All clients. An append that names a writer epoch needs the present one.
-    #[default]
-    #[display("shared")]
-    Shared,
-    /// Only the holder of the log's writer epoch.
-    #[display("exclusive")]
-    Exclusive,
-    /// A value of a later version.
-    #[display("unknown ({_0})")]
-    Unknown(u32),
+    cleanup_policy: CleanupPolicy {
+        number: 55, in alterations 55;
+        range: 1 => 2, CleanupPolicy;
+        default: 0, "delete";
+        help: "Records to remove: those beyond the retention (delete), those whose key has a newer record (compact), or both (compact,delete).";
+    }
+    delete_retention_ms: Option<u64> {
+        number: 56, in alterations 56;
+        range: 0 => u64::MAX, Milliseconds;
+        default: LogConfig::DELETE_RETENTION_MS, "86400000, which is 1 day";
+        help: "Time to keep a tombstone after key compaction has reached it, in milliseconds.";
+    }
+    min_compaction_lag_ms: Option<u64> {
+        number: 57, in alterations 57;
+        range: 0 => u64::MAX, Milliseconds;
+        default: 0, "0";
+        help: "Age below which key compaction leaves records alone, in milliseconds.";
+    }
+    max_compaction_lag_ms: Option<u64> {
+        number: 58, in alterations 58;
+        range: 1 => u64::MAX, Milliseconds;
+        default: 0, "unlimited";
+        help: "Age of a record at which key compaction begins, however few records are new, in milliseconds.";
+    }
+    min_dirty_ratio: Option<u64> {
+        number: 59, in alterations 59;
+        range: 0 => LogConfig::WHOLE_RATIO, Ratio;
+        default: LogConfig::MIN_DIRTY_RATIO, "0.5";
+        help: "Share of the bytes that has to be new for key compaction to begin, from 0 to 1. Programs give it in millionths.";
+    }
+    compaction_wait_ms: Option<u64> {
+        number: 60, in alterations 60;
+        range: 1 => u64::MAX, Milliseconds;
+        default: LogConfig::COMPACTION_WAIT_MS, "604800000, which is 7 days";
+        help: "Longest time for which key compaction waits for 4 MiB of new records, in milliseconds.";
+    }
+    local_retention_bytes: Option<u64> {
+        number: 61, in alterations 61;
+        range: 1 => u64::MAX, Bytes;
+        default: 0, "unlimited";
+        help: "Bytes of batches to keep on the nodes. Older records move to the object store, and stay readable.";
+    }
+    local_retention_ms: Option<u64> {
+        number: 62, in alterations 62;
+        range: 1 => u64::MAX, Milliseconds;
+        default: 0, "unlimited";
+        help: "Time to keep records on the nodes, in milliseconds. Older ones move to the object store, and stay readable.";
+    }
+    restoring: Option<u64> {
+        number: 63, in alterations 63;
+        range: 1 => u64::MAX, Count;
+        default: 0, "none";
+        help: "Id of the restore that is filling the log. Set and removed by `quipu restore`. The log serves no clients meanwhile.";
+    }
 }
 
 /// Unit of a setting.
@@ -209,6 +253,10 @@ pub enum LogUnit {
     Codecs,
     /// [`Writers`].
     Writers,
+    /// A [`CleanupPolicy`].
+    CleanupPolicy,
+    /// Millionths.
+    Ratio,
     /// On or off.
     Switch,
 }
@@ -250,74 +298,6 @@ pub struct BadSetting {
     pub reason: String,
 }
 
-/// Type of a field, and its number on the wire. `None` is the default.
-trait Value: Copy {
-    fn number(self) -> Option<u64>;
-    fn of(number: Option<u64>) -> Self;
-}
-
-impl Value for Option<u64> {
-    fn number(self) -> Option<u64> {
-        self
-    }
-
-    fn of(number: Option<u64>) -> Self {
-        number
-    }
-}
-
-impl Value for Option<u32> {
-    fn number(self) -> Option<u64> {
-        self.map(u64::from)
-    }
-
-    fn of(number: Option<u64>) -> Self {
-        number.map(saturated)
-    }
-}
-
-impl Value for bool {
-    fn number(self) -> Option<u64> {
-        Some(self.into())
-    }
-
-    fn of(number: Option<u64>) -> Self {
-        number.is_some_and(|number| number != 0)
-    }
-}
-
-impl Value for Codecs {
-    fn number(self) -> Option<u64> {
-        Some(self.bits().into())
-    }
-
-    fn of(number: Option<u64>) -> Self {
-        Self::from_bits(number.map_or(0, saturated))
-    }
-}
-
-impl Value for Writers {
-    fn number(self) -> Option<u64> {
-        Some(match self {
-            Self::Shared => 0,
-            Self::Exclusive => 1,
-            Self::Unknown(number) => number.into(),
-        })
-    }
-
-    fn of(number: Option<u64>) -> Self {
-        match number {
-            None | Some(0) => Self::Shared,
-            Some(1) => Self::Exclusive,
-            Some(number) => Self::Unknown(saturated(number)),
-        }
-    }
-}
-
-fn saturated(number: u64) -> u32 {
-    u32::try_from(number).unwrap_or(u32::MAX)
-}
-
 /// `number`, unless it stands for the default.
 fn unless_default(number: u64, default: u64) -> Option<u64> {
     (number != 0 || default != 0).then_some(number)
@@ -334,14 +314,19 @@ impl LogSetting {
         (self.config.set)(config, self.unless_unset(value));
     }
 
-    /// `value`, or `None` if it is a 0 that is not in the range.
+    /// `value`, or `None` if it is a 0 that is the default, or is not in the range.
     fn unless_unset(&self, value: u64) -> Option<u64> {
-        (value != 0 || self.least == 0).then_some(value)
+        (value != 0 || (self.least == 0 && self.default != 0)).then_some(value)
     }
 
     /// Returns true if it can be altered while the log is in use.
     pub const fn is_alterable(&self) -> bool {
         self.alteration.is_some()
+    }
+
+    /// Returns false for a setting that only programs use.
+    pub fn has_flag(&self) -> bool {
+        self.name != "restoring"
     }
 
     /// Changes it with `change`, if it is alterable.
@@ -374,6 +359,8 @@ impl LogSetting {
         match self.unit {
             LogUnit::Codecs => Codecs::of(Some(value)).to_string(),
             LogUnit::Writers => Writers::of(Some(value)).to_string(),
+            LogUnit::CleanupPolicy => CleanupPolicy::of(Some(value)).to_string(),
+            LogUnit::Ratio => (value as f64 / LogConfig::WHOLE_RATIO as f64).to_string(),
             LogUnit::Switch => if value == 0 { "off" } else { "on" }.to_owned(),
             LogUnit::Count | LogUnit::Bytes | LogUnit::Milliseconds => value.to_string(),
         }
@@ -395,6 +382,17 @@ impl LogSetting {
                 "exclusive" => Ok(1),
                 _ => Err("expected shared or exclusive".to_owned()),
             },
+            LogUnit::CleanupPolicy => match text {
+                "delete" => Ok(0),
+                "compact" => Ok(1),
+                "compact,delete" | "delete,compact" => Ok(2),
+                _ => Err("expected delete, compact or compact,delete".to_owned()),
+            },
+            #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is from 0 to a million")]
+            LogUnit::Ratio => match text.parse::<f64>() {
+                Ok(ratio @ 0.0..=1.0) => Ok((ratio * LogConfig::WHOLE_RATIO as f64).round() as u64),
+                _ => Err("expected a number from 0 to 1".to_owned()),
+            },
             LogUnit::Switch => match text {
                 "off" => Ok(0),
                 "on" => Ok(1),
@@ -414,7 +412,8 @@ impl LogSetting {
     /// ` From 1 to 10.`, or nothing if any number is allowed.
     fn range(&self) -> String {
         match (self.unit, self.most) {
-            (LogUnit::Codecs | LogUnit::Writers | LogUnit::Switch, _) | (_, u64::MAX) => String::new(),
+            (LogUnit::Codecs | LogUnit::Writers | LogUnit::CleanupPolicy | LogUnit::Ratio | LogUnit::Switch, _)
+            | (_, u64::MAX) => String::new(),
             (_, most) => format!(" From {} to {most}.", self.least),
         }
     }
@@ -426,7 +425,7 @@ impl LogSetting {
         let reason = match self.unit {
             LogUnit::Codecs => format!("{value:#x} contains an unknown codec: expected {}", self.text(self.most)),
             LogUnit::Writers => format!("{value} is neither shared (0) nor exclusive (1)"),
-            LogUnit::Count | LogUnit::Bytes | LogUnit::Milliseconds | LogUnit::Switch => {
+            _ => {
                 format!("{value} is not from {} to {}", self.least, self.most)
             }
         };
@@ -435,6 +434,43 @@ impl LogSetting {
 }
 
 impl LogConfig {
+    /// Default of `delete_retention_ms`.
+    pub const DELETE_RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
+    /// Default of `compaction_wait_ms`.
+    pub const COMPACTION_WAIT_MS: u64 = 7 * Self::DELETE_RETENTION_MS;
+    /// The ratio 1.
+    pub const WHOLE_RATIO: u64 = 1_000_000;
+    /// Default of `min_dirty_ratio`.
+    pub const MIN_DIRTY_RATIO: u64 = Self::WHOLE_RATIO / 2;
+
+    /// Returns true if the log keeps only the newest record of each key.
+    pub const fn is_compacted(&self) -> bool {
+        matches!(self.cleanup_policy, CleanupPolicy::Compact | CleanupPolicy::CompactAndDelete)
+    }
+
+    /// Returns true if old records move to the object store.
+    pub const fn is_tiered(&self) -> bool {
+        self.local_retention_bytes.is_some() || self.local_retention_ms.is_some()
+    }
+
+    /// Checks that the values agree with each other.
+    ///
+    /// # Errors
+    /// Names one of two that do not.
+    pub fn check_relations(&self) -> Result<(), BadSetting> {
+        if self.is_compacted() && self.is_tiered() {
+            let reason = "a compacted log stays on the nodes: remove its local retention, or use the policy delete";
+            return Err(BadSetting { setting: "cleanup_policy", reason: reason.to_owned() });
+        }
+        match (self.min_compaction_lag_ms, self.max_compaction_lag_ms) {
+            (Some(least), Some(most)) if most < least => Err(BadSetting {
+                setting: "max_compaction_lag_ms",
+                reason: format!("{most} is below min_compaction_lag_ms, which is {least}"),
+            }),
+            _ => Ok(()),
+        }
+    }
+
     /// The settings that differ from their defaults, and their values.
     pub fn settings(&self) -> impl Iterator<Item = (&'static LogSetting, u64)> + '_ {
         LOG_SETTINGS.iter().filter_map(move |setting| Some((setting, setting.get(self)?)))

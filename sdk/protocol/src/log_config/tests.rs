@@ -63,7 +63,12 @@ fn field_with_0_counts_as_unset_unless_0_is_in_its_range() {
     for setting in LOG_SETTINGS {
         uint64::encode(setting.number(), &0, &mut encoded);
     }
-    let decoded = LogConfig { cursor_expiry_ms: Some(0), ..LogConfig::default() };
+    let decoded = LogConfig {
+        cursor_expiry_ms: Some(0),
+        delete_retention_ms: Some(0),
+        min_dirty_ratio: Some(0),
+        ..LogConfig::default()
+    };
     assert_eq!(LogConfig::decode(encoded.as_slice()), Ok(decoded));
     let config = LogConfig { max_batch_bytes: Some(0), ..LogConfig::default() };
     assert_eq!(config.check(), Ok(()));

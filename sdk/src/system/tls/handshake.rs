@@ -191,7 +191,8 @@ impl Loaded {
         let of_servers = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider)).build();
         let of_servers = of_servers.map_err(|error| of_authorities(&error))?;
         let client = ClientConfig::builder_with_details(Arc::clone(&provider), Arc::clone(&time) as _);
-        let client = client.with_safe_default_protocol_versions().map_err(|error| of_authorities(&error))?;
+        let client =
+            client.with_protocol_versions(&[&rustls::version::TLS13]).map_err(|error| of_authorities(&error))?;
         let client = client.with_webpki_verifier(Arc::clone(&of_servers));
         let Some((chain, key)) = &pem.own else {
             return Ok(Self {
@@ -223,7 +224,7 @@ impl Loaded {
         let key = Arc::new(SingleCertAndKey::from(key));
 
         let server = ServerConfig::builder_with_details(provider, time)
-            .with_safe_default_protocol_versions()
+            .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(refused)?;
         let mut server =
             server.with_client_cert_verifier(Arc::clone(&verifier)).with_cert_resolver(Arc::clone(&key) as _);

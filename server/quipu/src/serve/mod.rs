@@ -111,9 +111,11 @@ async fn serve(draft: Draft, source: Certificates, log_filter: LogFilter) -> Res
     }
     let mut signals = Signals::listen()?;
     system::raise_descriptor_limit();
-    let outside =
+    let mut outside =
         NodeEnvironment { log_filter: Some(log_filter), ..system::environment(&directory, config.settings())? };
     let environment = outside.environment.clone();
+    let store = config.store().map(|location| location.create(crate::cloud::open, &environment));
+    outside.store = store.transpose().map_err(quipu_server::StartError::Store)?;
     if let Some(own) = &own {
         // A directory that the node refuses stays unchanged.
         quipu_storage::identity::read(&*outside.disk)?;

@@ -5,7 +5,7 @@ mod broker;
 use std::collections::BTreeMap;
 
 use quipu_kafka::{ErrorCode, alter_configs, describe_configs, incremental_alter_configs as incremental};
-use quipu_protocol::{LOG_SETTINGS, LogAlteration, LogConfig, LogSetting, v1};
+use quipu_protocol::{LOG_SETTINGS, LogAlteration, LogConfig, LogSetting, LogUnit, v1};
 
 use super::call::{Call, check_count};
 use super::failure::{Close, Failure};
@@ -15,12 +15,20 @@ pub(super) use broker::Defaults;
 pub(super) use describe_configs::ResponseConfig as Described;
 
 /// Settings of a topic that its logs have: Kafka's name, ours, and Kafka's number for "unlimited".
-const MAPPED: [(&str, &str, i64); 5] = [
+const MAPPED: [(&str, &str, i64); 13] = [
+    ("cleanup.policy", "cleanup_policy", 0),
+    ("delete.retention.ms", "delete_retention_ms", i64::MAX),
+    ("local.retention.bytes", "local_retention_bytes", -2),
+    ("local.retention.ms", "local_retention_ms", -2),
+    ("max.compaction.lag.ms", "max_compaction_lag_ms", i64::MAX),
     ("max.message.bytes", "max_batch_bytes", i64::MAX),
     ("message.timestamp.after.max.ms", "max_timestamp_after_ms", i64::MAX),
     ("message.timestamp.before.max.ms", "max_timestamp_before_ms", i64::MAX),
+    ("min.cleanable.dirty.ratio", "min_dirty_ratio", 0),
+    ("min.compaction.lag.ms", "min_compaction_lag_ms", i64::MAX),
     ("retention.bytes", "retention_bytes", -1),
     ("retention.ms", "retention_ms", -1),
+    ("segment.ms", "compaction_wait_ms", i64::MAX),
 ];
 
 /// Kinds of resources.
@@ -37,6 +45,7 @@ const DEFAULT: i8 = 5;
 const STRING: i8 = 2;
 const LONG: i8 = 5;
 const DOUBLE: i8 = 6;
+const LIST: i8 = 7;
 
 /// Operations of IncrementalAlterConfigs.
 const SET: i8 = 0;
@@ -67,10 +76,17 @@ pub(super) fn parse(
     for (name, setting, unlimited) in mapped() {
         let Some(value) = changes.remove(name) else { continue };
         let number = match value.as_deref().map(|text| (text, text.trim().parse::<i64>())) {
-            None => setting.get(defaults).unwrap_or(0),
-            Some((_, Ok(number))) if setting.is_limit() && (number == unlimited || number == i64::MAX) => 0,
+            None => setting.get(defaults).unwrap_or(setting.default),
+            Some((text, _)) if matches!(setting.unit, LogUnit::CleanupPolicy | LogUnit::Ratio) => {
+                let invalid =
+                    |expected| Failure::new(ErrorCode::INVALID_CONFIG, format!("{name}={text:.100}: {expected}"));
+                setting.parse(&text.replace(' ', "")).map_err(invalid)?
+            }
+            Some((_, Ok(number))) if setting.is_limit() && ((unlimited..0).contains(&number) || number == i64::MAX) => {
+                0
+            }
             // Our 0 would remove the limit.
-            Some((_, Ok(number @ 0..))) => number.unsigned_abs().max(1),
+            Some((_, Ok(number @ 0..))) => number.unsigned_abs().max(setting.least.min(1)),
             Some((text, _)) => {
                 return Err(Failure::new(
                     ErrorCode::INVALID_CONFIG,
@@ -89,18 +105,18 @@ pub(super) fn parse(
 pub(super) fn of_topic(call: &Call, topic: &v1::TopicSummary) -> Vec<Described> {
     let (config, defaults) = (topic.config.unwrap_or_default(), defaults_of(call, topic));
     let of_logs = mapped().map(|(name, setting, unlimited)| {
-        let value = setting.get(&config).map_or(unlimited, |it| it.try_into().unwrap_or(i64::MAX));
-        described(
-            name,
-            value,
-            LONG,
-            if setting.get(&config) == setting.get(&defaults) { DEFAULT } else { SET_ON_TOPIC },
-        )
+        let [value, default] = [&config, &defaults].map(|it| setting.get(it).unwrap_or(setting.default));
+        let source = if value == default { DEFAULT } else { SET_ON_TOPIC };
+        match setting.unit {
+            LogUnit::CleanupPolicy => described(name, setting.text(value), LIST, source),
+            LogUnit::Ratio => described(name, setting.text(value), DOUBLE, source),
+            _ if value == 0 && setting.is_limit() => described(name, unlimited, LONG, source),
+            _ => described(name, value.try_into().unwrap_or(i64::MAX), LONG, source),
+        }
     });
     let properties = PROPERTIES.iter().map(|(name, default, values)| {
         let kind = match values {
             Values::From(_) => LONG,
-            Values::Ratio => DOUBLE,
             Values::OneOf(_) => STRING,
         };
         match topic.properties.iter().find(|it| it.name == *name) {
@@ -211,12 +227,17 @@ pub(super) async fn incremental_alter_configs(
     for incremental::RequestResource { resource_type, resource_name, configs } in request.resources {
         let altered = async {
             if resource_type == BROKER {
-                let changes = configs.into_iter().map(|config| new_value(&[], config)).collect::<Result<_, _>>()?;
+                let changes = configs
+                    .into_iter()
+                    .map(|config| new_value(&LogConfig::default(), config))
+                    .collect::<Result<_, _>>()?;
                 return broker::alter(call, changes, request.validate_only).await;
             }
             let topic = topic(call, resource_type, &resource_name).await?;
-            let changes =
-                configs.into_iter().map(|config| new_value(&topic.properties, config)).collect::<Result<_, _>>()?;
+            let changes = configs
+                .into_iter()
+                .map(|config| new_value(&topic.config.unwrap_or_default(), config))
+                .collect::<Result<_, _>>()?;
             alter(call, topic, changes, request.validate_only).await
         };
         let Failure { code: error_code, message: error_message } = Failure::of(&altered.await);
@@ -225,16 +246,13 @@ pub(super) async fn incremental_alter_configs(
     Ok(incremental::Response { responses, throttle_time_ms: 0 })
 }
 
-fn new_value(
-    properties: &[v1::TopicProperty],
-    config: incremental::RequestConfig,
-) -> Result<(String, Option<String>), Failure> {
+fn new_value(present: &LogConfig, config: incremental::RequestConfig) -> Result<(String, Option<String>), Failure> {
     let value = match (config.config_operation, config.value) {
         (SET, Some(value)) => Some(value),
         (DELETE, _) => None,
         // The only list.
         (operation @ (APPEND | SUBTRACT), Some(named)) if config.name == "cleanup.policy" => {
-            let present = properties.iter().find(|it| it.name == config.name).map_or("delete", |it| it.value());
+            let present = present.cleanup_policy.to_string();
             let others = present.split(',').filter(|policy| !named.split(',').any(|it| it == *policy));
             Some(others.chain(named.split(',').filter(|_| operation == APPEND)).collect::<Vec<_>>().join(","))
         }

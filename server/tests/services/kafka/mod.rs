@@ -259,7 +259,7 @@ async fn omitted_setting_does_not_begin_to_delete_records() {
 
     let topic = node.server.node().topic(TOPIC).expect("exists");
     assert_eq!(topic.config.retention_ms, None);
-    assert_eq!(topic.properties.keys().collect::<Vec<_>>(), ["cleanup.policy"]);
+    assert!(topic.config.is_compacted() && topic.config.compaction_wait_ms != Some(5));
 }
 
 #[tokio::test]

@@ -187,6 +187,8 @@ impl Connection<'_> {
         for (position, value) in (0..).zip(&batch.values) {
             // A response shares large batches, and copies small ones.
             let mut record = record(*value, if value % 16 == 0 { 2_500 } else { 16 });
+            // One topic is compacted.
+            record.key = Some(value.to_string().into());
             record.key = Some(value.to_string().into());
             record.headers.extend(batch.expected_offset.map(|offset| Header {
                 key: EXPECTED_OFFSET_HEADER.to_owned(),

@@ -570,6 +570,9 @@ pub mod secure_chunks_request {
         pub upload: u64,
         #[prost(bytes = "bytes", repeated, tag = "2")]
         pub hashes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+        /// True for chunks that free space, and may therefore use the reserve of a disk.
+        #[prost(bool, tag = "3")]
+        pub frees_space: bool,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Whole {

@@ -66,7 +66,7 @@ pub struct LogCommand {
     /// leader's copy of the catalog; 0 if unknown.
     #[prost(int64, tag = "101")]
     pub next_producer: i64,
-    #[prost(oneof = "log_command::Command", tags = "2, 3, 4, 5, 6, 52, 53, 60")]
+    #[prost(oneof = "log_command::Command", tags = "2, 3, 4, 5, 6, 52, 53, 60, 61")]
     pub command: ::core::option::Option<log_command::Command>,
 }
 /// Nested message and enum types in `LogCommand`.
@@ -89,6 +89,8 @@ pub mod log_command {
         Checkpoint(super::CheckpointCommand),
         #[prost(message, tag = "60")]
         Recover(super::RecoverLog),
+        #[prost(message, tag = "61")]
+        Import(super::ImportLog),
     }
 }
 /// First command of a log in a recovered cluster. Fences its writer, and ends its uploads.
@@ -135,14 +137,14 @@ pub struct ReleaseHold {
     #[prost(uint64, tag = "2")]
     pub number: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CheckpointCommand {
-    #[prost(oneof = "checkpoint_command::Action", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "checkpoint_command::Action", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub action: ::core::option::Option<checkpoint_command::Action>,
 }
 /// Nested message and enum types in `CheckpointCommand`.
 pub mod checkpoint_command {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Action {
         #[prost(message, tag = "1")]
         Begin(super::BeginUpload),
@@ -157,6 +159,14 @@ pub mod checkpoint_command {
         /// Id of an upload. Refused for a checkpoint.
         #[prost(uint64, tag = "5")]
         Abort(u64),
+        /// Begins a pass over the archive, and ends an earlier one. True if it may write to the object store.
+        #[prost(bool, tag = "6")]
+        BeginPass(bool),
+        #[prost(message, tag = "7")]
+        CommitArchive(super::CommitArchive),
+        /// The object store has no unused objects of the passes up to this one.
+        #[prost(uint64, tag = "8")]
+        Swept(u64),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -198,6 +208,14 @@ pub struct Checkpoints {
     /// Sorted by id.
     #[prost(message, repeated, tag = "3")]
     pub uploads: ::prost::alloc::vec::Vec<Upload>,
+    #[prost(message, optional, tag = "4")]
+    pub archive: ::core::option::Option<Archive>,
+    /// Id of the running pass, which is that of an upload; 0 for none.
+    #[prost(uint64, tag = "5")]
+    pub pass: u64,
+    /// First pass that may have left unused objects in the store; 0 for none.
+    #[prost(uint64, tag = "6")]
+    pub unswept_since: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Upload {
@@ -380,7 +398,7 @@ pub struct CatalogCommand {
     pub rules: u32,
     #[prost(
         oneof = "catalog_command::Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 100, 101, 102, 103, 20, 70, 80, 81"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 100, 101, 102, 103, 20, 70, 80, 81, 82"
     )]
     pub command: ::core::option::Option<catalog_command::Command>,
 }
@@ -427,6 +445,8 @@ pub mod catalog_command {
         ChangeAccess(super::ChangeAccess),
         #[prost(message, tag = "81")]
         ChangeTopic(super::ChangeTopic),
+        #[prost(message, tag = "82")]
+        ImportCluster(super::ImportCluster),
     }
 }
 /// First command of the catalog, with the nodes that bootstrapped the cluster. Each
@@ -692,6 +712,9 @@ pub struct Catalog {
     /// See ChangeTopicDefaults.
     #[prost(message, repeated, tag = "16")]
     pub topic_defaults: ::prost::alloc::vec::Vec<::quipu_protocol::v1::TopicProperty>,
+    /// See ImportCluster.
+    #[prost(uint64, tag = "17")]
+    pub numbered_after: u64,
 }
 /// A cluster from which another one was recovered.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -788,6 +811,9 @@ pub struct LogState {
     /// Largest next_producer of any entry: ids below it have been issued.
     #[prost(int64, tag = "101")]
     pub next_producer: i64,
+    /// Id of the restore that has filled the log; 0 for none.
+    #[prost(uint64, tag = "61")]
+    pub restored_by: u64,
 }
 /// A named position in a log's state.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1039,6 +1065,9 @@ pub struct CoordinatorCommand {
     /// See LogCommand.
     #[prost(uint64, tag = "100")]
     pub steady_ms: u64,
+    /// Later generations, members and sessions get higher numbers. See ImportCluster.
+    #[prost(uint64, tag = "22")]
+    pub numbered_after: u64,
     #[prost(
         oneof = "coordinator_command::Command",
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
@@ -1712,6 +1741,121 @@ pub struct ConsumerGroup {
     pub retention_ms: u64,
     #[prost(message, optional, tag = "13")]
     pub owner: ::core::option::Option<Owner>,
+}
+/// The old part of a log.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Archive {
+    /// The pass that has written it.
+    #[prost(uint64, tag = "1")]
+    pub pass: u64,
+    /// Root of its chunks, and their size. Empty if it has no extents.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub root: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub root_bytes: u64,
+    /// So many of the first chunks are ArchivePages. The others contain batches.
+    #[prost(uint32, tag = "4")]
+    pub pages: u32,
+    /// The journal has the records from here on.
+    #[prost(uint64, tag = "5")]
+    pub end: u64,
+    /// All extents before this offset are in the object store.
+    #[prost(uint64, tag = "6")]
+    pub stored_end: u64,
+    /// Size of all extents in the object store.
+    #[prost(uint64, tag = "7")]
+    pub stored_bytes: u64,
+    /// The extents, merged the more the newer they are.
+    #[prost(message, repeated, tag = "8")]
+    pub outline: ::prost::alloc::vec::Vec<Span>,
+    #[prost(message, optional, tag = "9")]
+    pub compaction: ::core::option::Option<::quipu_protocol::v1::KeyCompaction>,
+    /// Oldest first.
+    #[prost(message, repeated, tag = "10")]
+    pub tombstones: ::prost::alloc::vec::Vec<TombstoneMark>,
+}
+/// The tombstones before `end` were compacted at this log time, or earlier.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TombstoneMark {
+    #[prost(uint64, tag = "1")]
+    pub end: u64,
+    #[prost(int64, tag = "2")]
+    pub time: i64,
+}
+/// Consecutive batches.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Span {
+    #[prost(uint64, tag = "1")]
+    pub start: u64,
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    /// Newest timestamp of the records.
+    #[prost(int64, tag = "4")]
+    pub newest: i64,
+    /// Log time of the first batch.
+    #[prost(int64, tag = "5")]
+    pub first_time: i64,
+    /// Log time of the last batch, and the leader's clock then.
+    #[prost(int64, tag = "6")]
+    pub time: i64,
+    #[prost(int64, tag = "7")]
+    pub clock: i64,
+}
+/// A part of the index of an archive.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ArchivePage {
+    #[prost(message, repeated, tag = "1")]
+    pub extents: ::prost::alloc::vec::Vec<Extent>,
+}
+/// Batches that are stored and read together.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Extent {
+    #[prost(message, optional, tag = "1")]
+    pub span: ::core::option::Option<Span>,
+    /// Hashes of its chunks, or the one of its object.
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub hashes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Name of its object; empty if it is on the replicas.
+    #[prost(string, tag = "3")]
+    pub object: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommitArchive {
+    #[prost(message, optional, tag = "1")]
+    pub archive: ::core::option::Option<Archive>,
+    /// True if records were removed.
+    #[prost(bool, tag = "2")]
+    pub compacts: bool,
+    /// Set by a restore: the log has the offsets from here to the end of the archive.
+    #[prost(uint64, optional, tag = "3")]
+    pub imported_start: ::core::option::Option<u64>,
+}
+/// Ends the restore of a log.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ImportLog {
+    #[prost(uint64, tag = "1")]
+    pub restored_by: u64,
+    /// See ImportCluster.
+    #[prost(uint64, tag = "2")]
+    pub numbered_after: u64,
+    /// An encoded LogState with the original's cursors and writer.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub state: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "4")]
+    pub cursor_logs: ::prost::alloc::vec::Vec<::quipu_protocol::v1::RestoredLog>,
+}
+/// Begins a restore.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ImportCluster {
+    /// A number above all ids, epochs and generations of the original. Later ones are higher.
+    #[prost(uint64, tag = "1")]
+    pub numbered_after: u64,
+    #[prost(message, optional, tag = "2")]
+    pub access: ::core::option::Option<AccessRules>,
+    #[prost(message, repeated, tag = "3")]
+    pub topic_defaults: ::prost::alloc::vec::Vec<::quipu_protocol::v1::TopicProperty>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -1,5 +1,6 @@
 //! Reclaims space below the low-space mark. Few appends are accepted there, so segments
-//! rarely fill up and start the regular garbage collection.
+//! rarely fill up and start the regular garbage collection. A quiet journal
+//! has the same problem, and makes such rounds over segments that are mostly dead.
 //!
 //! ```text
 //!   estimate the gain ─► relocate live data of the ─► durable and marked
@@ -89,6 +90,24 @@ impl Shared {
         }
     }
 
+    /// Continues the round of a quiet journal on the background lane.
+    pub(in crate::journal) fn collect_quietly(self: &Arc<Self>) {
+        let mut state = self.lock();
+        if state.low_space.is_some() || std::mem::replace(&mut state.emergency_gc_queued, true) {
+            return;
+        }
+        drop(state);
+        let collect = |shared: &Arc<Self>| {
+            shared.lock().emergency_gc_queued = false;
+            let is_writing = shared.lock().is_writing();
+            let is_ready = is_writing && !shared.background().index_behind;
+            if is_ready && let Err(error) = shared.continue_round() {
+                tracing::warn!(%error, "cannot determine the live data of journal segments");
+            }
+        };
+        self.submit_task(collect, |shared, _| shared.lock().emergency_gc_queued = false);
+    }
+
     fn continue_round(self: &Arc<Self>) -> Result<(), KvError> {
         self.load_last_indexed()?;
         self.reclaim_dead();
@@ -124,7 +143,11 @@ impl Shared {
 
     /// Begins a round if anything changed since the last one was not worthwhile.
     fn begin_round(self: &Arc<Self>) -> Result<(), KvError> {
-        if self.background().gc.is_relocating() || !std::mem::take(&mut self.lock().may_free) {
+        let has_changed = || {
+            let state = &mut *self.lock();
+            std::mem::take(if state.low_space.is_some() { &mut state.may_free } else { &mut state.may_free_quietly })
+        };
+        if self.background().gc.is_relocating() || !has_changed() {
             return Ok(());
         }
         let Some((through, kept_bytes)) = self.worthwhile_round()? else { return Ok(()) };
@@ -152,14 +175,15 @@ impl Shared {
         let for_oldest = spares + low.map_or(0, |low| low.free / segment_bytes);
         let state_bytes = state.state_bytes.clone();
         drop(state);
-        let missing = low.map_or(0, |low| low.bound.saturating_sub(low.free));
+        let missing = low.map_or(u64::MAX, |low| low.bound.saturating_sub(low.free));
         let (mut written, mut freed) = (0, 0);
         let (mut fits, mut fitting, mut best, mut kept_by_oldest) = (true, None, None, 0);
         for (ordinal, segment) in candidates.iter().enumerate() {
             let state_bytes = state_bytes.in_segment(segment.id);
             let Some(live_bytes) = self.pack(segment.id, state_bytes, &mut packing)? else { break };
             (written, freed) = (packing.reached() - start, freed + segment.bytes);
-            if written > MAX_RELOCATED_SEGMENTS * segment_bytes {
+            let is_mostly_dead = live_bytes * 100 <= segment.bytes * (100 - self.config.mostly_dead_percent);
+            if written > MAX_RELOCATED_SEGMENTS * segment_bytes || (low.is_none() && !is_mostly_dead) {
                 break;
             }
             let kept = self.kept_by_round(ordinal == 0, live_bytes);
@@ -182,7 +206,7 @@ impl Shared {
                 }
             }
         }
-        if best.is_none() && fitting.is_some() {
+        if best.is_none() && fitting.is_some() && low.is_some() {
             best = self.end_of_dead_entries(&candidates, missing)?;
         }
         let through = fitting.zip(best).map(|(fitting, best)| best.min(fitting));
@@ -386,6 +410,7 @@ impl Shared {
         }
         self.background().gc.round = Round::Idle;
         // A round that was too large before may fit now.
-        self.lock().may_free = true;
+        let mut state = self.lock();
+        (state.may_free, state.may_free_quietly) = (true, true);
     }
 }

@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use quipu_protocol::point;
 
+use super::emergency::Round;
 use crate::journal::manifest::{DIRECTORY, Segment};
 use crate::journal::segment::{self, SegmentFile};
 use crate::journal::{Background, Shared, index};
@@ -84,8 +85,10 @@ impl Shared {
         state.segments.remove(&old.id);
         state.counters.recycled_segments += 1;
         let (spares, lacks_spare) = (state.committer.spares(), self.lacks_spare(&state));
-        // On a nearly full disk no file is kept for reuse.
-        let is_tight = state.low_space.is_some() || !self.has_space_for(&background, old.bytes);
+        // On a nearly full or quiet disk no file is kept for reuse.
+        let is_tight = state.low_space.is_some()
+            || matches!(background.gc.round, Round::Dead { .. })
+            || !self.has_space_for(&background, old.bytes);
         let recycled = if is_tight { 0 } else { self.config.recycled_segments };
         drop(state);
         self.files.remove(old.id);

@@ -77,7 +77,12 @@ impl Assignments {
         let Some((config, is_moving)) = catalog.view(entry) else { return };
         match self.table.state(key) {
             Some(LogState::Running(replica)) => replica.follow(config),
-            Some(LogState::Asleep(_)) if is_moving || Retention::of(&config) != Retention::default() => {
+            Some(LogState::Asleep(_))
+                if is_moving
+                    || config.is_compacted()
+                    || config.is_tiered()
+                    || Retention::of(&config) != Retention::default() =>
+            {
                 self.table.lock().schedule_check(key.group, self.context.clock().monotonic());
             }
             Some(LogState::Starting) => self.reconcile_queue.push_for_next_pass(key.group),

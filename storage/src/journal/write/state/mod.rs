@@ -130,6 +130,8 @@ pub(in crate::journal) struct JournalState {
     /// True if an emergency round may be worthwhile: since the last one was considered,
     /// entries were purged, a replica was retired or repaired, or the journal was opened.
     pub(in crate::journal) may_free: bool,
+    /// The same for a round while space is not low.
+    pub(in crate::journal) may_free_quietly: bool,
     /// True if an emergency collection is queued on the background lane.
     pub(in crate::journal) emergency_gc_queued: bool,
     pub(in crate::journal) progress: Progress,
@@ -186,6 +188,7 @@ impl JournalState {
             has_reserve_files: false,
             has_purged_while_low: false,
             may_free: true,
+            may_free_quietly: true,
             emergency_gc_queued: false,
             progress: Progress::default(),
             closing: false,
@@ -316,6 +319,7 @@ impl JournalState {
     pub(in crate::journal) fn purge(&mut self, key: ReplicaKey, through: EntryId, done: Done) -> Result<(), Refused> {
         self.stage(key, Frame::Purge(through), done)?;
         (self.may_free, self.has_purged_while_low) = (true, self.low_space.is_some());
+        self.may_free_quietly = true;
         let replica = self.replicas.entry(key).or_default();
         if replica.purged.is_none_or(|purged| purged.index < through.index) {
             replica.purged = Some(through);
@@ -404,6 +408,7 @@ impl JournalState {
         // A damaged replica accepts no writes, but can be retired.
         self.stage_even_if_damaged(key, Frame::Retire, done)?;
         (self.may_free, self.has_purged_while_low) = (true, self.low_space.is_some());
+        self.may_free_quietly = true;
         let replica = self.replicas.entry(key).or_default();
         self.cache.clear(&mut replica.tail);
         replica.retired = true;

@@ -1,0 +1,47 @@
+//! The part of a catalog that a backup keeps beside logs and topics.
+
+use std::sync::Arc;
+
+use quipu_formats::stored;
+use quipu_protocol::ApiError;
+
+use super::Catalog;
+use crate::catalog::AccessRules;
+use crate::catalog::changes::Affected;
+
+/// Largest number with which a cluster continues. Every reader of JSON keeps its value.
+const MAX_NUMBER: u64 = 1 << 53;
+
+impl Catalog {
+    pub(crate) fn numbered_after(&self) -> u64 {
+        self.numbered_after
+    }
+
+    pub(crate) fn export(&self) -> stored::ImportCluster {
+        let access = self.access.to_stored().map(|rules| stored::AccessRules {
+            tokens: Vec::new(),
+            applied: Vec::new(),
+            ..rules
+        });
+        stored::ImportCluster {
+            numbered_after: self.next_log,
+            access,
+            topic_defaults: super::topics::listed(self.topic_defaults()),
+        }
+    }
+
+    /// Replaces nothing that this catalog has.
+    pub(super) fn import(&mut self, import: stored::ImportCluster) -> Result<(), ApiError> {
+        if import.numbered_after > MAX_NUMBER {
+            return Err(ApiError::too_large("the largest id", MAX_NUMBER, import.numbered_after));
+        }
+        let rules = AccessRules::from_stored(import.access.unwrap_or_default())
+            .map_err(|reason| ApiError::invalid_argument("state", reason))?;
+        Arc::make_mut(&mut self.access).add_missing(rules);
+        self.topics.add_missing_defaults(import.topic_defaults);
+        self.numbered_after = self.numbered_after.max(import.numbered_after);
+        self.next_log = self.next_log.max(self.numbered_after + 1);
+        self.changed(Affected::NoLog);
+        Ok(())
+    }
+}

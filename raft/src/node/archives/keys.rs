@@ -1,0 +1,131 @@
+//! Key compaction: the newest offset of each key, and the records that stay. Does no I/O.
+//!
+//! Invariants:
+//! - A record is removed only for a newer one of its key before [`KeyMap::end`], or as an expired tombstone.
+//! - The last record stays. Otherwise a reader would never reach the log's end.
+
+use std::collections::HashMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use quipu_formats::stored::{self, TombstoneMark};
+use quipu_protocol::batch::{self, RecordSummary};
+use quipu_protocol::{Digest, Offset, Timestamp, point};
+
+/// Maximum number of marks of an archive. With more, some tombstones stay longer.
+const MAX_MARKS: usize = 32;
+
+/// The state of one key compaction.
+pub(super) struct KeyMap {
+    newest: HashMap<[u8; 16], Offset>,
+    max_keys: usize,
+    /// Keeps clients from choosing keys with equal hashes.
+    salt: [u8; 8],
+    /// The new records. A full map shortens them.
+    new: Range<Offset>,
+    /// First new record that stays because its key is unknown.
+    first_without_key: Option<Offset>,
+    expired: Offset,
+    /// Offsets after the last tombstone that was removed, and after the last one that has to wait.
+    removed_end: Offset,
+    waiting_end: Offset,
+}
+
+impl KeyMap {
+    pub(super) fn new(new: Range<Offset>, expired: Offset, max_keys: usize, salt: u64) -> Self {
+        Self {
+            newest: HashMap::new(),
+            max_keys,
+            salt: salt.to_le_bytes(),
+            new,
+            first_without_key: None,
+            expired,
+            removed_end: Offset::ZERO,
+            waiting_end: Offset::ZERO,
+        }
+    }
+
+    pub(super) fn end(&self) -> Offset {
+        self.new.end
+    }
+
+    /// Notes the keys of the next batch.
+    pub(super) fn add(&mut self, batch: &Bytes) {
+        // Possible without `log.check_records`.
+        if batch::retain(batch, |record| {
+            self.add_record(record);
+            false
+        })
+        .is_err()
+        {
+            self.first_without_key = Some(self.new.start);
+        }
+    }
+
+    fn add_record(&mut self, record: RecordSummary<'_>) {
+        if !self.new.contains(&record.offset) {
+            return;
+        }
+        let Some(key) = record.key.map(|key| self.hash(key)) else {
+            self.first_without_key.get_or_insert(record.offset);
+            return;
+        };
+        if let Some(newest) = self.newest.get_mut(&key) {
+            *newest = record.offset;
+        } else if self.newest.len() < self.max_keys {
+            self.newest.insert(key, record.offset);
+        } else {
+            point!("key-map-full");
+            self.new.end = record.offset;
+        }
+    }
+
+    /// No new record before this offset stays.
+    pub(super) fn first_survivor(&self) -> Offset {
+        self.newest.values().copied().chain(self.first_without_key).min().unwrap_or(self.new.start)
+    }
+
+    /// The records of `batch` that stay. A batch that cannot be read stays whole.
+    pub(super) fn filter(&mut self, batch: &Bytes) -> Option<Bytes> {
+        batch::retain(batch, |record| self.keeps(record)).unwrap_or_else(|_| Some(batch.clone()))
+    }
+
+    fn keeps(&mut self, RecordSummary { offset, key, is_tombstone, .. }: RecordSummary<'_>) -> bool {
+        let Some(key) = key.filter(|_| offset.next() < self.new.end) else { return true };
+        if self.newest.get(&self.hash(key)).is_some_and(|newest| *newest > offset) {
+            return false;
+        }
+        if is_tombstone && offset < self.expired {
+            point!("tombstone-removed");
+            self.removed_end = offset.next();
+            return false;
+        }
+        if is_tombstone {
+            self.waiting_end = offset.next();
+        }
+        true
+    }
+
+    /// Records the result in the `archive` that is proposed at the log time `now`.
+    pub(super) fn describe(&self, archive: &mut stored::Archive, now: Timestamp) {
+        let end = self.new.end.get();
+        archive.end = archive.end.max(end);
+        let compaction = archive.compaction.get_or_insert_default();
+        (compaction.compacted_end, compaction.gaps_end) = (end, compaction.gaps_end.max(end));
+        compaction.tombstones_from = compaction.tombstones_from.max(self.removed_end.get());
+        let marks = &mut archive.tombstones;
+        marks.retain(|mark| mark.end > self.expired.get());
+        if self.waiting_end.get() > marks.last().map_or(0, |last| last.end) {
+            marks.push(TombstoneMark { end, time: now.get() });
+        }
+        if marks.len() > MAX_MARKS {
+            let closest = (1..MAX_MARKS).min_by_key(|at| marks[at + 1].time.saturating_sub(marks[at - 1].time));
+            marks.remove(closest.unwrap_or(1));
+        }
+    }
+
+    fn hash(&self, key: &[u8]) -> [u8; 16] {
+        let hash = Digest::of_fields([Some(&self.salt[..]), Some(key)]);
+        std::array::from_fn(|at| hash.as_bytes()[at])
+    }
+}

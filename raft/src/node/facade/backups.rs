@@ -1,0 +1,51 @@
+//! The catalog's part in backups and restores.
+
+use quipu_formats::peer::catalog_reply::Outcome;
+use quipu_formats::stored::{self, catalog_command::Command};
+use quipu_protocol::{LogId, Timestamp};
+
+use super::RaftNode;
+use crate::catalog::Catalog;
+use crate::node::catalog_client;
+use crate::node::errors::{CatalogError, CreateLogError};
+
+impl RaftNode {
+    /// Users, revoked keys and defaults of topics, as the catalog's leader has them.
+    ///
+    /// # Errors
+    /// If it does not answer.
+    pub async fn export_cluster(&self) -> Result<stored::ImportCluster, CatalogError> {
+        self.parts.catalog.refresh().await?;
+        Ok(self.parts.catalog.view(Catalog::export).unwrap_or_default())
+    }
+
+    /// Begins the restore of a backup that was `created_at` that time.
+    ///
+    /// # Errors
+    /// If `import` is invalid. The call may be repeated.
+    pub async fn import_cluster(
+        &self,
+        mut import: stored::ImportCluster,
+        created_at: Timestamp,
+    ) -> Result<(), CreateLogError> {
+        let environment = self.parts.context.environment();
+        let known = import.numbered_after.max(u64::try_from(created_at.get()).unwrap_or(0).saturating_mul(1_000));
+        let number = self
+            .parts
+            .catalog
+            .view(|it| it.unissued_number_after(known, environment.clock.wall(), &*environment.random));
+        import.numbered_after = number.unwrap_or(known);
+        match self.parts.catalog.change(Command::ImportCluster(import)).await? {
+            Outcome::Done(_) => Ok(()),
+            Outcome::Error(error) => Err(CreateLogError::Refused(error)),
+            other => Err(catalog_client::unexpected(&other).into()),
+        }
+    }
+
+    /// Id of the restore that is filling `log`, and the number after which its epochs continue.
+    pub fn restore_of(&self, log: LogId) -> Option<(u64, u64)> {
+        self.parts
+            .catalog
+            .view(|catalog| Some((catalog.logs().get(&log)?.config.restoring?, catalog.numbered_after())))?
+    }
+}

@@ -1,0 +1,81 @@
+//! Errors of backups and restores.
+
+use std::error::Error;
+
+use quipu_objects::StoreError;
+use quipu_sdk::{
+    AlterLogError, CheckpointError, CreateLogError, GroupError, NameError, ReadError, RequestError, TopicError,
+};
+
+/// Error of an operation on backups. Each operation may be repeated, and continues where it was.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    /// The store has failed, or an object cannot be used.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// A request to the cluster has failed.
+    #[error("{source}")]
+    Cluster {
+        /// Its error.
+        source: Box<dyn Error + Send + Sync>,
+        /// True if a repetition may succeed.
+        is_retryable: bool,
+    },
+    /// A manifest has a format that this version does not read.
+    #[error("{name} has the format {found}, and this program reads {expected}: use the version that has written it")]
+    Format {
+        /// Name of the object.
+        name: String,
+        /// Its format.
+        found: u8,
+        /// The format of this version.
+        expected: u8,
+    },
+    /// A log or a topic has the name of one that is to be restored. Nothing was changed.
+    #[error("{0} exists, and a restore never overwrites a log: restore with a prefix, or delete it")]
+    Exists(String),
+    /// The request does not fit the store or the backup. Nothing was changed.
+    #[error("{0}")]
+    Invalid(String),
+    /// Trims, key compaction or a prune were faster than the backup.
+    #[error("{0}: repeat the command")]
+    Overtaken(String),
+}
+
+impl BackupError {
+    /// Adds the name of `log` to an error of the cluster.
+    pub(crate) fn of_log(self, log: impl std::fmt::Display) -> Self {
+        let Self::Cluster { source, is_retryable } = self else { return self };
+        let causes = std::iter::successors(Some(&*source as &dyn Error), |it| (*it).source());
+        Self::Cluster {
+            source: causes.fold(log.to_string(), |text, cause| format!("{text}: {cause}")).into(),
+            is_retryable,
+        }
+    }
+
+    /// Returns true if the same call may succeed later.
+    pub const fn is_retryable(&self) -> bool {
+        matches!(
+            self,
+            Self::Store(StoreError::Unavailable(_)) | Self::Cluster { is_retryable: true, .. } | Self::Overtaken(_)
+        )
+    }
+}
+
+impl From<NameError> for BackupError {
+    fn from(error: NameError) -> Self {
+        Self::Invalid(error.to_string())
+    }
+}
+
+macro_rules! of_cluster {
+    ($($error:ty),*) => {$(
+        impl From<$error> for BackupError {
+            fn from(error: $error) -> Self {
+                Self::Cluster { is_retryable: error.is_retryable(), source: error.into() }
+            }
+        }
+    )*};
+}
+
+of_cluster!(AlterLogError, CheckpointError, CreateLogError, GroupError, ReadError, RequestError, TopicError);

@@ -1,0 +1,100 @@
+//! `quipu backup create`.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use clap::Args;
+use indicatif::ProgressBar;
+use quipu_backup::{BackupError, Backups, CreateOptions, Created};
+use quipu_output as output;
+use quipu_sdk::{ByteCount, Client, Environment, LogPattern};
+
+use crate::failure::{Failure, with_causes};
+
+/// Time between the starts of two backups that follow a cluster.
+const INTERVAL: Duration = Duration::from_secs(20);
+
+/// Of such backups, those of the last so much time stay, and one for each such time before.
+const KEPT_INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// Make a backup. It copies only what the last one lacks, and continues an interrupted one.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  quipu backup create --store /mnt/backups\n  quipu backup create 'orders*' --store s3://bucket/quipu --key-file backup.key --follow"
+)]
+pub(super) struct CreateArguments {
+    /// Pattern of the logs and topics. Default: all of them, and the users.
+    pattern: Option<LogPattern>,
+    /// Make a backup every 20 seconds. Of those older than an hour, one for each hour stays.
+    #[arg(long)]
+    follow: bool,
+    /// Copy everything again, and share no object with earlier backups.
+    #[arg(long)]
+    full: bool,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+impl CreateArguments {
+    pub(super) async fn run(
+        self,
+        backups: &Backups,
+        bar: &ProgressBar,
+        client: &Client,
+        environment: &Environment,
+    ) -> Result<(), Failure> {
+        let (clock, mut options) = (&environment.clock, CreateOptions { pattern: self.pattern, is_full: self.full });
+        let (mut older, mut recent, mut thinned_at) = (Vec::new(), Vec::new(), clock.monotonic());
+        loop {
+            let next = clock.monotonic() + INTERVAL;
+            let created = backups.create(client, &options).await;
+            bar.finish_and_clear();
+            match created {
+                Ok(created) => {
+                    print(&created, self.json)?;
+                    recent.push(created.backup.id);
+                    options.is_full = false;
+                }
+                Err(error) if self.follow && error.is_retryable() => {
+                    crate::report(&format!("{}; retrying", with_causes(&error)));
+                }
+                Err(error) => return Err(error.into()),
+            }
+            if !self.follow {
+                return Ok(());
+            }
+            if clock.monotonic() >= thinned_at + KEPT_INTERVAL {
+                thinned_at = clock.monotonic();
+                if let Err(error) = keep_last(backups, std::mem::replace(&mut older, std::mem::take(&mut recent))).await
+                {
+                    crate::report(&format!("cannot delete older backups: {}", with_causes(&error)));
+                }
+            }
+            clock.sleep(next.saturating_sub(clock.monotonic())).await;
+        }
+    }
+}
+
+async fn keep_last(backups: &Backups, mut ids: Vec<String>) -> Result<(), BackupError> {
+    ids.pop();
+    for id in backups.ids().await?.iter().filter(|id| ids.contains(id)) {
+        backups.forget(id).await?;
+    }
+    Ok(())
+}
+
+fn print(Created { backup, written_bytes }: &Created, json: bool) -> std::io::Result<()> {
+    if json {
+        let mut json = super::to_json(backup);
+        json["written_bytes"] = (*written_bytes).into();
+        return output::print_json(&json);
+    }
+    writeln!(
+        output::for_people(),
+        "created backup {}: {}; wrote {}",
+        backup.id,
+        super::content(backup),
+        ByteCount(*written_bytes)
+    )
+}

@@ -1,0 +1,36 @@
+//! Key compaction and uploads in `quipu status`.
+
+use quipu_sdk::{ArchiveStatus, ByteCount, NodeStatus};
+use serde_json::{Value, json};
+
+use crate::escape::escaped;
+
+pub(super) fn problems(NodeStatus { id, archive, .. }: &NodeStatus) -> Vec<String> {
+    let lags =
+        [(archive.upload_lag_bytes, "uploads to the object store"), (archive.compaction_lag_bytes, "key compaction")];
+    let lags = lags.into_iter().filter(|(bytes, _)| *bytes > 0);
+    let mut lines: Vec<String> =
+        lags.map(|(bytes, work)| format!("node {id} is {} behind with {work}", ByteCount(bytes))).collect();
+    if archive.failing_logs > 0 {
+        let example =
+            (!archive.failure.is_empty()).then(|| escaped(&format!(". {}: {}", archive.failing_log, archive.failure)));
+        lines.push(format!(
+            "node {id} cannot archive {}{}",
+            quipu_output::counted(archive.failing_logs, "log", "logs"),
+            example.unwrap_or_default()
+        ));
+    }
+    lines
+}
+
+pub(super) fn to_json(archive: &ArchiveStatus) -> Option<Value> {
+    let json = json!({
+        "has_store": archive.has_store,
+        "upload_lag_bytes": archive.upload_lag_bytes,
+        "compaction_lag_bytes": archive.compaction_lag_bytes,
+        "failing_logs": archive.failing_logs,
+        "failing_log": archive.failing_log,
+        "failure": archive.failure,
+    });
+    (*archive != ArchiveStatus::default()).then_some(json)
+}

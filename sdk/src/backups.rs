@@ -1,0 +1,122 @@
+//! The calls on which the crate `quipu-backup` is built. `backups.proto` describes them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quipu_protocol::batch::BatchHeader;
+use quipu_protocol::v1::backups_client::BackupsClient;
+use quipu_protocol::{ClusterId, Offset, OffsetRange, v1};
+
+use crate::cluster::{CallError, Channel, Cluster, MAX_MESSAGE_BYTES, Target};
+use crate::reader::read_error;
+use crate::{Barrier, Client, Consistency, LogRef, ReadError, ReadFrom, Reader, ReaderConfig, RequestError};
+
+/// Longest wait for one import, which may include a write to the nodes' object store.
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// See [`Client::backup_calls`].
+pub struct BackupCalls {
+    cluster: Arc<Cluster>,
+}
+
+/// Reads the batches of a log as they are stored, in the background and preferably from followers.
+pub struct BatchReader(Reader);
+
+impl Client {
+    /// Returns the calls of backups and restores. Each may be repeated.
+    pub fn backup_calls(&self) -> BackupCalls {
+        BackupCalls { cluster: Arc::clone(self.cluster()) }
+    }
+}
+
+impl BackupCalls {
+    /// Returns the id of the cluster.
+    pub async fn cluster_id(&self) -> Result<ClusterId, RequestError> {
+        self.cluster.bind().await.map_err(CallError::into_request_error)
+    }
+
+    /// Calls `ExportCluster`.
+    pub async fn export_cluster(&self) -> Result<v1::ExportClusterResponse, RequestError> {
+        let call = |channel| async { client(channel).export_cluster(v1::ExportClusterRequest {}).await };
+        let answer = self.cluster.call(Target::Any, call).await;
+        Ok(answer.map_err(CallError::into_request_error)?.value)
+    }
+
+    /// Calls `ImportCluster`.
+    pub async fn import_cluster(
+        &self,
+        request: v1::ImportClusterRequest,
+    ) -> Result<v1::ImportClusterResponse, RequestError> {
+        let call = |channel| async { client(channel).import_cluster(request.clone()).await };
+        let answer = self.cluster.call(Target::Any, call).await;
+        Ok(answer.map_err(CallError::into_request_error)?.value)
+    }
+
+    /// Calls `ExportLog`.
+    pub async fn export_log(&self, log: LogRef<'_>) -> Result<v1::ExportLogResponse, ReadError> {
+        let request = v1::ExportLogRequest { log: log.name().to_string(), log_id: log.id_on_wire() };
+        let call = |channel| async { client(channel).export_log(request.clone()).await };
+        let answer = self.cluster.call(Target::Leader(log.name().clone()), call).await;
+        Ok(answer.map_err(|error| read_error(log.name(), error, None))?.value)
+    }
+
+    /// Calls `ImportRecords`.
+    pub async fn import_records(
+        &self,
+        log: LogRef<'_>,
+        request: v1::ImportRecordsRequest,
+    ) -> Result<v1::ImportRecordsResponse, ReadError> {
+        let request = v1::ImportRecordsRequest { log: log.name().to_string(), log_id: log.id_on_wire(), ..request };
+        let call = |channel| async { client(channel).import_records(request.clone()).await };
+        let answer = self.cluster.call_within(IMPORT_TIMEOUT, Target::Leader(log.name().clone()), call).await;
+        Ok(answer.map_err(|error| read_error(log.name(), error, None))?.value)
+    }
+
+    /// Calls `ImportLog`.
+    pub async fn import_log(
+        &self,
+        log: LogRef<'_>,
+        request: v1::ImportLogRequest,
+    ) -> Result<v1::ImportLogResponse, ReadError> {
+        let request = v1::ImportLogRequest { log: log.name().to_string(), log_id: log.id_on_wire(), ..request };
+        let call = |channel| async { client(channel).import_log(request.clone()).await };
+        let answer = self.cluster.call(Target::Leader(log.name().clone()), call).await;
+        Ok(answer.map_err(|error| read_error(log.name(), error, None))?.value)
+    }
+
+    /// Reads at least the `offsets` of `log`, of about so many `bytes`. If the caller `has_earlier` records, a
+    /// tombstone that has expired is a [`ReadError::BelowStart`].
+    pub fn batches(&self, log: LogRef<'_>, offsets: OffsetRange, bytes: u64, has_earlier: bool) -> BatchReader {
+        let after = log.id().map(|log| Barrier { log, end: offsets.end() });
+        let config = ReaderConfig {
+            from: ReadFrom::Offset(offsets.start()),
+            consistency: Consistency::Local,
+            after,
+            ..ReaderConfig::default()
+        };
+        let report = v1::SessionReport {
+            id: self.cluster.environment.random.next(),
+            name: "backup".to_owned(),
+            done_bytes: 0,
+            total_bytes: bytes,
+        };
+        BatchReader(Reader::new(Arc::clone(&self.cluster), log, config).in_session(report).for_state(!has_earlier))
+    }
+}
+
+impl BatchReader {
+    /// Returns the next batch, with its CRC checked. It may begin before the end of the last one.
+    pub async fn next(&mut self) -> Result<Option<(BatchHeader, Bytes)>, ReadError> {
+        self.0.next_batch().await
+    }
+
+    /// See [`Reader::gaps_end`].
+    pub fn gaps_end(&self) -> Offset {
+        self.0.gaps_end()
+    }
+}
+
+fn client(channel: Channel) -> BackupsClient<Channel> {
+    BackupsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
+}

@@ -1,0 +1,103 @@
+//! A directory as a bucket.
+//!
+//! An object is written as `NAME~RANDOM`, and then renamed. The rest of an interrupted write is listed like any
+//! unused object, and is deleted with those.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quipu_protocol::environment::Environment;
+use tokio::sync::Semaphore;
+
+use crate::bucket::{Bucket, MAX_OBJECT_BYTES, Pending};
+
+/// Maximum number of threads that wait for the file system, which may hang.
+const MAX_THREADS: usize = 16;
+
+pub(crate) struct Directory {
+    root: PathBuf,
+    environment: Environment,
+    threads: Arc<Semaphore>,
+}
+
+impl Directory {
+    pub(crate) fn new(root: PathBuf, environment: Environment) -> Self {
+        Self { root, environment, threads: Arc::new(Semaphore::new(MAX_THREADS)) }
+    }
+
+    /// Calls `job` with the root and the path of `name`.
+    fn run<T: Send + 'static>(
+        &self,
+        name: String,
+        job: impl FnOnce(&Path, &Path) -> io::Result<T> + Send + 'static,
+    ) -> Pending<'_, T> {
+        Box::pin(async move {
+            if name.split('/').any(|part| matches!(part, "" | "." | "..")) {
+                return Err(ErrorKind::InvalidFilename.into());
+            }
+            let (root, thread) = (self.root.clone(), Arc::clone(&self.threads).acquire_owned().await);
+            let done = self.environment.tasks.compute("object-file", move || {
+                let _thread = thread;
+                // A store that is not mounted is neither empty, nor is it created again.
+                fs::metadata(&root).map_err(|error| io::Error::other(format!("{}: {error}", root.display())))?;
+                job(&root, &root.join(name))
+            });
+            done.await.unwrap_or_else(|| Err(ErrorKind::Interrupted.into()))
+        })
+    }
+}
+
+impl Bucket for Directory {
+    fn put(&self, name: String, data: Bytes) -> Pending<'_, ()> {
+        let unfinished = self.root.join(format!("{name}~{:016x}", self.environment.random.next()));
+        self.run(name, move |root, path| {
+            fs::create_dir_all(path.parent().unwrap_or(root))?;
+            let mut file = OpenOptions::new().write(true).create_new(true).mode(0o640).open(&unfinished)?;
+            let written =
+                file.write_all(&data).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&unfinished, path));
+            written.inspect_err(|_| drop(fs::remove_file(&unfinished)))?;
+            path.ancestors().skip(1).take_while(|it| it.starts_with(root)).try_for_each(sync)
+        })
+    }
+
+    fn get(&self, name: String) -> Pending<'_, Option<Bytes>> {
+        self.run(name, |_, path| match unless_missing(fs::metadata(path))? {
+            Some(file) if file.len() > MAX_OBJECT_BYTES => Err(ErrorKind::FileTooLarge.into()),
+            _ => unless_missing(fs::read(path).map(Bytes::from)),
+        })
+    }
+
+    fn has(&self, name: String) -> Pending<'_, bool> {
+        self.run(name, |_, path| path.try_exists())
+    }
+
+    fn delete(&self, name: String) -> Pending<'_, ()> {
+        self.run(name, |root, path| {
+            let removed = if path.is_dir() { fs::remove_dir(path) } else { fs::remove_file(path) };
+            unless_missing(removed.and_then(|()| sync(path.parent().unwrap_or(root)))).map(drop)
+        })
+    }
+
+    fn list(&self, directory: String) -> Pending<'_, BTreeSet<String>> {
+        self.run(directory, |_, path| {
+            let entries = unless_missing(fs::read_dir(path))?.into_iter().flatten();
+            entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+        })
+    }
+}
+
+fn sync(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -1,0 +1,137 @@
+//! Encryption of objects.
+//!
+//! ```text
+//!   plain       "QPO1"   data
+//!   encrypted   "QPE1"   id of the key (8)   salt (32)   AES-256-GCM of the data   tag (16)
+//! ```
+//!
+//! HKDF-SHA-256 derives a key for each object from its random salt, as in Tink's AES-GCM-HKDF. So the nonce is 0.
+//! The object's name is authenticated too.
+
+use std::str::FromStr;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
+use ring::rand::{SecureRandom as _, SystemRandom};
+use ring::{hkdf, hmac};
+
+use crate::error::StoreError;
+
+const PLAIN: &[u8] = b"QPO1";
+const ENCRYPTED: &[u8] = b"QPE1";
+const SALT_AT: usize = 12;
+const DATA_AT: usize = SALT_AT + 32;
+
+/// Keys of a store. The first one encrypts, and each one decrypts. Without any, nothing is encrypted.
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("Keys({})", _0.len())]
+pub struct Keys(Vec<Key>);
+
+#[derive(Clone)]
+struct Key([u8; 32]);
+
+/// Parses a key file: one key a line, as 32 bytes in Base64. `#` begins a comment line.
+impl FromStr for Keys {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        const EXPECTED: &str = "expected 32 bytes in Base64, as from `openssl rand -base64 32`";
+        let lines =
+            (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+        let key = |(number, line): (u32, &str)| {
+            let key = STANDARD.decode(line).ok().and_then(|bytes| bytes.try_into().ok());
+            key.map(Key).ok_or_else(|| format!("line {number} is no key: {EXPECTED}"))
+        };
+        let keys = lines.map(key).collect::<Result<Vec<_>, _>>()?;
+        if keys.is_empty() { Err(format!("it has no key: {EXPECTED}")) } else { Ok(Self(keys)) }
+    }
+}
+
+impl Keys {
+    pub(crate) fn seal(&self, name: &str, data: &[u8]) -> Result<Bytes, StoreError> {
+        let Some(key) = self.0.first() else { return Ok([PLAIN, data].concat().into()) };
+        let failed = |_| StoreError::Unavailable(format!("encrypt {name}"));
+        let mut salt = [0; DATA_AT - SALT_AT];
+        SystemRandom::new().fill(&mut salt).map_err(failed)?;
+        let mut object = [&key.header()[..], &salt, data, &[0; 16]].concat();
+        let (content, end) = object[DATA_AT..].split_at_mut(data.len());
+        let tag = key.derive(&salt).seal_in_place_separate_tag(nonce(), Aad::from(name), content).map_err(failed)?;
+        end.copy_from_slice(tag.as_ref());
+        Ok(object.into())
+    }
+
+    pub(crate) fn open(&self, name: &str, object: Bytes) -> Result<Bytes, StoreError> {
+        if object.starts_with(PLAIN) {
+            return Ok(object.slice(PLAIN.len()..));
+        }
+        if !object.starts_with(ENCRYPTED) || object.len() < DATA_AT {
+            return Err(StoreError::Damaged(name.to_owned()));
+        }
+        let lacking = if self.0.is_empty() { StoreError::NoKey } else { StoreError::WrongKey };
+        let key =
+            self.0.iter().find(|key| object.starts_with(&key.header())).ok_or_else(|| lacking(name.to_owned()))?;
+        let (key, mut object) = (key.derive(&object[SALT_AT..DATA_AT]), Vec::from(object));
+        let data = key.open_in_place(nonce(), Aad::from(name), &mut object[DATA_AT..]);
+        let length = data.map_err(|_| StoreError::Damaged(name.to_owned()))?.len();
+        Ok(Bytes::from(object).slice(DATA_AT..DATA_AT + length))
+    }
+
+    /// Returns true if `object` is plain although there are keys.
+    pub(crate) fn is_unprotected(&self, object: &[u8]) -> bool {
+        !self.0.is_empty() && object.starts_with(PLAIN)
+    }
+
+    /// Returns true if the first key has encrypted `object`.
+    pub(crate) fn is_current(&self, object: &[u8]) -> bool {
+        self.0.first().is_some_and(|key| object.starts_with(&key.header()))
+    }
+}
+
+impl Key {
+    fn header(&self) -> Vec<u8> {
+        let id = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), b"quipu key id");
+        [ENCRYPTED, &id.as_ref()[..SALT_AT - ENCRYPTED.len()]].concat()
+    }
+
+    fn derive(&self, salt: &[u8]) -> LessSafeKey {
+        let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(&self.0);
+        LessSafeKey::new(secret.expand(&[b"quipu object"], &AES_256_GCM).expect("HKDF yields 32 bytes").into())
+    }
+}
+
+fn nonce() -> Nonce {
+    Nonce::assume_unique_for_key([0; NONCE_LEN])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn keys(numbers: &[u8]) -> Keys {
+        numbers.iter().map(|it| STANDARD.encode([*it; 32]) + "\n").collect::<String>().parse().expect("keys")
+    }
+
+    #[test]
+    fn object_opens_only_unchanged_under_its_name_and_with_its_key() {
+        let object = keys(&[1]).seal("a", b"secret").expect("is sealed");
+        assert_ne!(keys(&[1]).seal("a", b"secret").expect("is sealed")[DATA_AT..], object[DATA_AT..]);
+        assert_eq!(keys(&[2, 1]).open("a", object.clone()), Ok("secret".into()));
+        assert_eq!(keys(&[2]).open("a", object.clone()), Err(StoreError::WrongKey("a".into())));
+        assert_eq!(Keys::default().open("a", object.clone()), Err(StoreError::NoKey("a".into())));
+        assert_eq!(keys(&[1]).open("b", object.clone()), Err(StoreError::Damaged("b".into())));
+        for at in 0..object.len() {
+            let mut changed = object.to_vec();
+            changed[at] ^= 1;
+            assert!(keys(&[1]).open("a", changed.into()).is_err() && keys(&[1]).open("a", object.slice(..at)).is_err());
+        }
+    }
+
+    #[test]
+    fn file_without_a_key_does_not_turn_encryption_off() {
+        for text in ["", "# later\n", "password"] {
+            assert!(text.parse::<Keys>().is_err());
+        }
+    }
+}

@@ -1,0 +1,19 @@
+//! Object stores, for the old records of logs and for backups.
+//!
+//! ```text
+//!   Store: time limits, hashes, encryption ─▶ Bucket: a directory, a cloud, or the simulator's
+//! ```
+#![forbid(unsafe_code)]
+
+mod bucket;
+mod directory;
+mod error;
+mod keys;
+mod location;
+mod store;
+
+pub use bucket::{Bucket, MAX_OBJECT_BYTES, MemoryBucket, Pending};
+pub use error::StoreError;
+pub use keys::Keys;
+pub use location::{Cloud, Location, no_cloud};
+pub use store::Store;

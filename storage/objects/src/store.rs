@@ -1,0 +1,139 @@
+//! A bucket that is not trusted.
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quipu_protocol::Digest;
+use quipu_protocol::environment::Environment;
+
+use crate::bucket::{Bucket, Pending};
+use crate::error::StoreError;
+use crate::keys::Keys;
+
+/// Longest wait for one object.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Longest wait for a listing, which takes a request for each thousand names.
+const LIST_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// An object store with its keys. Clones are handles to the same one.
+#[derive(Clone, derive_more::Debug)]
+#[debug("Store")]
+pub struct Store {
+    bucket: Arc<dyn Bucket>,
+    keys: Arc<Keys>,
+    environment: Environment,
+}
+
+impl Store {
+    /// Uses `bucket`.
+    pub fn new(bucket: Arc<dyn Bucket>, keys: Keys, environment: Environment) -> Self {
+        Self { bucket, keys: Arc::new(keys), environment }
+    }
+
+    /// Writes an object, and returns the hash of `data` once the store has confirmed it.
+    pub async fn put(&self, name: &str, data: Bytes) -> Result<Digest, StoreError> {
+        let (hash, object) =
+            self.compute(name, move |keys, name| Ok((Digest::of(&data), keys.seal(&name, &data)?))).await?;
+        self.request("write", name, TIMEOUT, self.bucket.put(name.to_owned(), object)).await.map(|()| hash)
+    }
+
+    /// Reads an object whose data have this `hash`.
+    pub async fn get(&self, name: &str, hash: Digest) -> Result<Bytes, StoreError> {
+        let object = self.download(name).await?;
+        let check = move |keys: &Keys, name: String| {
+            Some(keys.open(&name, object)?).filter(|data| Digest::of(data) == hash).ok_or(StoreError::Damaged(name))
+        };
+        self.compute(name, check).await
+    }
+
+    /// Reads an object whose hash is unknown. With keys, it is authentic. Without, the caller has to check it.
+    pub async fn get_unknown(&self, name: &str) -> Result<Bytes, StoreError> {
+        match self.download(name).await? {
+            object if self.keys.is_unprotected(&object) => Err(StoreError::NotEncrypted(name.to_owned())),
+            object => self.compute(name, move |keys, name| keys.open(&name, object)).await,
+        }
+    }
+
+    /// Encrypts an object with the first key. Returns false if it was so already, or does not exist.
+    pub async fn rekey(&self, name: &str) -> Result<bool, StoreError> {
+        let object = match self.download(name).await {
+            Err(StoreError::Missing(_)) => return Ok(false),
+            Ok(object) if self.keys.is_current(&object) => return Ok(false),
+            object => object?,
+        };
+        // Nothing else keeps a wrong read of a plain object from replacing it.
+        if self.keys.is_unprotected(&object) && self.download(name).await? != object {
+            return Err(StoreError::Damaged(name.to_owned()));
+        }
+        let data = self.compute(name, move |keys, name| keys.open(&name, object)).await?;
+        self.put(name, data).await.map(|_| true)
+    }
+
+    /// See [`Bucket::has`].
+    pub async fn has(&self, name: &str) -> Result<bool, StoreError> {
+        self.request("find", name, TIMEOUT, self.bucket.has(name.to_owned())).await
+    }
+
+    /// See [`Bucket::delete`].
+    pub async fn delete(&self, name: &str) -> Result<(), StoreError> {
+        self.request("delete", name, TIMEOUT, self.bucket.delete(name.to_owned())).await
+    }
+
+    /// See [`Bucket::list`].
+    pub async fn list(&self, directory: &str) -> Result<BTreeSet<String>, StoreError> {
+        self.request("list", directory, LIST_TIMEOUT, self.bucket.list(directory.to_owned())).await
+    }
+
+    async fn download(&self, name: &str) -> Result<Bytes, StoreError> {
+        let object = self.request("read", name, TIMEOUT, self.bucket.get(name.to_owned())).await?;
+        object.ok_or_else(|| StoreError::Missing(name.to_owned()))
+    }
+
+    async fn request<T>(
+        &self,
+        verb: &str,
+        name: &str,
+        limit: Duration,
+        request: Pending<'_, T>,
+    ) -> Result<T, StoreError> {
+        let answer =
+            self.environment.clock.timeout(limit, request).await.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()));
+        answer.map_err(|error| StoreError::Unavailable(format!("{verb} {name}: {error}")))
+    }
+
+    async fn compute<T: Send + 'static>(
+        &self,
+        name: &str,
+        job: impl FnOnce(&Keys, String) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let (keys, owned) = (Arc::clone(&self.keys), name.to_owned());
+        let done = self.environment.tasks.compute("object-hash", move || job(&keys, owned)).await;
+        done.unwrap_or_else(|| Err(StoreError::Unavailable(format!("process {name}: the program is ending"))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::directory::Directory;
+
+    #[tokio::test]
+    async fn directory_tells_missing_and_damaged_objects_from_a_missing_store() {
+        let (root, environment) = (tempfile::tempdir().expect("a directory"), quipu_sdk::system::environment());
+        let store =
+            Store::new(Arc::new(Directory::new(root.path().into(), environment.clone())), Keys::default(), environment);
+        let hash = store.put("a/b/c", "data".into()).await.expect("is written");
+        assert_eq!(store.get("a/b/c", hash).await, Ok("data".into()));
+        assert_eq!(store.list("a").await, Ok(["b".to_owned()].into()));
+        assert_eq!(store.get("a/b/c", Digest::of(b"other")).await, Err(StoreError::Damaged("a/b/c".into())));
+        assert!(matches!(store.get("a/../a/b/c", hash).await, Err(StoreError::Unavailable(_))));
+        assert_eq!((store.delete("a/b/c").await, store.delete("a/b/c").await), (Ok(()), Ok(())));
+        assert_eq!(store.get("a/b/c", hash).await, Err(StoreError::Missing("a/b/c".into())));
+        drop(root);
+        assert!(store.list("a").await.is_err() && store.put("a/b/c", "data".into()).await.is_err());
+    }
+}

@@ -1,0 +1,140 @@
+//! `quipu backup` and `quipu restore`.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use quipu_sdk::{Offset, PartitionOffset, ReaderConfig, TopicConfig};
+use quipu_tests::postgres::{Commits, Installation, Site};
+use quipu_tests::{Cluster, Command};
+
+use super::{compacted_to, files, fill, offsets};
+
+fn quipu<const N: usize>(cluster: &Cluster, store: &Path, arguments: [&str; N]) -> Command {
+    cluster.quipu(arguments).variable("QUIPU_BACKUP_STORE", store.to_str().expect("text"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_cluster_has_records_positions_and_checkpoints_and_higher_numbers() {
+    let (old, new) = tokio::join!(Cluster::start(3), Cluster::start(3));
+    let (store, client) = (&old.directory().join("store"), old.client());
+    let (orders, prices) = (old.create("orders").await, old.create_with("prices", super::compaction::eager()).await);
+    client.create_topic(&"clicks".parse().expect("a name"), TopicConfig::new(2)).await.expect("is created");
+    for log in [&orders, &prices, &"clicks/1".parse().expect("a name")] {
+        fill(&old, log, 0..1_000).await;
+    }
+    compacted_to(&old, "prices", 1_000).await;
+    quipu(&old, store, ["backup", "create"]).succeeds().await;
+    client.trim(&orders, Offset::new(333)).await.expect("is trimmed");
+    let (cursor, group) = ("billing".parse().expect("a name"), "web".parse().expect("a name"));
+    client.cursor(&orders, &cursor).commit(Offset::new(900)).await.expect("is committed");
+    client.checkpoints(&orders).put(Offset::new(800), b"state").await.expect("is stored");
+    let beyond_the_end = PartitionOffset { topic: "clicks".into(), partition: 1, offset: 1_200 };
+    client.seek_consumer_group(&group, &[beyond_the_end]).await.expect("is committed");
+    quipu(&old, store, ["backup", "create"]).succeeds().await;
+    let later = client.acquire_writer(&orders, "after the backup").await.expect("is acquired").epoch;
+    quipu(&old, store, ["restore"]).is_refused().await.mentions("never overwrites");
+    old.kill_all();
+
+    quipu(&new, store, ["restore"]).succeeds().await;
+    new.kill_all();
+    new.start_all().await;
+    fill(&new, &orders, 1_000..1_010).await;
+    quipu(&new, store, ["restore", "orders", "--prefix", "a-", "--until-offset", "500"]).succeeds().await;
+    quipu(&new, store, ["restore", "clicks", "--prefix", "b-", "--until-time", "250"]).succeeds().await;
+    quipu(&new, store, ["restore", "prices", "--prefix", "c-", "--until-offset", "950"])
+        .is_refused()
+        .await
+        .mentions("compacted");
+    for (log, expected) in [
+        ("orders", 333..1_010),
+        ("prices", 900..1_000),
+        ("clicks/0", 0..0),
+        ("a-orders", 333..500),
+        ("b-clicks/1", 0..251),
+    ] {
+        assert_eq!(offsets(&new, log, ReaderConfig::default()).await, Vec::from_iter(expected), "{log}");
+    }
+    let client = new.client();
+    for (log, position) in [(&orders, 900), (&"a-orders".parse().expect("a name"), 500)] {
+        assert_eq!(client.cursor(log, &cursor).claim(1).await.expect("is claimed"), Some(Offset::new(position)));
+    }
+    assert_eq!(
+        client.describe_consumer_group(&group).await.expect("answers").expect("exists").partitions[0].offset,
+        Some(1_000)
+    );
+    assert!(client.describe_writer(&orders).await.expect("answers").epoch > later);
+    new.quipu(["checkpoint", "get", "orders"]).succeeds().await.prints("state");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_and_restore_survive_ten_kills_and_a_second_backup_is_small() {
+    let cluster = Cluster::start(1).await;
+    let (store, log) = (&cluster.directory().join("store"), cluster.create("orders").await);
+    fill(&cluster, &log, 0..50_000).await;
+    let finishes_after_kills = async |command: &dyn Fn() -> Command| {
+        for round in 1..=10 {
+            let mut child = command().spawn();
+            let _ = tokio::time::timeout(Duration::from_millis(round * round * 8), child.wait()).await;
+            let _ = child.kill().await;
+        }
+        command().succeeds().await.json()
+    };
+    let create = || quipu(&cluster, store, ["backup", "create", "--json"]);
+    let first = finishes_after_kills(&create).await["bytes"].as_u64().expect("a size");
+    fill(&cluster, &log, 50_000..50_500).await;
+    assert!(create().succeeds().await.json()["written_bytes"].as_u64().expect("a size") <= first / 50);
+    quipu(&cluster, store, ["backup", "prune", "--keep", "1"]).succeeds().await;
+    finishes_after_kills(&|| quipu(&cluster, store, ["restore", "--prefix", "copy-", "--json"])).await;
+    assert!(offsets(&cluster, "copy-orders", ReaderConfig::default()).await.into_iter().eq(0..50_500));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wrong_key_and_bad_objects_create_nothing_and_a_key_can_be_replaced() {
+    let cluster = Cluster::start(1).await;
+    let (store, file) = (&cluster.directory().join("store"), cluster.directory().join("keys"));
+    let with_keys = |letters: &str, command: Command| {
+        fs::write(&file, String::from_iter(letters.chars().map(|it| format!("{it}{}=\n", "A".repeat(42)))))
+            .expect("is written");
+        command.variable("QUIPU_BACKUP_KEY_FILE", file.to_str().expect("text"))
+    };
+    let restore = || quipu(&cluster, store, ["restore", "--prefix", "copy-"]);
+    fill(&cluster, &cluster.create("orders").await, 0..10).await;
+    with_keys("a", quipu(&cluster, store, ["backup", "create"])).succeeds().await;
+    restore().is_refused().await.mentions("name its key file");
+    with_keys("ba", quipu(&cluster, store, ["backup", "rekey"])).succeeds().await;
+    with_keys("a", restore()).is_refused().await.mentions("the key file lacks");
+    with_keys("b", quipu(&cluster, store, ["backup", "verify"])).succeeds().await;
+
+    let object = &files(&store.join("data"))[0];
+    let content = fs::read(object).expect("is read");
+    assert!(!content.windows(8).any(|it| it == b"00000000"));
+    fs::write(object, &content[..content.len() - 1]).expect("is written");
+    with_keys("b", restore()).is_refused().await.mentions("is damaged");
+    fs::remove_file(object).expect("is removed");
+    with_keys("b", restore()).is_refused().await.mentions("is missing");
+    assert_eq!(cluster.client().list_logs().await.expect("are listed").len(), 1);
+    with_keys("b", quipu(&cluster, store, ["backup", "create"])).succeeds().await;
+    with_keys("b", restore()).succeeds().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn postgresql_continues_on_a_restored_cluster() {
+    let (Some(first), Some(second)) = (Installation::find(), Installation::find()) else { return };
+    let (old, new) = tokio::join!(Cluster::start(3), Cluster::start(3));
+    let (store, site, ledger) = (&old.directory().join("store"), Site::new(first, &old), Commits::default());
+    let (mut primary, _receiver) = site.primary_with_backup(&[]).await;
+    ledger.add(&primary, 50).await;
+    quipu(&old, store, ["backup", "create"]).succeeds().await;
+    primary.destroy().await;
+    old.kill_all();
+
+    quipu(&new, store, ["restore"]).succeeds().await;
+    let site = Site::new(second, &new);
+    let serve = site.serve(&[]).await;
+    let mut standby = site.restore(&["--standby", &serve.conninfo()]).await;
+    standby.start().await;
+    let _receiver = site.take_over(&standby).await;
+    ledger.add(&standby, 10).await;
+    ledger.is_kept_by(&standby).await;
+}

@@ -1,0 +1,68 @@
+//! Key compaction, the object store, and backups.
+
+mod backups;
+mod compaction;
+mod tiering;
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use quipu_sdk::{ArchiveSummary, LogName, ProducerConfig, ReadRecord, ReaderConfig, Record, Timestamp};
+use quipu_tests::{Cluster, eventually, within};
+
+/// A record of about 1 kB, with one of a hundred keys. Its number is its timestamp.
+fn record(number: u64) -> Record {
+    let value = format!("{number:09} ").repeat(100);
+    Record {
+        key: Some((number % 100).to_string().into()),
+        ..Record::new(Timestamp::new(number.cast_signed()), value.into())
+    }
+}
+
+async fn append(cluster: &Cluster, log: &LogName, records: impl IntoIterator<Item = Record>) {
+    let producer = cluster.client().producer(log, ProducerConfig::default()).expect("a producer");
+    for batch in Vec::from_iter(records).chunks(170) {
+        within(producer.append(batch.to_vec())).await.expect("is appended");
+    }
+}
+
+async fn fill(cluster: &Cluster, log: &LogName, numbers: Range<u64>) {
+    append(cluster, log, numbers.map(record)).await;
+}
+
+async fn read(cluster: &Cluster, log: &str, config: ReaderConfig) -> Vec<ReadRecord> {
+    let mut reader = cluster.client().reader(&log.parse::<LogName>().expect("a name"), config).expect("a reader");
+    let mut records = Vec::new();
+    while let Some(record) = within(reader.next()).await.expect("is read") {
+        records.push(record);
+    }
+    records
+}
+
+/// Offsets of a log that [`fill`] has written. Checks each record.
+async fn offsets(cluster: &Cluster, log: &str, config: ReaderConfig) -> Vec<u64> {
+    let records = read(cluster, log, config).await;
+    assert!(
+        records
+            .iter()
+            .all(|it| it.value == record(it.offset.get()).value && it.timestamp == record(it.offset.get()).timestamp)
+    );
+    records.iter().map(|it| it.offset.get()).collect()
+}
+
+async fn archive(cluster: &Cluster, log: &str, is_done: impl Fn(&ArchiveSummary) -> bool) -> ArchiveSummary {
+    eventually("a pass ends", async || {
+        let archive = cluster.describe(log).await.archive;
+        archive.filter(&is_done).ok_or(format!("{archive:?}"))
+    })
+    .await
+}
+
+async fn compacted_to(cluster: &Cluster, log: &str, end: u64) {
+    archive(cluster, log, |it| it.compaction.is_some_and(|it| it.compacted_end == end)).await;
+}
+
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
+}

@@ -1,0 +1,129 @@
+//! Logs whose old records are in an object store.
+
+use std::fs;
+use std::path::Path;
+
+use quipu_sdk::{LogAlteration, LogConfig, Offset, ReaderConfig};
+use quipu_tests::{Cluster, ClusterShape, Minio, eventually};
+
+use super::{archive, files, fill, offsets};
+
+fn with_store(nodes: u16, store: &str) -> ClusterShape {
+    Cluster::of(nodes)
+        .variables([("QUIPU_ARCHIVE_STORE".to_owned(), store.to_owned())])
+        .internal("archive.step_bytes", 200_000)
+        .internal("log.floor_step_bytes", 1)
+}
+
+fn tiered() -> LogConfig {
+    LogConfig { local_retention_bytes: Some(200_000), ..LogConfig::default() }
+}
+
+async fn has_at_most(directory: &Path, count: usize) {
+    eventually("objects are deleted", async || {
+        Some(files(directory)).filter(|it| it.len() > count).map_or(Ok(()), |it| Err(format!("{it:?}")))
+    })
+    .await;
+}
+
+async fn reports_a_failure(cluster: &Cluster) {
+    eventually("the status names the failure", async || {
+        let status = cluster.quipu(["status"]).succeeds().await;
+        ["behind with uploads", "cannot archive 1 log"]
+            .iter()
+            .all(|it| status.text().contains(it))
+            .then_some(())
+            .ok_or(status.to_string())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn minio_that_is_away_stops_no_append_and_serves_logs_and_backups_afterwards() {
+    let Some(mut minio) = Minio::find().await else { return };
+    let cluster = with_store(3, Minio::STORE).variables(minio.variables()).start().await;
+    let log = cluster.create_with("events", tiered()).await;
+    minio.kill();
+    fill(&cluster, &log, 0..3_000).await;
+    reports_a_failure(&cluster).await;
+    assert_eq!(cluster.describe("events").await.archive, None);
+    minio.start().await;
+    assert_eq!(archive(&cluster, "events", |it| it.end > 2_400).await.local_bytes, 0);
+
+    minio.lets_in(cluster.quipu(["backup", "create"])).succeeds().await;
+    cluster.client().delete_log(&log).await.expect("is deleted");
+    has_at_most(&minio.objects().join("logs"), 0).await;
+    minio.lets_in(cluster.quipu(["restore"])).succeeds().await;
+    assert_eq!(offsets(&cluster, "events", ReaderConfig::default()).await, Vec::from_iter(0..3_000));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retention_and_trims_reach_the_store_and_spare_another_cluster_there() {
+    let store = tempfile::tempdir().expect("a directory");
+    let start = async || {
+        let cluster = with_store(1, store.path().to_str().expect("text")).start().await;
+        let log = cluster.create_with("events", tiered()).await;
+        fill(&cluster, &log, 0..8_000).await;
+        archive(&cluster, "events", |it| it.end > 7_400).await;
+        (cluster, log)
+    };
+    let ((cluster, log), (other, _)) = tokio::join!(start(), start());
+    let own = store.path().join(format!("logs/{}", cluster.client().status().await.expect("a status").cluster));
+    cluster
+        .client()
+        .alter_log(&log, LogAlteration { retention_bytes: Some(Some(2_000_000)), ..LogAlteration::default() })
+        .await
+        .expect("is altered");
+    has_at_most(&own, 12).await;
+    assert!(cluster.describe("events").await.bytes >= 2_000_000);
+    cluster.client().trim(&log, Offset::new(8_000)).await.expect("is trimmed");
+    has_at_most(&own, 0).await;
+    assert_eq!(offsets(&other, "events", ReaderConfig::default()).await, Vec::from_iter(0..8_000));
+
+    for object in files(store.path()) {
+        fs::write(object, "QPO1 wrong").expect("is written");
+    }
+    other.node(1).kill().start().serves().await;
+    let read = other.quipu(["read", "events", "--from", "start", "--timeout", "5"]).run().await;
+    assert!(read.mentions("is damaged").bytes().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn uploaded_records_leave_the_disk_without_further_appends() {
+    let store = tempfile::tempdir().expect("a directory");
+    let cluster =
+        with_store(1, store.path().to_str().expect("text")).setting("journal.segment_bytes", 1 << 20).start().await;
+    fill(&cluster, &cluster.create("events").await, 0..30_000).await;
+    cluster.quipu(["log", "alter", "events", "--local-retention-bytes", "200000"]).succeeds().await;
+    archive(&cluster, "events", |it| it.end > 29_400).await;
+    has_at_most(&cluster.node(1).data_directory().join("journal"), 15).await;
+    cluster.node(1).kill().start().serves().await;
+    assert!(offsets(&cluster, "events", ReaderConfig::default()).await.into_iter().eq(0..30_000));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_mount_point_gets_no_records_and_a_read_names_the_cause() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [store, aside] = ["store", "aside"].map(|name| directory.path().join(name));
+    let cluster = with_store(3, store.to_str().expect("text")).start().await;
+    let log = cluster.create("events").await;
+    fill(&cluster, &log, 0..1_000).await;
+    cluster.quipu(["log", "alter", "events", "--local-retention-ms", "1"]).succeeds().await;
+    archive(&cluster, "events", |it| it.end == 1_000).await;
+    fs::rename(&store, &aside).and_then(|()| fs::create_dir(&store)).expect("is replaced");
+    fill(&cluster, &log, 1_000..2_000).await;
+    reports_a_failure(&cluster).await;
+    cluster.quipu(["read", "events", "--timeout", "5"]).run().await.mentions("is missing in the store");
+    fs::rename(&aside, &store).expect("has stayed empty");
+    archive(&cluster, "events", |it| it.end == 2_000).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn local_retention_needs_a_store() {
+    let cluster = Cluster::start(1).await;
+    cluster
+        .quipu(["log", "create", "events", "--local-retention-ms", "5"])
+        .is_refused()
+        .await
+        .mentions("archive.store");
+}
