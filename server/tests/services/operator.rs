@@ -79,6 +79,7 @@ async fn reflection_lists_the_public_services_only() {
         "grpc.health.v1.Health",
         "grpc.reflection.v1.ServerReflection",
         "quipu.v1.Access",
+        "quipu.v1.Backups",
         "quipu.v1.Checkpoints",
         "quipu.v1.Resync",
         "quipu.v1.Cluster",

@@ -114,6 +114,11 @@ async fn every_call_without_the_permission_is_denied_and_audited() {
         list_checkpoints ListCheckpointsRequest { log: LOG }
         delete_checkpoint DeleteCheckpointRequest { log: LOG }
         read_chunk ReadChunkRequest { log: LOG }
+        export_cluster ExportClusterRequest {}
+        import_cluster ImportClusterRequest {}
+        export_log ExportLogRequest { log: LOG }
+        import_records ImportRecordsRequest { log: LOG }
+        import_log ImportLogRequest { log: LOG }
         count_bytes CountBytesRequest { log: LOG }
         list_sessions ListSessionsRequest {}
         join_group JoinReaderGroupRequest { pattern: LOG }

@@ -44,7 +44,7 @@ const ALLOWED: [(&[Action], &str); 10] = [
     (
         &[Read],
         "Records/Read Records/OffsetAt Checkpoints/ReadChunk ReaderGroups/Join ReaderGroups/Heartbeat \
-         ReaderGroups/Leave ReaderGroups/Delete",
+         ReaderGroups/Leave ReaderGroups/Delete Backups/ExportLog",
     ),
     (
         &[Append, Read],
@@ -54,7 +54,7 @@ const ALLOWED: [(&[Action], &str); 10] = [
     (&[Create], "Cluster/CreateLog Topics/CreateTopic"),
     (&[Alter], "Cluster/AlterLog Placement/LeadLog Topics/AlterTopic"),
     (&[Delete], "Records/Trim Cluster/DeleteLog Checkpoints/DeleteCheckpoint Topics/DeleteTopic"),
-    (&[], "Access/Grant Access/Revoke"),
+    (&[], "Access/Grant Access/Revoke Backups/ImportRecords Backups/ImportLog"),
 ];
 
 #[tokio::test]
