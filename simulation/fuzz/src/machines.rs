@@ -180,6 +180,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let leaders = leader_commands(NOW);
     seeds.push(input(0, &leaders));
     seeds.push(input(2, &[&[snapshot_after::<LogMachine>(&leaders[..3])], &leaders[..]].concat()));
+let passes = archive_commands(NOW);
+seeds.push(input(0, &passes));
+seeds.push(input(2, &[&[snapshot_after::<LogMachine>(&passes)], &appends[..], &passes[..]].concat()));
     let coordinators = coordinator_commands(NOW);
     seeds.push(input(4, &coordinators));
     seeds.push(input(6, &[&[snapshot_after::<GroupCoordinator>(&coordinators)], &coordinators[..]].concat()));
@@ -260,6 +263,37 @@ fn leader_commands(now: i64) -> Vec<Bytes> {
         let command = stored::LogCommand { stamp: now, command: Some(command), ..Default::default() };
         Bytes::from(command.encode_to_vec())
     };
+    commands.into_iter().map(encode).collect()
+}
+
+/// Commands to a log: it is restored, compacted and trimmed.
+fn archive_commands(now: i64) -> Vec<Bytes> {
+    use stored::checkpoint_command::Action;
+    use stored::log_command::Command;
+    let run = |action| Command::Checkpoint(stored::CheckpointCommand { action: Some(action) });
+    let commit = |pass, imported_start: Option<u64>| {
+        let archive = Some(stored::Archive {
+            pass,
+            root: vec![1; 32].into(),
+            end: 9,
+            outline: vec![stored::Span { start: 2, end: 9, bytes: 100, ..Default::default() }],
+            compaction: Some(v1::KeyCompaction { gaps_end: 8, compacted_end: 7, tombstones_from: 3 }),
+            tombstones: vec![stored::TombstoneMark { end: 7, time: now }],
+            ..Default::default()
+        });
+        run(Action::CommitArchive(stored::CommitArchive { archive, compacts: imported_start.is_none(), imported_start }))
+    };
+    let state = snapshot_after::<LogMachine>(&leader_commands(now));
+    let commands = [
+        run(Action::BeginPass(true)),
+        commit(1, Some(2)),
+        Command::Import(stored::ImportLog { restored_by: 7, numbered_after: 50, state, cursor_logs: Vec::new() }),
+        run(Action::BeginPass(false)),
+        commit(2, None),
+        run(Action::Swept(2)),
+        Command::Trim(stored::Trim { to: 4, ..Default::default() }),
+    ];
+    let encode = |command| stored::LogCommand { stamp: now, command: Some(command), ..Default::default() }.encode_to_vec().into();
     commands.into_iter().map(encode).collect()
 }
 

@@ -1,6 +1,6 @@
 //! Requests of clients: any bytes as the message of any call of `quipu.v1`, sent to a running node.
 //!
-//! Input: a byte (bit 7: batches are sealed; bits 0–5: the call), then the message; a stream's
+//! Input: a byte (bit 7: batches are sealed; bits 0–6: the call), then the message; a stream's
 //! messages have their length in two bytes each. The node has to answer every call, with typed
 //! errors, and to continue.
 
@@ -9,6 +9,7 @@ use std::cell::RefCell;
 use bytes::Bytes;
 use prost::Message;
 use quipu_formats::peer::{self, peers_client::PeersClient};
+use quipu_formats::stored;
 use quipu_protocol::batch::{BatchBuilder, Codecs, Compression, Record};
 use quipu_protocol::chunk_list::{ChunkList, ChunkRef, ChunkSize, Level};
 use quipu_protocol::{Digest, Timestamp, v1};
@@ -36,7 +37,7 @@ const APPEND_ONE: usize = 0;
 const APPEND: &str = "/quipu.v1.Records/Append";
 const READ: &str = "/quipu.v1.Records/Read";
 /// Later calls, so that the ones above keep their numbers.
-const MORE: [&str; 54] = [
+const MORE: [&str; 59] = [
     "/quipu.v1.Records/OffsetAt",
     "/quipu.v1.Cluster/AlterLog",
     "/quipu.v1.Cluster/DeleteLog",
@@ -91,7 +92,9 @@ const MORE: [&str; 54] = [
     "/quipu.v1.ConsumerGroups/DeleteConsumerGroup",
     LOCATE,
     COMPARE,
+"/quipu.v1.Backups/ExportCluster","/quipu.v1.Backups/ImportCluster","/quipu.v1.Backups/ExportLog",IMPORT_RECORDS,"/quipu.v1.Backups/ImportLog",
 ];
+const IMPORT_RECORDS: &str = "/quipu.v1.Backups/ImportRecords";
 const CREATE_TOPIC: &str = "/quipu.v1.Topics/CreateTopic";
 const ALTER_TOPIC: &str = "/quipu.v1.Topics/AlterTopic";
 /// Calls of peers that Kafka's clients cause.
@@ -128,7 +131,7 @@ pub fn run(input: &[u8]) {
 
 fn call(node: &Node, input: &[u8]) {
     let (how, message) = choice(input);
-    let (sealed, which) = (how & SEALED != 0, usize::from(how & 0x3f) % (FIRST_OF_MORE + MORE.len()));
+    let (sealed, which) = (how & SEALED != 0, usize::from(how & !SEALED) % (FIRST_OF_MORE + MORE.len()));
     let message = Bytes::copy_from_slice(message);
     node.talk(async |channel| {
         let mut client = Grpc::new(channel.clone());
@@ -147,7 +150,8 @@ fn call(node: &Node, input: &[u8]) {
                 {
                     return;
                 }
-                LOCATE | COMPARE => return call_as_peer(PeersClient::new(channel), path, message).await,
+                IMPORT_RECORDS if sealed => seal_import(&message),
+LOCATE | COMPARE => return call_as_peer(PeersClient::new(channel), path, message).await,
                 _ => message,
             };
             let called =
@@ -261,11 +265,20 @@ fn messages(input: &[u8], sealed: bool) -> Vec<Bytes> {
 /// Corrects the batch of an append, if the message is one.
 fn seal(message: &Bytes) -> Bytes {
     let Ok(mut append) = v1::AppendRequest::decode(message.clone()) else { return message.clone() };
-    let mut sealed = append.batch.to_vec();
-    let codec = sealed.get(22).map_or(0, |attributes| attributes & 0b111);
-    batch::seal(&mut sealed, codec);
-    append.batch = sealed.into();
+    append.batch = sealed(&append.batch);
     append.encode_to_vec().into()
+}
+
+fn seal_import(message: &Bytes) -> Bytes {
+    let Ok(mut import) = v1::ImportRecordsRequest::decode(message.clone()) else { return message.clone() };
+    import.batches = sealed(&import.batches);
+    import.encode_to_vec().into()
+}
+
+fn sealed(batch: &[u8]) -> Bytes {
+    let mut sealed = batch.to_vec();
+    batch::seal(&mut sealed, batch.get(22).map_or(0, |attributes| attributes & 0b111));
+    sealed.into()
 }
 
 /// One call of every kind.
@@ -390,6 +403,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     ]);
     seeds.extend((28..).zip(checkpoint_seeds()));
     seeds.extend(leadership_seeds());
+seeds.extend(backup_seeds());
     seeds.extend((52..).zip(topic_seeds()));
     seeds.into_iter().map(|(how, message)| [&[how], &message[..]].concat()).collect()
 }
@@ -413,6 +427,26 @@ fn topic_seeds() -> [Vec<u8>; 11] {
         v1::DeleteConsumerGroupRequest { group: group() }.encode_to_vec(),
         peer::LocateRequest { groups: vec![0, 1, 2, 99], with_ranges: true, ..Default::default() }.encode_to_vec(),
         peer::CompareRequest { replicas, ..Default::default() }.encode_to_vec(),
+    ]
+}
+
+/// The calls of a backup and of a restore.
+fn backup_seeds() -> [(u8, Vec<u8>); 6] {
+    let (log, log_id) = (|| "restored".to_owned(), 0);
+    let config = Some(v1::LogConfig { restoring: Some(7), ..v1::LogConfig::default() });
+    let mut builder = BatchBuilder::new(Compression::None);
+    builder.push(&Record::new(Timestamp::new(7), Bytes::from("value"))).expect("room");
+    let batches = builder.finish(None).expect("a record");
+    let cluster = stored::ImportCluster { numbered_after: 5, ..Default::default() }.encode_to_vec().into();
+    let state = stored::LogState { end: 1, ..Default::default() }.encode_to_vec().into();
+    let cursor_logs = vec![v1::RestoredLog { original_id: 3, id: 1, end: 2 }];
+    [
+        (63, Vec::new()),
+        (64, v1::ImportClusterRequest { state: cluster, created_at: 7 }.encode_to_vec()),
+        (65, v1::ExportLogRequest { log: LOG.to_owned(), log_id }.encode_to_vec()),
+        (2, v1::CreateLogRequest { name: log(), config }.encode_to_vec()),
+        (SEALED | 0x42, v1::ImportRecordsRequest { log: log(), gaps_end: 1, batches, ..Default::default() }.encode_to_vec()),
+        (67, v1::ImportLogRequest { log: log(), log_id, state, cursor_logs }.encode_to_vec()),
     ]
 }
 

@@ -39,6 +39,9 @@ pub(super) const STORAGE_POINTS: &[&str] = &[
     "journal-written",
 ];
 
+/// Points of a pass.
+pub(super) const ARCHIVE_POINTS: &[&str] = &["pass-begun", "archive-written", "archive-committed", "snapshot-kept"];
+
 /// One step of a chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
@@ -102,4 +105,16 @@ pub(super) fn draw(chance: &mut StdRng, points: &[&str]) -> Vec<Step> {
         }
     };
     (0..length).map(step).collect()
+}
+
+/// Deposes a leader as it commits a pass, and then its successors, so that it may lead again.
+pub(super) fn overtaken_pass(chance: &mut StdRng) -> Vec<Step> {
+    let step = |point: &str| Step {
+        after: Some(point.to_owned()),
+        action: Action::CutOff,
+        target: Target::AtPoint,
+        lasts_ms: 700,
+        draw: chance.random(),
+    };
+    ["archive-written", "archive-committed", "archive-committed"].map(step).into()
 }

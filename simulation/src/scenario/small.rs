@@ -6,7 +6,7 @@
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::chain::{self, RAFT_POINTS, STORAGE_POINTS};
+use super::chain::{self, ARCHIVE_POINTS, RAFT_POINTS, STORAGE_POINTS};
 use super::{
     Breaks, ClientPlan, Component, FaultPlan, Job, Judgement, LogPlan, Scenario, Timing, faults_of_messages, pick, plan,
 };
@@ -251,10 +251,12 @@ impl Scenario {
             Kind::DeposedLeader,
             Kind::LeaderTransferAll,
         ];
-        for _ in 0..2 {
-            let kind = pick(chance, &kinds);
-            self = self.often(chance, &[kind]);
-        }
+        let [first, second] = [(); 2].map(|()| pick(chance, &kinds));
+        self = match chance.random_range(0..6) {
+            0 => Self { chain: chain::overtaken_pass(chance), ..self },
+            1 | 2 => self.often(chance, &[first]).chained(chance, ARCHIVE_POINTS),
+            _ => self.often(chance, &[first]).often(chance, &[second]),
+        };
         if chance.random_ratio(1, 3) { self.drowsy() } else { self }
     }
 

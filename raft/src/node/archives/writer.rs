@@ -49,6 +49,7 @@ impl<'a> ArchiveWriter<'a> {
             owner.store()?;
         }
         let id = log.run_checkpoint(Action::BeginPass(config.is_tiered())).await??;
+point!("pass-begun");
         Ok(Self {
             owner,
             log,
@@ -122,7 +123,8 @@ impl<'a> ArchiveWriter<'a> {
     pub(super) async fn commit(&mut self, commit: stored::CommitArchive) -> Result<(), ArchiveError> {
         let _same_voters = self.log.voters_lock().read_owned().await;
         self.check_is_wanted()?;
-        self.log.run_upload(Action::CommitArchive(commit)).await??;
+        point!("archive-written");
+self.log.run_upload(Action::CommitArchive(commit)).await??;
         point!("archive-committed");
         Ok(())
     }

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use futures_util::future::{join, join5};
 use parking_lot::Mutex;
-use quipu_protocol::{Digest, Timestamp};
+use quipu_protocol::Timestamp;
 use quipu_sdk::{
-    AppendError, CleanupPolicy, Compression, DeleteLogError, LogConfig, LogName, Offset, ProducerConfig, ReaderConfig,
+    AppendError, CleanupPolicy, Compression, DeleteLogError, LogAlteration, LogConfig, LogName, Offset, ProducerConfig, ReaderConfig,
     Record,
 };
 
@@ -30,7 +30,8 @@ const SWEEP_LIMIT: Duration = Duration::from_secs(20);
 struct Workload<'a> {
     context: &'a Context,
     log: LogName,
-    is_tiered: bool,
+    /// True if the log is compacted at some time.
+    may_have_gaps: bool,
     keys: u64,
     /// Time at which each offset was first sent.
     sent: Mutex<BTreeMap<u64, Duration>>,
@@ -43,25 +44,14 @@ struct Workload<'a> {
 }
 
 pub(super) async fn run(context: &Context, is_tiered: bool, keys: u64, trims: bool) {
-    let config = match is_tiered {
-        true => {
-            LogConfig { local_retention_bytes: Some(1_000), local_retention_ms: Some(1_000), ..LogConfig::default() }
-        }
-        false => LogConfig {
-            cleanup_policy: CleanupPolicy::Compact,
-            delete_retention_ms: Some(DELETE_RETENTION_MS),
-            max_compaction_lag_ms: Some(1_000),
-            ..LogConfig::default()
-        },
-    };
+    let (config, switches) = (config_of(is_tiered), context.below(3) == 0);
     let log = ARCHIVED.parse().expect("a good name");
     while context.client.create_log(&log, config).await.is_err() {
         context.pause(100).await;
     }
     let it = Workload {
         context,
-        log,
-        is_tiered,
+        log, may_have_gaps: switches || !is_tiered,
         keys,
         sent: Mutex::default(),
         end: Mutex::default(),
@@ -70,24 +60,50 @@ pub(super) async fn run(context: &Context, is_tiered: bool, keys: u64, trims: bo
     };
     let work = async {
         let hold_or_trim = async { if trims { it.trim().await } else { it.hold().await } };
-        join5(it.append(), join(it.read(), it.resync()), hold_or_trim, it.back_up(), it.prune()).await;
+        let switch = async { if switches { it.switch_to(config_of(!is_tiered)).await; } };
+join5(join(it.append(), switch), join(it.read(), it.resync()), hold_or_trim, it.back_up(), it.prune()).await;
     };
     context.shared.objects.is_faulty.store(true, Ordering::Relaxed);
     join(until_finish(context, Box::pin(work)), Box::pin(it.restore())).await;
     context.shared.objects.is_faulty.store(false, Ordering::Relaxed);
+    if it.may_have_gaps && is_tombstone(it.end().saturating_sub(1)) {
+        // The last record has to outlive its time as a tombstone.
+        context.environment.clock.sleep(Duration::from_millis(3 * DELETE_RETENTION_MS)).await;
+    }
     while it.scan(&it.log, ReaderConfig::default(), u64::MAX).await.is_none() {
         context.pause(100).await;
     }
     it.delete().await;
 }
 
+/// Cheaper than a hash: each gap is compared with the records after it.
+const fn mixed(offset: u64) -> u64 {
+    const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
+    let product = offset.wrapping_mul(GOLDEN);
+    (product ^ (product >> 29)).wrapping_mul(GOLDEN)
+}
+
+const fn is_tombstone(offset: u64) -> bool { mixed(offset) >> 62 == 3 }
+
+fn config_of(is_tiered: bool) -> LogConfig {
+    LogConfig {
+        cleanup_policy: if is_tiered { CleanupPolicy::Delete } else { CleanupPolicy::Compact },
+        local_retention_bytes: is_tiered.then_some(1_000),
+        local_retention_ms: is_tiered.then_some(1_000),
+        delete_retention_ms: Some(DELETE_RETENTION_MS),
+        max_compaction_lag_ms: Some(1_000),
+        ..LogConfig::default()
+    }
+}
+
 impl Workload<'_> {
     fn record(&self, offset: u64) -> Record {
-        let [key, kind, ..] = *Digest::of(&offset.to_le_bytes()).as_bytes();
-        let value = record(offset, 30).value.filter(|_| kind % 4 != 0);
-        let key = Some((u64::from(key) % self.keys).to_string().into());
+        let value = record(offset, 30).value.filter(|_| !is_tombstone(offset));
+let key = Some(self.key(offset).to_string().into());
         Record { timestamp: Timestamp::new(offset.cast_signed()), key, value, headers: Vec::new() }
     }
+
+    fn key(&self, offset: u64) -> u64 { (mixed(offset) >> 32) % self.keys }
 
     fn end(&self) -> u64 {
         *self.end.lock()
@@ -114,6 +130,20 @@ impl Workload<'_> {
                 Err(AppendError::OffsetMismatch { end, .. }) => *self.end.lock() = end.get(),
                 Err(_) => producer = new(),
             }
+        }
+    }
+
+    /// Moves an archive with gaps to the store, or compacts one that is there.
+    async fn switch_to(&self, config: LogConfig) {
+        let change = LogAlteration {
+            cleanup_policy: Some(config.cleanup_policy),
+            local_retention_bytes: Some(config.local_retention_bytes),
+            local_retention_ms: Some(config.local_retention_ms),
+            ..LogAlteration::default()
+        };
+        self.context.pause(6_000).await;
+        while self.context.client.alter_log(&self.log, change).await.is_err() {
+            self.context.pause(100).await;
         }
     }
 

@@ -9,7 +9,7 @@ use quipu_sdk::{
     ResyncError, ResyncEvent, Timestamp,
 };
 
-use super::{DELETE_RETENTION_MS, Workload};
+use super::{DELETE_RETENTION_MS, Workload, is_tombstone};
 use crate::environment::clock::now;
 
 /// The last value of each key.
@@ -77,15 +77,15 @@ impl Workload<'_> {
     }
 
     fn check_gap(&self, log: &LogName, offset: u64, held: u64) {
-        let (Record { key, value, .. }, sent) = (self.record(offset), self.sent.lock());
-        let is_replaced = sent.range(offset + 1..).any(|(later, _)| self.record(*later).key == key);
-        let has_expired = value.is_none() && now() - sent[&offset] >= Duration::from_millis(DELETE_RETENTION_MS);
+        let (key, sent) = (self.key(offset), self.sent.lock());
+        let is_replaced = sent.range(offset + 1..).any(|(later, _)| self.key(*later) == key);
+        let has_expired = is_tombstone(offset) && now() - sent[&offset] >= Duration::from_millis(DELETE_RETENTION_MS);
         if offset >= held {
             self.violated("compaction-stops-at-holds", format!("{log} lacks offset {offset}, with a hold at {held}"));
-        } else if self.is_tiered || !(is_replaced || has_expired) {
+        } else if !self.may_have_gaps || !(is_replaced || has_expired) {
             self.violated(
                 "only-replaced-records-are-removed",
-                format!("{log} lacks offset {offset}: {key:?} = {value:?}"),
+                format!("{log} lacks offset {offset}: {:?}", self.record(offset)),
             );
         }
     }
@@ -146,8 +146,10 @@ impl Workload<'_> {
 
     pub(super) async fn hold(&self) {
         let client = &self.context.client;
+// Many short holds meet a running pass. Few long ones let the log sleep.
+let (pause_ms, hold_ms) = if self.context.below(2) == 0 { (900, 400) } else { (4_000, 1_500) };
         for number in 0.. {
-            self.context.pause(4_000).await;
+            self.context.pause(pause_ms).await;
             let cursor = client.cursor(&self.log, &format!("hold-{number}").parse().expect("a good name"));
             let at = Offset::new(self.end().saturating_sub(self.context.below(40)));
             let config = ReaderConfig {
@@ -158,7 +160,7 @@ impl Workload<'_> {
             if cursor.hold(at, Duration::from_secs(3_600)).await.is_ok()
                 && let Ok(log) = client.backup_calls().export_log((&self.log).into()).await
             {
-                self.context.pause(1_500).await;
+                self.context.pause(hold_ms).await;
                 self.scan(&self.log, config, log.compaction.unwrap_or_default().gaps_end.max(at.get())).await;
             }
             let _ = cursor.release().await;
