@@ -86,8 +86,15 @@ impl BackupCalls {
     }
 
     /// Reads at least the `offsets` of `log`, of about so many `bytes`. If the caller `has_earlier` records, a
-    /// tombstone that has expired is a [`ReadError::BelowStart`].
-    pub fn batches(&self, log: LogRef<'_>, offsets: OffsetRange, bytes: u64, has_earlier: bool) -> BatchReader {
+    /// tombstone that has expired is a [`ReadError::BelowStart`]. A reader that `yields` is slow on a busy node.
+    pub fn batches(
+        &self,
+        log: LogRef<'_>,
+        offsets: OffsetRange,
+        bytes: u64,
+        has_earlier: bool,
+        yields: bool,
+    ) -> BatchReader {
         let after = log.id().map(|log| Barrier { log, end: offsets.end() });
         let config = ReaderConfig {
             from: ReadFrom::Offset(offsets.start()),
@@ -100,6 +107,7 @@ impl BackupCalls {
             name: "backup".to_owned(),
             done_bytes: 0,
             total_bytes: bytes,
+            yields,
         };
         BatchReader(Reader::new(Arc::clone(&self.cluster), log, config).in_session(report).for_state(!has_earlier))
     }

@@ -117,7 +117,7 @@ impl ArchiveOptions {
     /// See [`max_keys`](Self::max_keys). So many fill a hash table of 50 MiB.
     pub const MAX_KEYS: usize = 1_835_000;
     /// See [`busy_bytes_per_second`](Self::busy_bytes_per_second).
-    pub const BUSY_BYTES_PER_SECOND: u64 = 16 << 20;
+    pub const BUSY_BYTES_PER_SECOND: u64 = 2 << 20;
 }
 
 /// Facts about the process around a node, for its [status](super::Reports::cluster_status).

@@ -47,7 +47,7 @@ mod reports;
 mod table;
 
 pub use crate::gauge::Gauge;
-pub use archives::{ArchiveError, Archives, ImportedRecords};
+pub use archives::{ArchiveError, Archives, GrowthCredit, ImportedRecords};
 pub use checkpoints::{CheckpointError, Checkpoints, ChunkCounters};
 pub use config::{
     ArchiveOptions, BootstrapOptions, ConfigError, NodeConfig, ProcessInfo, SleepOptions, StorageOptions,

@@ -58,7 +58,7 @@ fn describe(node: NodeId, session: v1::Session) -> ((String, String, u64), Sessi
         Phase::Live => ResyncPhase::Live,
     };
     let v1::Session { report, log, next, end, .. } = session;
-    let v1::SessionReport { id, name, done_bytes, total_bytes } = report.unwrap_or_default();
+    let v1::SessionReport { id, name, done_bytes, total_bytes, .. } = report.unwrap_or_default();
     let (next, lag) =
         (phase != ResyncPhase::Checkpoint).then_some((Offset::new(next), end.saturating_sub(next))).unzip();
     ((log.clone(), name.clone(), id), SessionDescription { name, log, node, phase, done_bytes, total_bytes, next, lag })

@@ -334,7 +334,7 @@ impl ResyncSession {
     fn report(&self, record_bytes: u64) -> v1::SessionReport {
         let [done_bytes, total_bytes] =
             [record_bytes, self.plan.record_bytes].map(|it| it.saturating_add(self.checkpoint_bytes));
-        v1::SessionReport { id: self.id, name: self.config.name.to_string(), done_bytes, total_bytes }
+        v1::SessionReport { id: self.id, name: self.config.name.to_string(), done_bytes, total_bytes, yields: false }
     }
 
     /// The position before the plan's records.

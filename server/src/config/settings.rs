@@ -170,7 +170,7 @@ settings! {
         archive_max_keys = "archive.max_keys", Count, ArchiveOptions::MAX_KEYS as u64, 1 => 1_000_000_000,
             "Number of new keys that one pass of key compaction handles. The default needs 75 MiB. More keys take further passes.";
         archive_bytes_per_second = "archive.bytes_per_second", Bytes, ArchiveOptions::BUSY_BYTES_PER_SECOND, MIB => 1024 * GIB,
-            "Amount of data per second that key compaction and uploads read while the node replicates appends. A log that grows gets four times its growth in addition. An idle node has no limit.";
+            "Amount of data per second that key compaction, uploads and backups read while the node replicates appends. A log that grows gets four times its growth in addition. An idle node has no limit.";
         max_connections = "server.max_connections", Count, 4_096, 8 => 1_000_000,
             "Maximum number of open connections. Further ones are closed at once.";
         background_read_bytes_per_second = "server.background_read_bytes_per_second", Bytes, 32 * MIB, MIB => 1024 * GIB,

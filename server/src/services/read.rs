@@ -20,7 +20,7 @@ use quipu_protocol::batch::{BatchHeader, PlacedBatch};
 use quipu_protocol::v1::read_request::From as Start;
 use quipu_protocol::v1::session::Phase;
 use quipu_protocol::{LogName, Offset, OffsetRange, Timestamp, v1};
-use quipu_raft::{LogHandle, ReadError, ReadResult, SeekResult, StopReason};
+use quipu_raft::{GrowthCredit, LogHandle, ReadError, ReadResult, SeekResult, StopReason};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::log::{Log, open_local};
@@ -133,6 +133,8 @@ pub struct Reader {
     /// Used by background reads only.
     ahead: ReadAhead,
     session: Option<SessionRead>,
+    /// Set if the session yields to appends.
+    credit: Option<GrowthCredit>,
     _busy: TaskTrackerToken,
 }
 
@@ -219,6 +221,7 @@ impl Reader {
         Ok(Self {
             background_bytes: background.then_some(background::BUSY_ANSWER_BYTES),
             ahead: ReadAhead::new(shared.read_ahead.clone()),
+            credit: session.as_ref().filter(|it| it.yields).map(|_| GrowthCredit::new(replica.view())),
             session: session.and_then(|report| SessionRead::open(permit, report, phase)),
             shared: Arc::clone(shared),
             caller: permit.caller().clone(),
@@ -248,6 +251,13 @@ impl Reader {
             let bytes = records.batches.iter().map(|batch| batch.len() as u64).sum();
             if let Some(limit) = &mut self.background_bytes {
                 *limit = background::admit(&self.shared, bytes).await;
+                self.ahead.is_node_busy = *limit == background::BUSY_ANSWER_BYTES;
+            }
+            if let Some(credit) = &mut self.credit {
+                let pause = self.shared.node.archives().pause_for(self.replica.view(), credit, bytes);
+                if !pause.is_zero() {
+                    self.shared.environment.clock.sleep(pause).await;
+                }
             }
             if let Some(session) = &self.session {
                 session.on_answer(bytes, OffsetRange::new(self.next, self.next.max(Offset::new(records.end))));

@@ -16,6 +16,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Size of a portion in bytes, unless one entry is larger.
 const PORTION_BYTES: u64 = 4 << 20;
+/// The same for a background read on a busy node: appends wait for the disk meanwhile.
+const BUSY_PORTION_BYTES: u64 = 1 << 20;
 
 /// Maximum number of readers of a node that read ahead.
 const MAX_READERS: usize = 8;
@@ -39,6 +41,7 @@ impl ReadAheadSlots {
 
 /// The batches after the last answer of one reader.
 pub(super) struct ReadAhead {
+    pub(super) is_node_busy: bool,
     slots: ReadAheadSlots,
     /// Held while `rest` or `next` is set.
     slot: Option<OwnedSemaphorePermit>,
@@ -50,7 +53,7 @@ pub(super) struct ReadAhead {
 
 impl ReadAhead {
     pub(super) fn new(slots: ReadAheadSlots) -> Self {
-        Self { slots, slot: None, rest: None, next: None }
+        Self { is_node_busy: false, slots, slot: None, rest: None, next: None }
     }
 
     /// Like [`LogHandle::read`]. `from` is the `next` of the last result.
@@ -91,6 +94,7 @@ impl ReadAhead {
     }
 
     async fn next_portion(&mut self, log: &mut LogHandle, from: Offset) -> Result<ReadResult, ReadError> {
+        let bytes = if self.is_node_busy { BUSY_PORTION_BYTES } else { PORTION_BYTES };
         let early = match self.next.take() {
             Some(MaybeDone::Future(read)) => read.await,
             Some(MaybeDone::Done(portion)) => portion,
@@ -99,12 +103,12 @@ impl ReadAhead {
         let portion = match early {
             Some(portion) => portion,
             // The handle follows a replica that has fallen asleep or woken up, and reports other errors.
-            None => log.read(from, PORTION_BYTES).await?,
+            None => log.read(from, bytes).await?,
         };
         if portion.next < portion.range.end() {
             let view = log.view().clone();
             let next = portion.next;
-            let mut read = maybe_done(async move { view.read(next, PORTION_BYTES).await.ok() }.boxed());
+            let mut read = maybe_done(async move { view.read(next, bytes).await.ok() }.boxed());
             // The first poll submits it to the disk.
             (&mut read).now_or_never();
             self.next = Some(read);

@@ -180,9 +180,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let leaders = leader_commands(NOW);
     seeds.push(input(0, &leaders));
     seeds.push(input(2, &[&[snapshot_after::<LogMachine>(&leaders[..3])], &leaders[..]].concat()));
-let passes = archive_commands(NOW);
-seeds.push(input(0, &passes));
-seeds.push(input(2, &[&[snapshot_after::<LogMachine>(&passes)], &appends[..], &passes[..]].concat()));
+    let passes = archive_commands(NOW);
+    seeds.push(input(0, &passes));
+    seeds.push(input(2, &[&[snapshot_after::<LogMachine>(&passes)], &appends[..], &passes[..]].concat()));
     let coordinators = coordinator_commands(NOW);
     seeds.push(input(4, &coordinators));
     seeds.push(input(6, &[&[snapshot_after::<GroupCoordinator>(&coordinators)], &coordinators[..]].concat()));
@@ -281,7 +281,11 @@ fn archive_commands(now: i64) -> Vec<Bytes> {
             tombstones: vec![stored::TombstoneMark { end: 7, time: now }],
             ..Default::default()
         });
-        run(Action::CommitArchive(stored::CommitArchive { archive, compacts: imported_start.is_none(), imported_start }))
+        run(Action::CommitArchive(stored::CommitArchive {
+            archive,
+            compacts: imported_start.is_none(),
+            imported_start,
+        }))
     };
     let state = snapshot_after::<LogMachine>(&leader_commands(now));
     let commands = [
@@ -293,7 +297,9 @@ fn archive_commands(now: i64) -> Vec<Bytes> {
         run(Action::Swept(2)),
         Command::Trim(stored::Trim { to: 4, ..Default::default() }),
     ];
-    let encode = |command| stored::LogCommand { stamp: now, command: Some(command), ..Default::default() }.encode_to_vec().into();
+    let encode = |command| {
+        stored::LogCommand { stamp: now, command: Some(command), ..Default::default() }.encode_to_vec().into()
+    };
     commands.into_iter().map(encode).collect()
 }
 

@@ -92,7 +92,11 @@ const MORE: [&str; 59] = [
     "/quipu.v1.ConsumerGroups/DeleteConsumerGroup",
     LOCATE,
     COMPARE,
-"/quipu.v1.Backups/ExportCluster","/quipu.v1.Backups/ImportCluster","/quipu.v1.Backups/ExportLog",IMPORT_RECORDS,"/quipu.v1.Backups/ImportLog",
+    "/quipu.v1.Backups/ExportCluster",
+    "/quipu.v1.Backups/ImportCluster",
+    "/quipu.v1.Backups/ExportLog",
+    IMPORT_RECORDS,
+    "/quipu.v1.Backups/ImportLog",
 ];
 const IMPORT_RECORDS: &str = "/quipu.v1.Backups/ImportRecords";
 const CREATE_TOPIC: &str = "/quipu.v1.Topics/CreateTopic";
@@ -151,7 +155,7 @@ fn call(node: &Node, input: &[u8]) {
                     return;
                 }
                 IMPORT_RECORDS if sealed => seal_import(&message),
-LOCATE | COMPARE => return call_as_peer(PeersClient::new(channel), path, message).await,
+                LOCATE | COMPARE => return call_as_peer(PeersClient::new(channel), path, message).await,
                 _ => message,
             };
             let called =
@@ -403,7 +407,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     ]);
     seeds.extend((28..).zip(checkpoint_seeds()));
     seeds.extend(leadership_seeds());
-seeds.extend(backup_seeds());
+    seeds.extend(backup_seeds());
     seeds.extend((52..).zip(topic_seeds()));
     seeds.into_iter().map(|(how, message)| [&[how], &message[..]].concat()).collect()
 }
@@ -445,7 +449,10 @@ fn backup_seeds() -> [(u8, Vec<u8>); 6] {
         (64, v1::ImportClusterRequest { state: cluster, created_at: 7 }.encode_to_vec()),
         (65, v1::ExportLogRequest { log: LOG.to_owned(), log_id }.encode_to_vec()),
         (2, v1::CreateLogRequest { name: log(), config }.encode_to_vec()),
-        (SEALED | 0x42, v1::ImportRecordsRequest { log: log(), gaps_end: 1, batches, ..Default::default() }.encode_to_vec()),
+        (
+            SEALED | 0x42,
+            v1::ImportRecordsRequest { log: log(), gaps_end: 1, batches, ..Default::default() }.encode_to_vec(),
+        ),
         (67, v1::ImportLogRequest { log: log(), log_id, state, cursor_logs }.encode_to_vec()),
     ]
 }
@@ -480,7 +487,7 @@ fn leadership_seeds() -> [(u8, Vec<u8>); 9] {
 }
 
 fn session() -> v1::SessionReport {
-    v1::SessionReport { id: 1, name: "cache".to_owned(), done_bytes: 1, total_bytes: 9 }
+    v1::SessionReport { id: 1, name: "cache".to_owned(), done_bytes: 1, total_bytes: 9, yields: true }
 }
 
 /// The calls that store, read and delete a checkpoint, and those of resync sessions.

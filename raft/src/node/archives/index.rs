@@ -12,7 +12,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quipu_formats::stored::{self, Span};
 use quipu_protocol::Digest;
-use quipu_protocol::chunk_list::{ChunkList, ChunkRef, ChunkSize, Level, MAX_CHUNK_BYTES};
+use quipu_protocol::chunk_list::{ChunkList, ChunkRef, ChunkSize, Level};
 
 use super::error::ArchiveError;
 
@@ -26,7 +26,7 @@ const SPANS_PER_SIZE: usize = 4;
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Extent {
     pub(super) span: Span,
-    /// Hashes of its chunks, or the one of its object. Not empty.
+    /// Hashes of its chunks, or the one of its object. Not empty. All chunks but the last have the average size, rounded up.
     pub(super) hashes: Vec<Digest>,
     pub(super) object: Option<String>,
 }
@@ -70,9 +70,8 @@ pub(super) fn encode(extents: &[Extent]) -> (stored::Archive, Vec<(Digest, Bytes
         pages(extents).into_iter().map(|page| add(page.clone(), page.len() as u64)).collect();
     let pages = u32::try_from(entries.len()).unwrap_or(u32::MAX);
     for extent in extents.iter().filter(|extent| extent.object.is_none()) {
-        let sizes = (0..extent.span.bytes)
-            .step_by(MAX_CHUNK_BYTES)
-            .map(|at| (extent.span.bytes - at).min(MAX_CHUNK_BYTES as u64));
+        let size = extent.span.bytes.div_ceil(extent.hashes.len() as u64);
+        let sizes = (0..).map(|number| extent.span.bytes.saturating_sub(number * size).min(size));
         entries.extend(extent.hashes.iter().zip(sizes).map(|(&hash, bytes)| ChunkRef { hash, bytes }));
     }
     let [mut root, mut list] = [Level::Root, Level::List].map(|level| ChunkList::new(level, ChunkSize::default()));

@@ -18,6 +18,7 @@ mod error;
 mod import;
 mod index;
 mod keys;
+mod pace;
 mod pass;
 mod read;
 mod sweep;
@@ -42,6 +43,7 @@ use crate::node::table::ReplicaTable;
 
 pub use error::ArchiveError;
 pub use import::ImportedRecords;
+pub use pace::GrowthCredit;
 
 /// Pause between two looks at the logs that this node leads.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -14,6 +13,7 @@ use super::Archives;
 use super::error::ArchiveError;
 use super::index::{Extent, Index};
 use super::keys::KeyMap;
+use super::pace::GrowthCredit;
 use super::writer::ArchiveWriter;
 use crate::log::{Due, LogReplica, ReadError, Work};
 
@@ -23,16 +23,13 @@ const PORTION_BYTES: u64 = 1 << 20;
 /// Number of objects after which an upload is committed, so that the replicas can free their space.
 const OBJECTS_PER_PASS: u64 = 64;
 
-/// A pass reads so many times the bytes that its log gains, beyond its rate. So it keeps up with any appends.
-const CREDIT_PER_APPENDED_BYTE: u64 = 4;
-
 impl Archives {
     pub(super) async fn pass(&self, log: &LogReplica) -> Result<(), ArchiveError> {
         let mut writer = ArchiveWriter::begin(self, log).await?;
         let committed = async {
             let old = self.load_index(log.key().group, &writer.before).await?;
-            let paid = log.appended_bytes().saturating_mul(CREDIT_PER_APPENDED_BYTE);
-            Pass { owner: self, log, old: &old, writer: &mut writer, paid }.run().await.map(|()| old)
+            let credit = GrowthCredit::new(log);
+            Pass { owner: self, log, old: &old, writer: &mut writer, credit }.run().await.map(|()| old)
         };
         match committed.await {
             Ok(old) => self.sweep(log, writer.id, &old.extents, &writer.extents).await,
@@ -49,8 +46,7 @@ struct Pass<'a, 'b> {
     log: &'a LogReplica,
     old: &'a Index,
     writer: &'a mut ArchiveWriter<'b>,
-    /// The part of the credit for the log's appends that is used up.
-    paid: u64,
+    credit: GrowthCredit,
 }
 
 /// An extent, or some entries.
@@ -169,25 +165,12 @@ impl<'a> Pass<'a, '_> {
             }
         };
         offsets.start = Offset::new(portion.span.end);
-        let pause = self.pause_for(portion.span.bytes);
+        let pause = self.owner.pause_for(self.log, &mut self.credit, portion.span.bytes);
+        self.writer.is_paced = !pause.is_zero();
         if !pause.is_zero() {
             self.owner.context.clock().sleep(pause).await;
         }
         Ok(Some(portion))
-    }
-
-    /// While the node replicates appends, all its passes share one rate.
-    fn pause_for(&mut self, bytes: u64) -> Duration {
-        let credit =
-            self.log.appended_bytes().saturating_mul(CREDIT_PER_APPENDED_BYTE).saturating_sub(self.paid).min(bytes);
-        self.paid += credit;
-        let now = self.owner.context.clock().monotonic();
-        if credit == bytes || !self.owner.context.peers().copy_pace().is_busy(now) {
-            return Duration::ZERO;
-        }
-        let mut pace = self.owner.pace.lock();
-        pace.charge(now, bytes - credit, self.owner.options().busy_bytes_per_second);
-        pace.wait(now, Duration::ZERO)
     }
 }
 

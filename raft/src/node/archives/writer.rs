@@ -26,6 +26,9 @@ const MAX_WAITS: u32 = 20;
 /// Retention deletes whole extents. One covers at most this fraction of the retention time.
 const EXTENTS_PER_RETENTION: u64 = 8;
 
+/// Size of the chunks of a pass that yields to appends. Their fsyncs wait for the disk behind that of a chunk.
+const PACED_CHUNK_BYTES: usize = 128 << 10;
+
 type Upload = BoxFuture<'static, Option<Result<Digest, StoreError>>>;
 
 /// A pass that has begun. Until it ends, no other one changes the archive.
@@ -36,6 +39,8 @@ pub(super) struct ArchiveWriter<'a> {
     pub(super) id: CheckpointId,
     pub(super) before: Archive,
     pub(super) extents: Vec<Extent>,
+    /// True while the pass yields to appends.
+    pub(super) is_paced: bool,
     /// The batches of the next extent.
     open: Option<(Span, Vec<u8>)>,
     /// Each with the position of its extent.
@@ -49,7 +54,7 @@ impl<'a> ArchiveWriter<'a> {
             owner.store()?;
         }
         let id = log.run_checkpoint(Action::BeginPass(config.is_tiered())).await??;
-point!("pass-begun");
+        point!("pass-begun");
         Ok(Self {
             owner,
             log,
@@ -57,6 +62,7 @@ point!("pass-begun");
             id,
             before: log.archive(),
             extents: Vec::new(),
+            is_paced: false,
             open: None,
             unconfirmed: VecDeque::new(),
         })
@@ -124,7 +130,7 @@ point!("pass-begun");
         let _same_voters = self.log.voters_lock().read_owned().await;
         self.check_is_wanted()?;
         point!("archive-written");
-self.log.run_upload(Action::CommitArchive(commit)).await??;
+        self.log.run_upload(Action::CommitArchive(commit)).await??;
         point!("archive-committed");
         Ok(())
     }
@@ -157,8 +163,10 @@ self.log.run_upload(Action::CommitArchive(commit)).await??;
             self.unconfirmed.push_back((self.extents.len() - 1, upload));
             return Ok(());
         }
-        let cut =
-            move || data.chunks(MAX_CHUNK_BYTES).map(|chunk| (Digest::of(chunk), data.slice_ref(chunk))).collect();
+        let count = data.len().div_ceil(if self.is_paced { PACED_CHUNK_BYTES } else { MAX_CHUNK_BYTES });
+        let cut = move || {
+            data.chunks(data.len().div_ceil(count)).map(|chunk| (Digest::of(chunk), data.slice_ref(chunk))).collect()
+        };
         let chunks: Vec<(Digest, Bytes)> = self.owner.compute(cut).await?;
         for one in chunks.chunks(1) {
             self.store_chunks(one, Room::Spare).await?;

@@ -26,15 +26,22 @@ pub(super) struct Copier<'a> {
     backups: &'a Backups,
     client: &'a Client,
     run: &'a str,
+    is_fast: bool,
     logs: Mutex<BTreeMap<u64, SavedLog>>,
     parts: AtomicU64,
     written_bytes: AtomicU64,
 }
 
 impl<'a> Copier<'a> {
-    pub(super) fn new(backups: &'a Backups, client: &'a Client, run: &'a str, base: Vec<SavedLog>) -> Self {
+    pub(super) fn new(
+        backups: &'a Backups,
+        client: &'a Client,
+        run: &'a str,
+        base: Vec<SavedLog>,
+        is_fast: bool,
+    ) -> Self {
         let logs = Mutex::new(base.into_iter().map(|log| (log.id, log)).collect());
-        Self { backups, client, run, logs, parts: 0.into(), written_bytes: 0.into() }
+        Self { backups, client, run, is_fast, logs, parts: 0.into(), written_bytes: 0.into() }
     }
 
     pub(super) fn logs(&self) -> Vec<SavedLog> {
@@ -92,8 +99,13 @@ impl<'a> Copier<'a> {
         let (next, end, bytes, has_earlier) =
             self.change(log, |it| (it.next(), it.state.end, lacking_bytes(it), !it.parts.is_empty()));
         let offsets = OffsetRange::new(Offset::new(next), Offset::new(end));
-        let mut reader =
-            self.client.backup_calls().batches(LogRef::new(&log.name, log.id), offsets, bytes, has_earlier);
+        let mut reader = self.client.backup_calls().batches(
+            LogRef::new(&log.name, log.id),
+            offsets,
+            bytes,
+            has_earlier,
+            !self.is_fast,
+        );
         let (mut data, mut part) = (Vec::new(), Part { end: next, newest: i64::MIN, ..Part::default() });
         while part.end < end {
             let (header, batch) = match reader.next().await {

@@ -24,6 +24,8 @@ pub struct CreateOptions {
     pub pattern: Option<LogPattern>,
     /// Shares no object with earlier backups.
     pub is_full: bool,
+    /// Reads from busy nodes as fast as a resync session, which delays their appends.
+    pub is_fast: bool,
 }
 
 /// Result of [`Backups::create`].
@@ -47,7 +49,7 @@ impl Backups {
         let id = self.new_id(manifest.created_at);
         let listed = list(client, options.pattern.as_ref(), &mut manifest).await?;
         let (base, logs) = if options.is_full { None } else { self.base(&manifest).await? }.unzip();
-        let copier = Copier::new(self, client, &id, logs.unwrap_or_default());
+        let copier = Copier::new(self, client, &id, logs.unwrap_or_default(), options.is_fast);
         let save = |name: String| {
             let manifest =
                 Manifest { logs: copier.logs(), updated_at: self.environment.clock.wall().get(), ..manifest.clone() };

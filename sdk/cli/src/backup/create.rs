@@ -31,6 +31,9 @@ pub(super) struct CreateArguments {
     /// Copy everything again, and share no object with earlier backups.
     #[arg(long)]
     full: bool,
+    /// Read faster from busy nodes, at the cost of their latency. Implied by --follow.
+    #[arg(long)]
+    fast: bool,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -44,7 +47,10 @@ impl CreateArguments {
         client: &Client,
         environment: &Environment,
     ) -> Result<(), Failure> {
-        let (clock, mut options) = (&environment.clock, CreateOptions { pattern: self.pattern, is_full: self.full });
+        let (clock, mut options) = (
+            &environment.clock,
+            CreateOptions { pattern: self.pattern, is_full: self.full, is_fast: self.fast || self.follow },
+        );
         let (mut older, mut recent, mut thinned_at) = (Vec::new(), Vec::new(), clock.monotonic());
         loop {
             let next = clock.monotonic() + INTERVAL;

@@ -3259,6 +3259,9 @@ pub struct SessionReport {
     pub done_bytes: u64,
     #[prost(uint64, tag = "4")]
     pub total_bytes: u64,
+    /// True to read records at the low rate `archive.bytes_per_second` while the node replicates appends.
+    #[prost(bool, tag = "5")]
+    pub yields: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListSessionsRequest {}

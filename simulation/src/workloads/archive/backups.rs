@@ -15,7 +15,8 @@ impl Workload<'_> {
     pub(super) async fn back_up(&self) {
         loop {
             self.context.pause(1_000).await;
-            let options = CreateOptions { pattern: Some(ARCHIVED.parse().expect("a good pattern")), is_full: false };
+            let options =
+                CreateOptions { pattern: Some(ARCHIVED.parse().expect("a good pattern")), ..CreateOptions::default() };
             self.unless_killed(self.backups().create(&self.context.client, &options)).await;
         }
     }
@@ -44,8 +45,10 @@ impl Workload<'_> {
     pub(super) async fn restore(&self) {
         let (client, backups) = (&self.context.client, self.backups());
         self.context.pause(7_000).await;
-        let (acknowledged, options) =
-            (self.end(), CreateOptions { pattern: Some(ARCHIVED.parse().expect("a good pattern")), is_full: false });
+        let (acknowledged, options) = (
+            self.end(),
+            CreateOptions { pattern: Some(ARCHIVED.parse().expect("a good pattern")), ..CreateOptions::default() },
+        );
         *self.restored.lock() = Some(String::new());
         let id = loop {
             if let Some(created) = self.unless_killed(backups.create(client, &options)).await {

@@ -13,8 +13,8 @@ use futures_util::future::{join, join5};
 use parking_lot::Mutex;
 use quipu_protocol::Timestamp;
 use quipu_sdk::{
-    AppendError, CleanupPolicy, Compression, DeleteLogError, LogAlteration, LogConfig, LogName, Offset, ProducerConfig, ReaderConfig,
-    Record,
+    AppendError, CleanupPolicy, Compression, DeleteLogError, LogAlteration, LogConfig, LogName, Offset, ProducerConfig,
+    ReaderConfig, Record,
 };
 
 use super::{Context, record, until_finish};
@@ -51,7 +51,8 @@ pub(super) async fn run(context: &Context, is_tiered: bool, keys: u64, trims: bo
     }
     let it = Workload {
         context,
-        log, may_have_gaps: switches || !is_tiered,
+        log,
+        may_have_gaps: switches || !is_tiered,
         keys,
         sent: Mutex::default(),
         end: Mutex::default(),
@@ -60,8 +61,12 @@ pub(super) async fn run(context: &Context, is_tiered: bool, keys: u64, trims: bo
     };
     let work = async {
         let hold_or_trim = async { if trims { it.trim().await } else { it.hold().await } };
-        let switch = async { if switches { it.switch_to(config_of(!is_tiered)).await; } };
-join5(join(it.append(), switch), join(it.read(), it.resync()), hold_or_trim, it.back_up(), it.prune()).await;
+        let switch = async {
+            if switches {
+                it.switch_to(config_of(!is_tiered)).await;
+            }
+        };
+        join5(join(it.append(), switch), join(it.read(), it.resync()), hold_or_trim, it.back_up(), it.prune()).await;
     };
     context.shared.objects.is_faulty.store(true, Ordering::Relaxed);
     join(until_finish(context, Box::pin(work)), Box::pin(it.restore())).await;
@@ -83,7 +88,9 @@ const fn mixed(offset: u64) -> u64 {
     (product ^ (product >> 29)).wrapping_mul(GOLDEN)
 }
 
-const fn is_tombstone(offset: u64) -> bool { mixed(offset) >> 62 == 3 }
+const fn is_tombstone(offset: u64) -> bool {
+    mixed(offset) >> 62 == 3
+}
 
 fn config_of(is_tiered: bool) -> LogConfig {
     LogConfig {
@@ -99,11 +106,13 @@ fn config_of(is_tiered: bool) -> LogConfig {
 impl Workload<'_> {
     fn record(&self, offset: u64) -> Record {
         let value = record(offset, 30).value.filter(|_| !is_tombstone(offset));
-let key = Some(self.key(offset).to_string().into());
+        let key = Some(self.key(offset).to_string().into());
         Record { timestamp: Timestamp::new(offset.cast_signed()), key, value, headers: Vec::new() }
     }
 
-    fn key(&self, offset: u64) -> u64 { (mixed(offset) >> 32) % self.keys }
+    fn key(&self, offset: u64) -> u64 {
+        (mixed(offset) >> 32) % self.keys
+    }
 
     fn end(&self) -> u64 {
         *self.end.lock()
