@@ -15,6 +15,10 @@ impl Run<'_> {
         }
         let disks = self.disks();
         let stored: Vec<_> = disks.iter().map(|disk| chunk_files::durable(disk)).collect();
+        // The last observation of the commit index may be older than the nodes' states.
+        let applied =
+            self.cluster.nodes.values().filter_map(|it| Some(it.server()?.node().applied_archive(log)?.0.get()));
+        let committed = applied.max().max(self.always.committed().get(&log).copied());
         for (node, here) in self.cluster.nodes.values().zip(&stored) {
             let Some((applied, archive, purges_before)) = node.server().and_then(|it| it.node().applied_archive(log))
             else {
@@ -22,7 +26,7 @@ impl Run<'_> {
             };
             let is_first = *self.archives.entry(archive.offset).or_insert(archive) == archive;
             // The chunks of an older archive may be gone.
-            if Some(applied.get()) < self.always.committed().get(&log).copied() {
+            if Some(applied.get()) < committed {
                 continue;
             }
             let named = chunk_files::named_by(&disks, log, &archive).unwrap_or_default();

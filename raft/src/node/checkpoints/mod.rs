@@ -60,6 +60,8 @@ const MAX_SUBMITTED: usize = 16;
 /// Maximum number of calls at a time in which one peer secures chunks. They outlast their request if a
 /// majority answers sooner, so that a slow or silent peer would otherwise collect them without a limit.
 const MAX_CALLS_TO_A_PEER: usize = 16;
+/// Maximum number of such calls that this node works on, from all nodes. Further ones wait.
+const MAX_SERVED_CALLS: usize = 1_024;
 
 /// Error of an operation on a checkpoint or an upload.
 #[derive(Debug, thiserror::Error)]
@@ -162,6 +164,8 @@ pub(crate) struct Chunks {
     turns: Arc<Semaphore>,
     /// One permit for each call to a peer.
     calls: Mutex<BTreeMap<NodeId, Arc<Semaphore>>>,
+    /// A permit for each call in which this node secures chunks.
+    securing: Semaphore,
     schedule: Mutex<maintenance::Schedule>,
     is_due: Notify,
     fetched_bytes: AtomicU64,
@@ -178,6 +182,7 @@ impl Chunks {
             disk,
             turns: Arc::new(Semaphore::new(MAX_SUBMITTED)),
             calls: Mutex::default(),
+            securing: Semaphore::new(MAX_SERVED_CALLS),
             schedule: Mutex::default(),
             is_due: Notify::new(),
             fetched_bytes: AtomicU64::new(0),
@@ -198,6 +203,12 @@ impl Chunks {
         let bound = peers.len() * MAX_CALLS_TO_A_PEER;
         let free: usize = peers.values().map(|permits| permits.available_permits()).sum();
         Gauge { name: "chunk-calls", value: (bound - free) as u64, bound: bound as u64 }
+    }
+
+    /// Number of calls in which this node secures chunks.
+    pub(crate) fn served_calls(&self) -> Gauge {
+        let value = (MAX_SERVED_CALLS - self.securing.available_permits()) as u64;
+        Gauge { name: "served-chunk-calls", value, bound: MAX_SERVED_CALLS as u64 }
     }
 
     /// Runs `work` on the disk's lane. Once submitted, it runs even if the caller stops waiting.

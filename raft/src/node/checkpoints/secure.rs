@@ -28,6 +28,7 @@ impl Checkpoints {
         let Some(state) = self.table.state(key) else {
             return Err(CheckpointError::Unavailable(format!("this node does not have the replica {key}")));
         };
+        let _permit = self.chunks.securing.acquire().await;
         let log = key.group;
         let deadline = self.context.clock().monotonic() + WORK_TIME;
         let work = |upload| Work {

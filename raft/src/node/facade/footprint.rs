@@ -44,6 +44,7 @@ impl RaftNode {
         gauges.extend(self.journal_gauges(groups as u64));
         gauges.extend(self.parts.context.peers().footprint());
         gauges.push(self.parts.checkpoints.chunks().calls());
+        gauges.push(self.parts.checkpoints.chunks().served_calls());
         gauges.extend(self.parts.replicas.gauges());
         gauges
     }

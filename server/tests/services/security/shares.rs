@@ -56,7 +56,8 @@ const LIMITS: [(&str, Share); 14] = [
         Share::Queue,
     ),
     (
-        "users revoked-keys join-tokens waiting-internal-reads chunk-calls rounds-in-flight wake-ups-by-message",
+        "users revoked-keys join-tokens waiting-internal-reads chunk-calls served-chunk-calls \
+         rounds-in-flight wake-ups-by-message",
         Share::Internal,
     ),
     (

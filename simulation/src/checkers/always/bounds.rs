@@ -37,8 +37,8 @@ const A_PEER: u64 = 8;
 const A_CONNECTION: u64 = 3;
 /// A client's request that is being answered.
 const A_REQUEST: u64 = 2;
-/// A call in which a peer secures chunks: the node's task, and that of the HTTP/2 client.
-const A_CHUNK_CALL: u64 = 2;
+/// A call that secures chunks, on either side: the call, and the fetch that it causes in the other direction.
+const A_CHUNK_CALL: u64 = 3;
 /// Connections that a peer opens: one for each kind of stream, and one for unary calls.
 const CONNECTIONS_OF_A_PEER: u64 = 3;
 /// Three tasks of access control, the audit log's retention, and its client and producer.
@@ -79,7 +79,12 @@ pub(super) fn tasks_are_bounded(observed: &Observation<'_>, violations: &mut Vec
     let needed = base(&observed.replicas, observed.tasks) + connections * A_CONNECTION + requests * A_REQUEST;
     let questions = observed.replicas.iter().map(|(_, _, status)| others(status) * A_QUESTION).sum::<u64>();
     let changing = observed.tasks.changing * (A_REPLICA + observed.tasks.peers * A_MEMBER);
-    let bound = needed + questions + changing + observed.tasks.calls + of("chunk-calls") * A_CHUNK_CALL + ENDING;
+    let bound = needed
+        + questions
+        + changing
+        + observed.tasks.calls
+        + (of("chunk-calls") + of("served-chunk-calls")) * A_CHUNK_CALL
+        + ENDING;
     let Tasks { alive, peers, .. } = observed.tasks;
     if alive > bound {
         let details = format!(
