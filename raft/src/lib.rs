@@ -58,8 +58,8 @@ pub use node::{
     Absences, AllocateProducerError, ArchiveError, ArchiveOptions, BootstrapOptions, Broker, CatalogError,
     ChangeLogError, CheckpointError, ChunkCounters, Completeness, CoordinatorLookupError, CreateLogError, CursorLag,
     FailedReplica, Fatal, Gauge, GrowthCredit, ImportedRecords, Location, Locations, LogCopy, LogHandle,
-    LogLookupError, NodeConfig, NodeStartError, ObservedLog, PeersService, PlacementError, ProcessInfo, RaftNode,
-    Recovered, RecoveryError, RecoveryMode, SleepOptions, StorageOptions, TransferError, WakeLane, recover,
+    LogLookupError, MAX_INSPECTED, NodeConfig, NodeStartError, ObservedLog, PeersService, PlacementError, ProcessInfo,
+    RaftNode, Recovered, RecoveryError, RecoveryMode, SleepOptions, StorageOptions, TransferError, WakeLane, recover,
 };
 pub use rate_limiter::RateLimiter;
 pub use rounds::RoundBudget;

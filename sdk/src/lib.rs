@@ -57,6 +57,7 @@ mod election;
 mod errors;
 mod groups;
 mod holds;
+mod inspection;
 mod listing;
 mod log_ref;
 mod login;
@@ -97,6 +98,7 @@ pub use groups::{
     Positions, ReaderGroup,
 };
 pub use holds::{CursorHold, Hold, HoldState, HoldUsage};
+pub use inspection::{InspectedLogs, LogQuery};
 pub use listing::Logs;
 pub use log_ref::LogRef;
 pub use login::Login;
@@ -109,8 +111,9 @@ pub use placement::{Placement, PlacementDescription};
 pub use producer::{Append, Delivery, Producer, TopicProducer};
 pub use quipu_protocol::v1::rebalance_step::Goal as RebalanceGoal;
 pub use quipu_protocol::v1::{
-    ArchiveStatus, ArchiveSummary, ConsumedPartition, ConsumerDescription, ConsumerGroupState, ConsumerGroupSummary,
-    DiskAccount, GroupProblem, GroupProblems, JournalCounters, KeyCompaction, LowSpace, Move, NodeBalance, NodeLoad,
+    ActivitySample, ArchiveStatus, ArchiveSummary, BackupReport, ConsumedPartition, ConsumerDescription,
+    ConsumerGroupState, ConsumerGroupSummary, DiskAccount, GroupProblem, GroupProblems, InspectNodeResponse,
+    InspectedCursor, JournalCounters, KeyCompaction, LogContent, LogSelection, LowSpace, Move, NodeBalance, NodeLoad,
     NodePhase, NodePlacement, PartitionOffset, PlacementPolicy, RebalancePlan, RebalanceStep, ServiceCounters,
 };
 pub use quipu_protocol::{

@@ -6,6 +6,7 @@
 //!   GET /readyz    200 while the node can stand in for another one, else 503
 //!   GET /may-stop  200 if no group would lose its majority without this node, else 503;
 //!                  `?nodes=1,2` asks about other nodes
+//!   all others     the mounted pages
 //! ```
 //!
 //! With TLS, `/metrics` needs a login, unless it has an address of its own. The two probes stay open,
@@ -17,14 +18,14 @@
 //! connection and the number of connections are limited.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use http::header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
+use http::header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, HOST, WWW_AUTHENTICATE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
-use http_body_util::Full;
+use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Bytes, Incoming as Body};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -39,12 +40,15 @@ use tokio_util::sync::CancellationToken;
 use crate::health::Health;
 use crate::listener::{self, ConnectionLimit};
 use crate::metrics::MetricsSnapshot;
+use crate::pages::Pages;
 use crate::security::{Accepted, Caller, Connection, Need, Port};
 use crate::services::SharedNode;
 
 /// Maximum size of a request's line and headers together, bytes: the smallest that hyper allows.
 const MAX_HEADER_BYTES: usize = 8 << 10;
 const MAX_HEADERS: usize = 64;
+/// Maximum size of a form, bytes. With its headers, it fits what a connection may send without a login.
+const MAX_BODY_BYTES: usize = 48 << 10;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const PLAIN: &str = "text/plain; charset=utf-8";
@@ -56,6 +60,7 @@ pub(crate) struct HttpState {
     /// CPU time of the node's process, microseconds.
     pub(crate) cpu_micros: Arc<dyn Fn() -> u64 + Send + Sync>,
     pub(crate) paths: Paths,
+    pub(crate) pages: Arc<OnceLock<Pages>>,
 }
 
 /// The paths that an address serves.
@@ -103,7 +108,7 @@ async fn answer_one(connection: Incoming, environment: &Environment, state: Arc<
     let client = connection.client();
     let service = service_fn(move |request: Request<Body>| {
         let (state, client) = (Arc::clone(&state), client.clone());
-        async move { Ok::<_, Infallible>(answer(&state, client, request.into_parts().0).await) }
+        async move { Ok::<_, Infallible>(answer(&state, client, request).await) }
     });
     let served = http1::Builder::new()
         .keep_alive(false)
@@ -121,17 +126,23 @@ async fn answer_one(connection: Incoming, environment: &Environment, state: Arc<
     }
 }
 
-async fn answer(
-    state: &HttpState,
-    client: Option<Arc<Connection>>,
-    request: http::request::Parts,
-) -> Response<Full<Bytes>> {
+async fn answer(state: &HttpState, client: Option<Arc<Connection>>, request: Request<Body>) -> Response<Full<Bytes>> {
+    let (request, body) = request.into_parts();
     let path = request.uri.path();
+    if state.shared.security.is_none()
+        && state.shared.settings.insecure == 0
+        && request.headers.get(HOST).is_some_and(is_public_name)
+    {
+        return text(StatusCode::FORBIDDEN, "this Host is refused: use localhost or an IP address, or set up TLS\n");
+    }
     let probe = match (path, state.paths) {
         ("/metrics", _) | ("/may-stop", Paths::All) => None,
         ("/healthz", Paths::All) => Some(healthz as fn(&HttpState) -> _),
         ("/readyz", Paths::All) => Some(readyz as _),
         (_, Paths::All) => {
+            if let Some(pages) = state.pages.get() {
+                return page(state, pages, client, Request::from_parts(request, body)).await;
+            }
             return text(StatusCode::NOT_FOUND, "not found: expected /metrics, /healthz, /readyz or /may-stop\n");
         }
         (_, Paths::OpenMetrics) => return text(StatusCode::NOT_FOUND, "not found: expected /metrics\n"),
@@ -156,6 +167,33 @@ async fn answer(
     }
     let status = probe(state).status();
     text(status, if status.is_success() { "ok\n" } else { "unavailable: log in to see the reason\n" })
+}
+
+/// A web site can point its name at a loopback address, and then read the names of logs (DNS rebinding).
+fn is_public_name(host: &HeaderValue) -> bool {
+    let name = host.to_str().unwrap_or(".").split(':').next().unwrap_or_default();
+    name.contains('.') && !name.ends_with(".internal") && name.parse::<std::net::Ipv4Addr>().is_err()
+}
+
+async fn page(
+    state: &HttpState,
+    pages: &Pages,
+    client: Option<Arc<Connection>>,
+    request: Request<Body>,
+) -> Response<Full<Bytes>> {
+    if client.is_some_and(|client| !client.is_encrypted()) {
+        return text(StatusCode::BAD_REQUEST, "this node requires TLS: use https://\n");
+    }
+    let (request, body) = request.into_parts();
+    let Ok(body) = Limited::new(body, MAX_BODY_BYTES).collect().await else {
+        return text(StatusCode::PAYLOAD_TOO_LARGE, format!("expected a body of at most {MAX_BODY_BYTES} bytes\n"));
+    };
+    // In a task of its own, so that a page delays no probe.
+    let answer = pages(Request::from_parts(request, body.to_bytes()));
+    match state.shared.environment.tasks.start("page", answer).await {
+        Some(response) => response.map(Full::new),
+        None => text(StatusCode::INTERNAL_SERVER_ERROR, "the page has failed: see the node's log\n"),
+    }
 }
 
 /// Checks that the caller may read the metrics, which name logs.

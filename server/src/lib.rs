@@ -28,6 +28,7 @@ mod http;
 mod kafka;
 mod listener;
 mod metrics;
+mod pages;
 mod reflection;
 mod security;
 mod server;
@@ -36,6 +37,7 @@ pub mod system;
 pub mod telemetry;
 
 pub use metrics::MetricsSnapshot;
+pub use pages::Pages;
 pub use quipu_raft::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode};
 pub use security::SecurityError;
 pub use server::{Failure, KvFactory, NodeEnvironment, Server, StartError, recover};

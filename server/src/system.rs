@@ -19,7 +19,8 @@ const METADATA: &str = "metadata";
 /// # Errors
 /// [`OpenDiskError::InUse`] while another process uses it.
 pub fn environment(data_directory: &Path, settings: &Settings) -> Result<NodeEnvironment, OpenDiskError> {
-    let disk = SystemDisk::open(data_directory)?;
+    let disk =
+        SystemDisk::open(data_directory)?.with_capacity(Some(settings.capacity_bytes).filter(|bytes| *bytes > 0));
     let (metadata, prefers_rocksdb) = (data_directory.join(METADATA), settings.rocksdb == 1);
     Ok(NodeEnvironment {
         environment: quipu_sdk::system::environment(),

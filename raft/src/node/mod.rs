@@ -62,4 +62,4 @@ pub use placement::Placement;
 pub use readiness::{Absences, Readiness};
 pub use recovery::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode, recover};
 pub use replicas::{LogHandle, WakeLane};
-pub use reports::{Broker, CursorLag, Location, Locations, ObservedLog, Reports};
+pub use reports::{Broker, CursorLag, Location, Locations, MAX_INSPECTED, ObservedLog, Reports};

@@ -20,7 +20,7 @@ use super::settings::SETTINGS;
 use super::{ConfigError, Setting};
 
 /// Variables of the command line.
-const OTHERS: [&str; 14] = [
+const OTHERS: [&str; 17] = [
     "QUIPU_BACKUP_KEY_FILE",
     "QUIPU_BACKUP_STORE",
     "QUIPU_BOOTSTRAP",
@@ -28,9 +28,12 @@ const OTHERS: [&str; 14] = [
     "QUIPU_CONFIG",
     "QUIPU_JOIN_TOKEN",
     "QUIPU_LOG",
+    "QUIPU_NODE_DIR",
     "QUIPU_POSTGRES_LOG",
     "QUIPU_POSTGRES_SOURCE",
     "QUIPU_PROFILE",
+    "QUIPU_RENEW_COMMAND",
+    "QUIPU_RESTART_COMMAND",
     "QUIPU_SECRET",
     "QUIPU_SECRET_FILE",
     "QUIPU_THREADS",

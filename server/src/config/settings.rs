@@ -181,6 +181,8 @@ settings! {
             "Number of logs with their own series in /metrics, the oldest ones first. quipu_logs_not_shown is the number of the others.";
         metrics_cursors = "server.metrics_cursors", Count, 1_000, 0 => 100_000,
             "Number of cursors with their own series in /metrics, of logs that this node leads. quipu_cursors_not_shown is the number of the others. Also limits the series of consumer groups.";
+        console = "server.console", Switch, 1, 0 => 1,
+            "Serves the web console on the HTTP address.";
         reflection = "server.reflection", Switch, 1, 0 => 1,
             "Support gRPC reflection (grpc.reflection.v1), for tools such as grpcurl.";
         shutdown_grace_ms = "server.shutdown_grace_ms", Milliseconds, 10_000, 0 => 600_000,
@@ -225,6 +227,8 @@ settings! {
             "Amount of trimmed records of a log after which their entries are purged. Each purge writes the log's state once more.";
         archive_step_bytes = "archive.step_bytes", Bytes, ArchiveOptions::STEP_BYTES, 1 => 64 * MIB,
             "Size of an object, and of new records that are worth a pass.";
+        capacity_bytes = "storage.capacity_bytes", Bytes, 0, 0 => 1024 * GIB,
+            "Size that the node assumes for its disk, to rehearse a full one. 0 for that of the file system.";
         http_connections = "server.http_connections", Count, 64, 1 => 4_096,
             "Maximum number of open HTTP connections. Further ones are closed at once.";
         http_connection_ms = "server.http_connection_ms", Milliseconds, 10_000, 100 => 60_000,

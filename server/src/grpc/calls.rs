@@ -168,6 +168,14 @@ calls! {
 }
 
 calls! {
+    v1::inspection_server::Inspection {
+        inspect_logs(v1::InspectLogsRequest) -> v1::InspectLogsResponse;
+        inspect_node(v1::InspectNodeRequest) -> v1::InspectNodeResponse;
+        report_backup(v1::BackupReport) -> v1::ReportBackupResponse;
+    }
+}
+
+calls! {
     v1::operator_server::Operator {
         change_log_filter(v1::ChangeLogFilterRequest) -> v1::ChangeLogFilterResponse;
     }

@@ -204,6 +204,11 @@ impl Security {
 }
 
 impl Connection {
+    /// Returns true if the client has made a TLS handshake.
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.peer.get().is_some_and(|peer| *peer != PeerIdentity::Plaintext)
+    }
+
     /// Lets the connection stay open without a login, for the health service.
     pub(crate) fn mark_probed(&self) {
         self.probed.cancel();

@@ -1,7 +1,7 @@
 //! The parts of a node that are cargo features: HTTP, Kafka's protocol, and the export of spans.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use quipu_protocol::environment::{Environment, Task};
@@ -11,6 +11,7 @@ use super::StartError;
 use crate::config::ServerConfig;
 use crate::health::Health;
 use crate::listener::Bound;
+use crate::pages::Pages;
 use crate::services::SharedNode;
 
 /// The optional ports, before they accept connections.
@@ -26,6 +27,7 @@ pub(super) struct BoundPorts {
 pub(super) struct Ports {
     pub(super) http: Option<SocketAddr>,
     pub(super) kafka: Option<SocketAddr>,
+    pub(super) pages: Arc<OnceLock<Pages>>,
     accepting: Mutex<Vec<Task>>,
 }
 
@@ -75,6 +77,7 @@ impl BoundPorts {
     ) -> Ports {
         let [http, kafka] = [&self.http, &self.kafka].map(|bound| bound.as_ref().map(|bound| bound.address));
         let (environment, mut accepting) = (&shared.environment, Vec::new());
+        let pages = Arc::default();
         #[cfg(feature = "http")]
         {
             use crate::http::{HttpState, Paths, serve};
@@ -86,6 +89,7 @@ impl BoundPorts {
                     health: health.clone(),
                     cpu_micros: Arc::clone(cpu_micros),
                     paths,
+                    pages: Arc::clone(&pages),
                 };
                 let serving = serve(listener, environment.clone(), Arc::new(state), severed.clone());
                 accepting.push(environment.tasks.spawn("http", Box::pin(serving)));
@@ -97,7 +101,7 @@ impl BoundPorts {
             let serving = crate::kafka::serve(listener, crate::services::Services(Arc::clone(shared)), severed.clone());
             accepting.push(environment.tasks.spawn("kafka", Box::pin(serving)));
         }
-        Ports { http, kafka, accepting: Mutex::new(accepting) }
+        Ports { http, kafka, pages, accepting: Mutex::new(accepting) }
     }
 }
 

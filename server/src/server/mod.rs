@@ -34,6 +34,7 @@ use quipu_protocol::v1::checkpoints_server::CheckpointsServer;
 use quipu_protocol::v1::cluster_server::ClusterServer;
 use quipu_protocol::v1::consumer_groups_server::ConsumerGroupsServer;
 use quipu_protocol::v1::cursors_server::CursorsServer;
+use quipu_protocol::v1::inspection_server::InspectionServer;
 use quipu_protocol::v1::operator_server::OperatorServer;
 use quipu_protocol::v1::placement_server::PlacementServer;
 use quipu_protocol::v1::reader_groups_server::ReaderGroupsServer;
@@ -57,6 +58,7 @@ use crate::grpc::{ClusterCheck, Grpc, LoginLayer, MAX_ACCESS_MESSAGE_BYTES, MAX_
 use crate::health::Health;
 use crate::listener::{self, ConnectionLimit};
 use crate::metrics::MetricsSnapshot;
+use crate::pages::Pages;
 use crate::reflection;
 use crate::security::{self, Accepted, Port, Security, SecurityError};
 use crate::services::background::BackgroundReads;
@@ -269,6 +271,7 @@ impl Server {
             .add_service(BackupsServer::new(grpc.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES))
             .add_service(ResyncServer::new(grpc.clone()))
             .add_service(PlacementServer::new(grpc.clone()))
+            .add_service(InspectionServer::new(grpc.clone()))
             .add_service(OperatorServer::new(grpc.clone()))
             .add_optional_service((shared.settings.reflection == 1).then(reflection::service))
             .add_service(shared.node.peers_service())
@@ -306,6 +309,11 @@ impl Server {
     /// HTTP address, if there is one.
     pub fn http_address(&self) -> Option<SocketAddr> {
         self.ports.http
+    }
+
+    /// Lets `pages` answer all other paths of the HTTP address. Only the first call has an effect.
+    pub fn mount(&self, pages: Pages) {
+        self.ports.pages.get_or_init(|| pages);
     }
 
     /// Address for Kafka's clients, if there is one.
@@ -472,6 +480,7 @@ fn announce(
             let updating = async {
                 loop {
                     health.update().await;
+                    shared.observe_activity(READINESS_INTERVAL);
                     shared.environment.clock.sleep(READINESS_INTERVAL).await;
                 }
             };

@@ -49,10 +49,11 @@ const STUCK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) async fn append_one(permit: &Permit, request: v1::AppendRequest) -> Result<v1::AppendResponse, v1::Error> {
     let conditions = conditions(&request);
     let bytes = request.batch.len();
+    let began = permit.shared().environment.clock.monotonic();
     let log = Log::open(permit, request.log_id).await;
     let id = log.as_ref().map_or_else(|_| LogId::default(), Log::id);
     let appended = async { log?.append(request.batch, conditions?, permit.span())?.await }.await;
-    permit.shared().metrics.append(bytes, &appended);
+    permit.shared().count_append(began, bytes, &appended);
     Ok(response(request.request, id, Ok(appended?)))
 }
 
@@ -137,6 +138,7 @@ struct InFlight {
     request: u64,
     bytes: usize,
     outcome: PendingAppend,
+    began: Duration,
 }
 
 impl LogQueue {
@@ -276,7 +278,7 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
         self.worked += clock.monotonic().saturating_sub(began);
         match proposed {
             Ok(outcome) => {
-                let append = InFlight { request: request.request, bytes, outcome };
+                let append = InFlight { request: request.request, bytes, outcome, began };
                 match std::mem::replace(&mut queue.is_busy, true) {
                     true => queue.pending.push_back(append),
                     false => self.events.push(queue.await_oldest(append)),
@@ -319,7 +321,7 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
                     if !queue.is_stuck {
                         self.in_flight.remove(append.bytes);
                     }
-                    metrics.append(append.bytes, &outcome);
+                    self.permit.shared().count_append(append.began, append.bytes, &outcome);
                     self.answers.push_back(response(append.request, id, outcome));
                     has_failed
                 }

@@ -7,6 +7,7 @@ use quipu_protocol::v1;
 use quipu_protocol::v1::error::Kind;
 use quipu_raft::Appended;
 
+use super::activity::Activity;
 use super::read::Records;
 
 /// All counters.
@@ -28,6 +29,7 @@ pub(crate) struct Metrics {
     pub(crate) background_bytes: Count,
     /// Read streams that were rejected, or ended by an error.
     pub(crate) read_errors: Errors,
+    pub(crate) activity: Activity,
 }
 
 /// A counter, which only grows.

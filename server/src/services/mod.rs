@@ -14,6 +14,7 @@
 //! the limit or the reason. A refused request has changed nothing.
 
 mod access;
+mod activity;
 mod admission;
 mod append;
 pub(crate) mod background;
@@ -24,6 +25,7 @@ mod cursors;
 mod directory;
 mod error_mapping;
 pub(crate) mod footprint;
+mod inspection;
 mod log;
 mod logs;
 mod metrics;
@@ -50,10 +52,11 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quipu_protocol::environment::{Environment, PeerIdentity};
 use quipu_protocol::{LogId, MAX_SESSION_MS, MIN_SESSION_MS, NodeId, v1};
-use quipu_raft::{RaftNode, WakeLane};
+use quipu_raft::{Appended, RaftNode, WakeLane};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -163,12 +166,12 @@ async fn unless_disk_hangs<T>(
 pub(crate) type SharedNode = Arc<Shared>;
 
 /// Checks and converts a request's field `wait_ms`.
-fn wait(wait_ms: u32) -> Result<std::time::Duration, v1::Error> {
+fn wait(wait_ms: u32) -> Result<Duration, v1::Error> {
     const MAX_WAIT_MS: u32 = 60_000;
     if wait_ms > MAX_WAIT_MS {
         return Err(v1::Error::too_large("wait_ms", MAX_WAIT_MS.into(), wait_ms.into()));
     }
-    Ok(std::time::Duration::from_millis(wait_ms.into()))
+    Ok(Duration::from_millis(wait_ms.into()))
 }
 
 /// Parses the `text` in a request's `field`.
@@ -211,5 +214,22 @@ fn check_session_timeout(field: &str, ms: u64) -> Result<(), v1::Error> {
     match ms {
         MIN_SESSION_MS..=MAX_SESSION_MS => Ok(()),
         _ => Err(v1::Error::invalid_argument(field, format!("{ms} is not from {MIN_SESSION_MS} to {MAX_SESSION_MS}"))),
+    }
+}
+
+impl Shared {
+    /// Counts an answered append that `began` at this monotonic time.
+    fn count_append(&self, began: Duration, bytes: usize, outcome: &Result<Appended, v1::Error>) {
+        self.metrics.append(bytes, outcome);
+        if outcome.is_ok() {
+            self.metrics.activity.on_append(self.environment.clock.monotonic().saturating_sub(began));
+        }
+    }
+
+    /// Continues the history of the node's activity. Called once in each `interval`.
+    pub(crate) fn observe_activity(&self, interval: Duration) {
+        let (fsyncs, is_syncing) = self.node.reports().disk_activity();
+        let syncing = interval * u32::from(is_syncing);
+        self.metrics.activity.observe(self.environment.clock.wall(), self.metrics.counters(), fsyncs, syncing);
     }
 }

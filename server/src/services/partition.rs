@@ -68,6 +68,7 @@ impl Partition {
         deadline: Duration,
     ) -> Result<(Offset, PendingAppend), v1::Error> {
         let (shared, id, bytes) = (Arc::clone(self.permit.shared()), self.id, batch.len());
+        let began = shared.environment.clock.monotonic();
         let proposed = self.propose(batch, position, deadline).await;
         let (start, outcome) = proposed.inspect_err(|error| shared.metrics.append_errors.add(error))?;
         let busy = shared.active_requests.token();
@@ -83,7 +84,7 @@ impl Partition {
                 outcome = outcome => outcome,
                 _ = is_hopeless => Err(v1::Error::outcome_unknown("no majority has confirmed the batch in time: it may be stored")),
             };
-            shared.metrics.append(bytes, &outcome);
+            shared.count_append(began, bytes, &outcome);
             drop(busy);
             outcome
         };

@@ -221,6 +221,11 @@ permissions! {
     placement::plan_rebalance(v1::RebalanceRequest) -> v1::RebalancePlan = |_| Rule::from(Need::Manage).costs(Cost::Answer);
     placement::rebalance(v1::RebalanceRequest) -> v1::PlacementChanged = |_| Rule::from(Need::Manage).urgent("all nodes".to_owned());
 
+    // Lists only the logs that the caller may monitor.
+    inspection::inspect_logs(v1::InspectLogsRequest) -> v1::InspectLogsResponse = |_| any_log(&[Monitor]).costs(Cost::Answer);
+    inspection::inspect_node(v1::InspectNodeRequest) -> v1::InspectNodeResponse = |_| Rule::from(Need::Metrics).costs(Cost::Answer);
+    inspection::report_backup(v1::BackupReport) -> v1::ReportBackupResponse = |_| Rule::from(Need::Manage).changes();
+
     operator::change_log_filter(v1::ChangeLogFilterRequest) -> v1::ChangeLogFilterResponse =
         |it| Rule::from(Need::Operate).urgent(it.filter.clone());
 

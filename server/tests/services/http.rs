@@ -230,9 +230,11 @@ async fn ended_node_answers_no_requests_and_frees_its_address() {
 }
 
 #[tokio::test]
-async fn requests_with_another_path_or_method_are_refused() {
+async fn requests_with_another_path_host_or_method_are_refused() {
     let node = Node::start().await;
     assert_eq!(get(&node.environment, "/").await.0, 404);
+    let rebound = answer(&node.environment, "GET /metrics HTTP/1.1\r\nhost: example.com:7101\r\n\r\n").await;
+    assert!(rebound.starts_with("HTTP/1.1 403 "), "{rebound}");
     let posted = answer(&node.environment, "POST /metrics HTTP/1.1\r\nhost: node\r\ncontent-length: 0\r\n\r\n").await;
     assert!(posted.starts_with("HTTP/1.1 405 ") && posted.contains("GET, HEAD"), "{posted}");
     let head = answer(&node.environment, "HEAD /metrics HTTP/1.1\r\nhost: node\r\n\r\n").await;

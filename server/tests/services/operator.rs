@@ -80,6 +80,7 @@ async fn reflection_lists_the_public_services_only() {
         "grpc.reflection.v1.ServerReflection",
         "quipu.v1.Access",
         "quipu.v1.Backups",
+        "quipu.v1.Inspection",
         "quipu.v1.Checkpoints",
         "quipu.v1.Resync",
         "quipu.v1.Cluster",

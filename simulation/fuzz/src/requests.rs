@@ -37,7 +37,7 @@ const APPEND_ONE: usize = 0;
 const APPEND: &str = "/quipu.v1.Records/Append";
 const READ: &str = "/quipu.v1.Records/Read";
 /// Later calls, so that the ones above keep their numbers.
-const MORE: [&str; 59] = [
+const MORE: [&str; 62] = [
     "/quipu.v1.Records/OffsetAt",
     "/quipu.v1.Cluster/AlterLog",
     "/quipu.v1.Cluster/DeleteLog",
@@ -97,6 +97,9 @@ const MORE: [&str; 59] = [
     "/quipu.v1.Backups/ExportLog",
     IMPORT_RECORDS,
     "/quipu.v1.Backups/ImportLog",
+    "/quipu.v1.Inspection/InspectLogs",
+    "/quipu.v1.Inspection/InspectNode",
+    "/quipu.v1.Inspection/ReportBackup",
 ];
 const IMPORT_RECORDS: &str = "/quipu.v1.Backups/ImportRecords";
 const CREATE_TOPIC: &str = "/quipu.v1.Topics/CreateTopic";
@@ -435,7 +438,7 @@ fn topic_seeds() -> [Vec<u8>; 11] {
 }
 
 /// The calls of a backup and of a restore.
-fn backup_seeds() -> [(u8, Vec<u8>); 6] {
+fn backup_seeds() -> [(u8, Vec<u8>); 9] {
     let (log, log_id) = (|| "restored".to_owned(), 0);
     let config = Some(v1::LogConfig { restoring: Some(7), ..v1::LogConfig::default() });
     let mut builder = BatchBuilder::new(Compression::None);
@@ -454,6 +457,9 @@ fn backup_seeds() -> [(u8, Vec<u8>); 6] {
             v1::ImportRecordsRequest { log: log(), gaps_end: 1, batches, ..Default::default() }.encode_to_vec(),
         ),
         (67, v1::ImportLogRequest { log: log(), log_id, state, cursor_logs }.encode_to_vec()),
+        (68, v1::InspectLogsRequest { selection: 1, limit: 9, ..Default::default() }.encode_to_vec()),
+        (69, Vec::new()),
+        (70, v1::BackupReport { store: log(), ..Default::default() }.encode_to_vec()),
     ]
 }
 

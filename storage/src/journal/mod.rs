@@ -174,6 +174,11 @@ impl Journal {
         self.shared.lock().progress.stalled()
     }
 
+    /// Returns true while a commit waits for the disk.
+    pub fn awaits_disk(&self) -> bool {
+        self.shared.lock().awaits_disk()
+    }
+
     /// Number of the last commit on stable storage. Does not keep the journal open.
     pub fn last_commit(&self) -> LastCommit {
         LastCommit(Arc::clone(&self.shared.last_commit))

@@ -80,6 +80,7 @@ pub struct Catalog {
     pub(super) next_producer: i64,
     /// Numbers up to this one may have been issued by the original of a restore.
     pub(super) numbered_after: u64,
+    backups: Vec<quipu_protocol::v1::BackupReport>,
     pub(super) time: Timestamp,
     pub(super) version: u64,
     /// Not part of the state.
@@ -177,6 +178,7 @@ impl Default for Catalog {
             next_replica: FIRST_ALLOTTED_REPLICA,
             next_producer: 1,
             numbered_after: 0,
+            backups: Vec::new(),
             time: Timestamp::default(),
             version: 0,
             changes: Changes::default(),
@@ -357,13 +359,22 @@ impl Catalog {
     /// At most `limit` logs whose names come after `after` and match `pattern`, by name. The flag
     /// is true if there are more.
     pub fn logs_after(&self, after: &str, pattern: Option<&LogPattern>, limit: usize) -> (Vec<LogSummary>, bool) {
+        let mut later = self.names_after(after, pattern);
+        let page = later.by_ref().take(limit).filter_map(|(_, &id)| self.summary(id)).collect();
+        (page, later.next().is_some())
+    }
+
+    /// Names and ids of the logs after a name, in order.
+    pub(crate) fn names_after<'a>(
+        &'a self,
+        after: &'a str,
+        pattern: Option<&'a LogPattern>,
+    ) -> impl Iterator<Item = (&'a LogName, &'a LogId)> {
         let prefix = pattern.map_or("", LogPattern::prefix);
         let from = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
         let later = self.names.range::<str, _>((from, Bound::Unbounded));
-        let later = later.take_while(|(name, _)| name.as_str().starts_with(prefix));
-        let mut later = later.filter(|(name, _)| pattern.is_none_or(|pattern| pattern.matches(name)));
-        let page = later.by_ref().take(limit).filter_map(|(_, &id)| self.summary(id)).collect();
-        (page, later.next().is_some())
+        let later = later.take_while(move |(name, _)| name.as_str().starts_with(prefix));
+        later.filter(move |(name, _)| pattern.is_none_or(|pattern| pattern.matches(name)))
     }
 
     /// Name, id and configuration of a log.
@@ -403,6 +414,7 @@ impl Catalog {
             next_replica: self.next_replica,
             next_producer: self.next_producer,
             numbered_after: self.numbered_after,
+            backups: self.backups.clone(),
             time: self.time.get(),
             version: self.version,
             access: self.access.to_stored(),
@@ -432,6 +444,7 @@ impl Catalog {
             next_replica: snapshot.next_replica,
             next_producer: snapshot.next_producer,
             numbered_after: snapshot.numbered_after,
+            backups: snapshot.backups,
             time: Timestamp::new(snapshot.time),
             version: snapshot.version,
             policy: Policy::default().with(snapshot.policy.unwrap_or_default()).map_err(|error| bad(error.message))?,

@@ -1,9 +1,10 @@
-//! The part of a catalog that a backup keeps beside logs and topics.
+//! The part of a catalog that a backup keeps beside logs and topics, and the reports of backups.
 
 use std::sync::Arc;
 
 use quipu_formats::stored;
 use quipu_protocol::ApiError;
+use quipu_protocol::v1::BackupReport;
 
 use super::Catalog;
 use crate::catalog::AccessRules;
@@ -12,7 +13,25 @@ use crate::catalog::changes::Affected;
 /// Largest number with which a cluster continues. Every reader of JSON keeps its value.
 const MAX_NUMBER: u64 = 1 << 53;
 
+const MAX_BACKUP_REPORTS: usize = 20;
+
 impl Catalog {
+    pub(crate) fn backups(&self) -> &[BackupReport] {
+        &self.backups
+    }
+
+    /// Replaces the report of the same store and pattern. Returns false for a repeated one.
+    pub(super) fn add_backup(&mut self, report: BackupReport) -> bool {
+        if self.backups.contains(&report) {
+            return false;
+        }
+        self.backups.retain(|it| (&it.store, &it.pattern) != (&report.store, &report.pattern));
+        self.backups.push(report);
+        self.backups.drain(..self.backups.len().saturating_sub(MAX_BACKUP_REPORTS));
+        self.changed(Affected::NoLog);
+        true
+    }
+
     pub(crate) fn numbered_after(&self) -> u64 {
         self.numbered_after
     }

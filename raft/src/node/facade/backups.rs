@@ -2,7 +2,7 @@
 
 use quipu_formats::peer::catalog_reply::Outcome;
 use quipu_formats::stored::{self, catalog_command::Command};
-use quipu_protocol::{LogId, Timestamp};
+use quipu_protocol::{LogId, Timestamp, v1};
 
 use super::RaftNode;
 use crate::catalog::Catalog;
@@ -40,6 +40,19 @@ impl RaftNode {
             Outcome::Error(error) => Err(CreateLogError::Refused(error)),
             other => Err(catalog_client::unexpected(&other).into()),
         }
+    }
+
+    /// Records that a backup is complete.
+    ///
+    /// # Errors
+    /// If the catalog's leader does not answer. The call may be repeated.
+    pub async fn report_backup(&self, report: v1::BackupReport) -> Result<(), CatalogError> {
+        self.parts.catalog.change(Command::ReportBackup(report)).await.map(drop)
+    }
+
+    /// The reported backups, by the local copy of the catalog.
+    pub fn backups(&self) -> Vec<v1::BackupReport> {
+        self.parts.catalog.view(|catalog| catalog.backups().to_vec()).unwrap_or_default()
     }
 
     /// Id of the restore that is filling `log`, and the number after which its epochs continue.

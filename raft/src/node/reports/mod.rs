@@ -3,12 +3,14 @@
 
 mod cursor_lags;
 mod disk_usage;
+mod inspection;
 mod locations;
 mod majorities;
 mod moves;
 mod observed_logs;
 
 pub use cursor_lags::CursorLag;
+pub use inspection::MAX_INSPECTED;
 pub use locations::{Broker, Location, Locations};
 #[cfg(test)]
 pub(crate) use moves::NodeFacts;
@@ -258,6 +260,9 @@ impl Reports {
 
     /// Report of this node for a `request`.
     pub(crate) async fn answer(&self, request: &StatusRequest) -> NodeReport {
+        if request.selection != 0 || !request.inspected.is_empty() {
+            return Box::pin(self.inspection(request)).await;
+        }
         let sizes = if request.with_sizes { self.sizes() } else { Vec::new() };
         NodeReport { sizes, ..self.report(&request.groups).await }
     }

@@ -19,7 +19,7 @@ use anyhow::{Context as _, bail};
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
 
-const API: [&str; 17] = [
+const API: [&str; 18] = [
     "quipu/v1/log_config.proto",
     "quipu/v1/error.proto",
     "quipu/v1/archive.proto",
@@ -37,6 +37,7 @@ const API: [&str; 17] = [
     "quipu/v1/topics.proto",
     "quipu/v1/consumer_groups.proto",
     "quipu/v1/backups.proto",
+    "quipu/v1/inspection.proto",
 ];
 const FORMATS: [&str; 2] = ["quipu/peer/v1/peer.proto", "quipu/stored/v1/stored.proto"];
 

@@ -12778,3 +12778,648 @@ pub mod backups_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InspectLogsRequest {
+    /// See ListLogsRequest.
+    #[prost(string, tag = "1")]
+    pub pattern: ::prost::alloc::string::String,
+    #[prost(enumeration = "LogSelection", tag = "2")]
+    pub selection: i32,
+    /// Number of logs before the page.
+    #[prost(uint64, tag = "3")]
+    pub skip: u64,
+    /// Maximum number of logs, up to 1000.
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+    /// Returns only cursors whose names begin with this.
+    #[prost(string, tag = "5")]
+    pub cursor_prefix: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct InspectLogsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub logs: ::prost::alloc::vec::Vec<InspectedLog>,
+    /// Number of logs on all pages.
+    #[prost(uint64, tag = "2")]
+    pub total: u64,
+    /// Topics of which the page has partitions.
+    #[prost(string, repeated, tag = "3")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct InspectedLog {
+    #[prost(message, optional, tag = "1")]
+    pub log: ::core::option::Option<LogSummary>,
+    /// Unset if no replica has answered.
+    #[prost(message, optional, tag = "2")]
+    pub content: ::core::option::Option<LogContent>,
+}
+/// State of the most advanced replica that has answered.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LogContent {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// Its node, and the last Raft index that it has applied.
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
+    #[prost(uint64, tag = "3")]
+    pub applied_index: u64,
+    #[prost(bool, tag = "4")]
+    pub is_awake: bool,
+    #[prost(uint64, tag = "5")]
+    pub start: u64,
+    #[prost(uint64, tag = "6")]
+    pub end: u64,
+    /// See DescribeLogResponse.
+    #[prost(uint64, tag = "7")]
+    pub bytes: u64,
+    /// Age of the oldest record in log time, ms; 0 if there is none, or if it is archived.
+    #[prost(uint64, tag = "8")]
+    pub age_ms: u64,
+    /// Holds first, then by name. The logs of a page share a limit of 8000. Only holds, unless the
+    /// caller may read or append.
+    #[prost(message, repeated, tag = "9")]
+    pub cursors: ::prost::alloc::vec::Vec<InspectedCursor>,
+    /// The newest ones, within the same limit.
+    #[prost(message, repeated, tag = "10")]
+    pub checkpoints: ::prost::alloc::vec::Vec<Checkpoint>,
+    /// Holder of the writer epoch; empty for none.
+    #[prost(string, tag = "11")]
+    pub writer: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "12")]
+    pub writer_epoch: u64,
+}
+/// A cursor with a position in its own log.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InspectedCursor {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub position: u64,
+    /// Times are in ms since 1970.
+    #[prost(int64, tag = "3")]
+    pub committed_at: i64,
+    /// End of its hold, and the bytes that it keeps; 0 without an active one.
+    #[prost(int64, tag = "4")]
+    pub held_until: i64,
+    #[prost(uint64, tag = "5")]
+    pub held_bytes: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InspectNodeRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct InspectNodeResponse {
+    /// Those that differ from their defaults, as `key=value`.
+    #[prost(string, repeated, tag = "1")]
+    pub settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The last hour, or the time since the node's start. Oldest first.
+    #[prost(message, repeated, tag = "2")]
+    pub activity: ::prost::alloc::vec::Vec<ActivitySample>,
+    /// The last 20 reports that the cluster has received, oldest first. Of each store and pattern,
+    /// only the newest one.
+    #[prost(message, repeated, tag = "3")]
+    pub backups: ::prost::alloc::vec::Vec<BackupReport>,
+}
+/// Work of a node in 10 seconds.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ActivitySample {
+    /// Their end, in ms since 1970. A multiple of 10,000.
+    #[prost(int64, tag = "1")]
+    pub at: i64,
+    /// Of acknowledged appends: records, bytes of batches, and the 99th percentile of their time in
+    /// the node, in microseconds, up to a quarter too high.
+    #[prost(uint64, tag = "2")]
+    pub records: u64,
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    #[prost(uint64, tag = "4")]
+    pub p99_micros: u64,
+    /// Commits of the journal, and an estimate of the time for which one was running, ms.
+    #[prost(uint64, tag = "5")]
+    pub fsyncs: u64,
+    #[prost(uint64, tag = "6")]
+    pub fsync_ms: u64,
+}
+/// At most 2048 bytes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupReport {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub store: ::prost::alloc::string::String,
+    /// Empty for the whole cluster.
+    #[prost(string, tag = "3")]
+    pub pattern: ::prost::alloc::string::String,
+    /// In ms since 1970.
+    #[prost(int64, tag = "4")]
+    pub created_at: i64,
+    #[prost(uint64, tag = "5")]
+    pub logs: u64,
+    #[prost(uint64, tag = "6")]
+    pub bytes: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportBackupResponse {}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum LogSelection {
+    /// All logs, by name.
+    ByName = 0,
+    /// All logs, those that take the most space on a node first.
+    BySize = 1,
+    /// Logs that are awake, by name.
+    Awake = 2,
+    /// Logs with cursors, by name. A sleeping one is left out while its last leader is down.
+    WithCursors = 3,
+    /// Logs that should have fewer than three replicas, by name.
+    FewReplicas = 4,
+    /// The first partition of each topic, by name.
+    Topics = 5,
+}
+impl LogSelection {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::ByName => "LOG_SELECTION_BY_NAME",
+            Self::BySize => "LOG_SELECTION_BY_SIZE",
+            Self::Awake => "LOG_SELECTION_AWAKE",
+            Self::WithCursors => "LOG_SELECTION_WITH_CURSORS",
+            Self::FewReplicas => "LOG_SELECTION_FEW_REPLICAS",
+            Self::Topics => "LOG_SELECTION_TOPICS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "LOG_SELECTION_BY_NAME" => Some(Self::ByName),
+            "LOG_SELECTION_BY_SIZE" => Some(Self::BySize),
+            "LOG_SELECTION_AWAKE" => Some(Self::Awake),
+            "LOG_SELECTION_WITH_CURSORS" => Some(Self::WithCursors),
+            "LOG_SELECTION_FEW_REPLICAS" => Some(Self::FewReplicas),
+            "LOG_SELECTION_TOPICS" => Some(Self::Topics),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod inspection_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Facts for consoles and checks. They come from the nodes that answer, need no majority, may be
+    /// slightly old, and wake no log.
+    #[derive(Debug, Clone)]
+    pub struct InspectionClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl InspectionClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> InspectionClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InspectionClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            InspectionClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns one page of the logs that the caller may monitor.
+        pub async fn inspect_logs(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InspectLogsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InspectLogsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Inspection/InspectLogs",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Inspection", "InspectLogs"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Describes the node that receives the call.
+        pub async fn inspect_node(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InspectNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InspectNodeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Inspection/InspectNode",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Inspection", "InspectNode"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Tells the cluster that a backup is complete. Needs a majority. May be repeated.
+        pub async fn report_backup(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BackupReport>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportBackupResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Inspection/ReportBackup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Inspection", "ReportBackup"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod inspection_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with InspectionServer.
+    #[async_trait]
+    pub trait Inspection: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns one page of the logs that the caller may monitor.
+        async fn inspect_logs(
+            &self,
+            request: tonic::Request<super::InspectLogsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InspectLogsResponse>,
+            tonic::Status,
+        >;
+        /// Describes the node that receives the call.
+        async fn inspect_node(
+            &self,
+            request: tonic::Request<super::InspectNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InspectNodeResponse>,
+            tonic::Status,
+        >;
+        /// Tells the cluster that a backup is complete. Needs a majority. May be repeated.
+        async fn report_backup(
+            &self,
+            request: tonic::Request<super::BackupReport>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportBackupResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Facts for consoles and checks. They come from the nodes that answer, need no majority, may be
+    /// slightly old, and wake no log.
+    #[derive(Debug)]
+    pub struct InspectionServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> InspectionServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for InspectionServer<T>
+    where
+        T: Inspection,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/quipu.v1.Inspection/InspectLogs" => {
+                    #[allow(non_camel_case_types)]
+                    struct InspectLogsSvc<T: Inspection>(pub Arc<T>);
+                    impl<
+                        T: Inspection,
+                    > tonic::server::UnaryService<super::InspectLogsRequest>
+                    for InspectLogsSvc<T> {
+                        type Response = super::InspectLogsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::InspectLogsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Inspection>::inspect_logs(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = InspectLogsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Inspection/InspectNode" => {
+                    #[allow(non_camel_case_types)]
+                    struct InspectNodeSvc<T: Inspection>(pub Arc<T>);
+                    impl<
+                        T: Inspection,
+                    > tonic::server::UnaryService<super::InspectNodeRequest>
+                    for InspectNodeSvc<T> {
+                        type Response = super::InspectNodeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::InspectNodeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Inspection>::inspect_node(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = InspectNodeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Inspection/ReportBackup" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportBackupSvc<T: Inspection>(pub Arc<T>);
+                    impl<T: Inspection> tonic::server::UnaryService<super::BackupReport>
+                    for ReportBackupSvc<T> {
+                        type Response = super::ReportBackupResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BackupReport>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Inspection>::report_backup(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportBackupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for InspectionServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "quipu.v1.Inspection";
+    impl<T> tonic::server::NamedService for InspectionServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}

@@ -142,6 +142,9 @@ async fn every_call_without_the_permission_is_denied_and_audited() {
         plan_rebalance RebalanceRequest {}
         rebalance RebalanceRequest {}
         change_log_filter ChangeLogFilterRequest {}
+        inspect_logs InspectLogsRequest {}
+        inspect_node InspectNodeRequest {}
+        report_backup BackupReport {}
         create_user CreateUserRequest {}
         delete_user DeleteUserRequest {}
         rotate_secret RotateSecretRequest {}

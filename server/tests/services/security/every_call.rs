@@ -167,6 +167,12 @@ async fn permissions_on_other_logs_allow_no_call_that_names_a_log_and_reveal_non
     let (naming, others): (Vec<_>, Vec<_>) = calls("quipu.").into_iter().partition(Call::names_a_log);
     assert!(naming.len() >= 30, "only {} calls were found to name a log", naming.len());
     for call in naming {
+        if call.name.ends_with("/InspectLogs") {
+            // A search finds neither.
+            let (existing, missing) = (call.send(ann.link(), EXISTING).await, call.send(ann.link(), MISSING).await);
+            assert_eq!((existing.outcome(), existing.text()), (Outcome::Admitted, missing.text()));
+            continue;
+        }
         check(&ann, &call, Outcome::Denied).await;
     }
     for call in others {

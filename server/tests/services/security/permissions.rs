@@ -29,7 +29,8 @@ const ALLOWED: [(&[Action], &str); 10] = [
         &[Append, Read, Checkpoint, Create, Alter, Delete, Monitor],
         "Records/Offsets Records/DescribeWriter Cluster/ListLogs Cluster/DescribeLog Cluster/Status \
          Checkpoints/ListCheckpoints Resync/CountBytes Resync/ListSessions ReaderGroups/Describe ReaderGroups/List \
-         WriterSessions/Watch Placement/DescribePlacement Placement/MayStop Topics/ListTopics Topics/DescribeTopic",
+         WriterSessions/Watch Placement/DescribePlacement Placement/MayStop Topics/ListTopics Topics/DescribeTopic \
+         Inspection/InspectLogs",
     ),
     (
         &[Append],

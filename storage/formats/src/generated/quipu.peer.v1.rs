@@ -312,6 +312,14 @@ pub struct StatusRequest {
     /// Requests NodeReport.sizes.
     #[prost(bool, tag = "4")]
     pub with_sizes: bool,
+    /// Requests NodeReport.selected, and nothing else.
+    #[prost(enumeration = "::quipu_protocol::v1::LogSelection", tag = "5")]
+    pub selection: i32,
+    /// Requests NodeReport.contents of these logs, and nothing else.
+    #[prost(uint64, repeated, tag = "6")]
+    pub inspected: ::prost::alloc::vec::Vec<u64>,
+    #[prost(string, tag = "7")]
+    pub cursor_prefix: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusReply {
@@ -350,6 +358,10 @@ pub struct NodeReport {
     /// Each log with records or checkpoints on the node.
     #[prost(message, repeated, tag = "7")]
     pub sizes: ::prost::alloc::vec::Vec<LogSize>,
+    #[prost(message, repeated, tag = "8")]
+    pub selected: ::prost::alloc::vec::Vec<LogSize>,
+    #[prost(message, repeated, tag = "9")]
+    pub contents: ::prost::alloc::vec::Vec<::quipu_protocol::v1::LogContent>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogSize {

@@ -398,7 +398,7 @@ pub struct CatalogCommand {
     pub rules: u32,
     #[prost(
         oneof = "catalog_command::Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 100, 101, 102, 103, 20, 70, 80, 81, 82"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 100, 101, 102, 103, 20, 70, 80, 81, 82, 83"
     )]
     pub command: ::core::option::Option<catalog_command::Command>,
 }
@@ -447,6 +447,8 @@ pub mod catalog_command {
         ChangeTopic(super::ChangeTopic),
         #[prost(message, tag = "82")]
         ImportCluster(super::ImportCluster),
+        #[prost(message, tag = "83")]
+        ReportBackup(::quipu_protocol::v1::BackupReport),
     }
 }
 /// First command of the catalog, with the nodes that bootstrapped the cluster. Each
@@ -715,6 +717,8 @@ pub struct Catalog {
     /// See ImportCluster.
     #[prost(uint64, tag = "17")]
     pub numbered_after: u64,
+    #[prost(message, repeated, tag = "18")]
+    pub backups: ::prost::alloc::vec::Vec<::quipu_protocol::v1::BackupReport>,
 }
 /// A cluster from which another one was recovered.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -38,6 +38,7 @@ pub struct SystemDisk {
     /// Serializes the creation of directories: making them durable takes several steps.
     making_directories: Mutex<()>,
     lanes: Lanes,
+    capacity: Option<u64>,
     /// Only kept open: closing it releases the directory.
     _lock: File,
 }
@@ -99,8 +100,24 @@ impl SystemDisk {
             open: RwLock::default(),
             making_directories: Mutex::new(()),
             lanes: Lanes::start().map_err(refused)?,
+            capacity: None,
             _lock: lock,
         })
+    }
+
+    /// Reports the space of a file system of so many bytes that has only this directory. Writes beyond it succeed.
+    #[must_use]
+    pub fn with_capacity(mut self, bytes: Option<u64>) -> Self {
+        self.capacity = bytes;
+        self
+    }
+
+    /// Free bytes, and all bytes.
+    fn space(&self) -> io::Result<Option<(u64, u64)>> {
+        match self.capacity {
+            Some(total) => Ok(Some((total.saturating_sub(bytes_below(&self.root)?), total))),
+            None => space_of(&self.root),
+        }
     }
 
     fn absolute(&self, path: &str) -> PathBuf {
@@ -239,11 +256,11 @@ impl Disk for SystemDisk {
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        Ok(space_of(&self.root)?.map_or(u64::MAX, |(free, _)| free))
+        Ok(self.space()?.map_or(u64::MAX, |(free, _)| free))
     }
 
     fn total_bytes(&self) -> io::Result<Option<u64>> {
-        Ok(space_of(&self.root)?.map(|(_, total)| total))
+        Ok(self.space()?.map(|(_, total)| total))
     }
 
     fn bytes_below(&self, path: &str) -> io::Result<u64> {

@@ -203,6 +203,10 @@ impl JournalState {
         self.progress.check(now, self.committer.awaits_disk(), self.committer.last_synced() + prepared)
     }
 
+    pub(in crate::journal) fn awaits_disk(&self) -> bool {
+        self.committer.awaits_disk()
+    }
+
     /// Size of all segments, in bytes.
     pub(in crate::journal) fn used_bytes(&self) -> u64 {
         self.segments.values().map(|segment| segment.bytes).sum()

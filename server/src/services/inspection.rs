@@ -1,0 +1,65 @@
+//! Facts for consoles and checks.
+
+use prost::Message as _;
+use quipu_protocol::access::Action;
+use quipu_protocol::{CursorName, LogName, v1};
+use quipu_raft::MAX_INSPECTED;
+
+use super::permit::Permit;
+use super::{check_length, error_mapping, parse_optional};
+use crate::config::SETTINGS;
+use crate::security::Need;
+
+const MAX_REPORT_BYTES: usize = 2_048;
+
+pub(super) async fn inspect_logs(
+    permit: &Permit,
+    request: v1::InspectLogsRequest,
+) -> Result<v1::InspectLogsResponse, v1::Error> {
+    if request.limit as usize > MAX_INSPECTED {
+        return Err(v1::Error::too_large("limit", MAX_INSPECTED as u64, request.limit.into()));
+    }
+    check_length("cursor_prefix", request.cursor_prefix.len(), 0..=CursorName::MAX_BYTES)?;
+    let (pattern, caller) = (parse_optional("pattern", &request.pattern)?, permit.caller());
+    let sees = |log: &LogName| caller.sees(log.as_str());
+    let (selection, range) = (request.selection(), request.skip..request.skip.saturating_add(request.limit.into()));
+    let mut page = Box::pin(permit.node().reports().inspect_logs(
+        selection,
+        range,
+        request.cursor_prefix,
+        pattern.as_ref(),
+        &sees,
+    ))
+    .await;
+    for (log, content) in page.logs.iter_mut().filter_map(|it| it.log.as_ref().zip(it.content.as_mut())) {
+        if !log.name.parse().is_ok_and(|log| caller.may(&Need::Log(&[Action::Read, Action::Append], log))) {
+            content.cursors.retain(|cursor| cursor.held_until != 0);
+        }
+    }
+    Ok(page)
+}
+
+pub(super) async fn inspect_node(
+    permit: &Permit,
+    _: v1::InspectNodeRequest,
+) -> Result<v1::InspectNodeResponse, v1::Error> {
+    let shared = permit.shared();
+    let values = SETTINGS.iter().map(|setting| (setting, setting.get(&shared.settings)));
+    Ok(v1::InspectNodeResponse {
+        settings: values
+            .filter(|(it, value)| it.default != *value)
+            .map(|(it, value)| format!("{}={value}", it.key))
+            .collect(),
+        activity: shared.metrics.activity.samples(),
+        backups: permit.node().backups(),
+    })
+}
+
+pub(super) async fn report_backup(
+    permit: &Permit,
+    report: v1::BackupReport,
+) -> Result<v1::ReportBackupResponse, v1::Error> {
+    check_length("report", report.encoded_len(), 0..=MAX_REPORT_BYTES)?;
+    permit.node().report_backup(report).await.map_err(error_mapping::of_catalog)?;
+    Ok(v1::ReportBackupResponse {})
+}
