@@ -48,6 +48,7 @@ demo-logs: build ## ship log files through Quipu into Elasticsearch, kill a node
 .PHONY: test
 test: set-up ## run every test, or with NAMES="a b" those whose names contain a or b
 	@scripts/set-up postgresql
+	@scripts/set-up chromium
 	@scripts/set-up minio
 	scripts/test $(NAMES)
 

@@ -18,6 +18,7 @@
 mod appender;
 mod auditor;
 mod binary;
+mod browser;
 mod client_runtime;
 mod cluster;
 mod command;
@@ -43,6 +44,7 @@ mod waiting;
 pub use appender::{Appender, Ledger};
 pub use auditor::{Auditor, reads_own_copy};
 pub use binary::quipu;
+pub use browser::Browser;
 pub use client_runtime::ClientRuntime;
 pub use cluster::{Cluster, ClusterShape};
 pub use command::{Command, Finished};

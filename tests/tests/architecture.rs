@@ -44,6 +44,7 @@ const CRATES: &[(&str, &str, &[&str])] = &[
             "quipu-sdk",
         ],
     ),
+    ("server/console", "quipu-console", &["quipu-sdk", "quipu-cli", "quipu-output"]),
     (
         "server/quipu",
         "quipu",
@@ -55,6 +56,7 @@ const CRATES: &[(&str, &str, &[&str])] = &[
             "quipu-server",
             "quipu-sdk",
             "quipu-cli",
+            "quipu-console",
             "quipu-output",
             "quipu-postgres",
         ],

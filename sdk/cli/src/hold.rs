@@ -17,7 +17,7 @@ pub(crate) fn until_text(time: Timestamp) -> String {
 }
 
 /// A time as in RFC 3339, which ends with the year 9999.
-pub(crate) fn utc(time: Timestamp) -> Option<String> {
+pub fn utc(time: Timestamp) -> Option<String> {
     let since = u64::try_from(time.get()).ok().filter(|ms| *ms < 253_402_300_800_000)?;
     Some(
         humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(since))?)

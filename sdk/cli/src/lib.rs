@@ -11,6 +11,7 @@
 
 mod access;
 mod append;
+mod apply;
 mod backup;
 pub mod bench;
 pub mod certs;
@@ -18,6 +19,7 @@ mod checkpoint;
 pub mod connection;
 mod cursor;
 mod decode;
+pub mod doctor;
 mod escape;
 pub mod failure;
 mod group;
@@ -36,6 +38,7 @@ mod profile_file;
 mod read;
 mod rebalance;
 mod record;
+pub mod replay;
 mod resync;
 pub mod signals;
 mod silence;
@@ -58,8 +61,15 @@ use futures_util::future::LocalBoxFuture;
 use quipu_objects::Cloud;
 use quipu_sdk::Environment;
 
+pub use self::apply::keeps_less;
 use self::connection::ConnectionArguments;
+pub use self::escape::{command_line, quoted};
 use self::failure::Failure;
+pub use self::hold::utc;
+pub use self::partitions::is_denied;
+pub use self::since::Since;
+pub use self::status::state_name;
+pub use self::transfer_bar::phase_name;
 
 /// A parsed command. The program puts these commands among its own ones with
 /// `#[command(flatten)]`.
@@ -92,6 +102,10 @@ enum Command {
     Rebalance(rebalance::RebalanceArguments),
     Status(status::StatusArguments),
     Top(top::TopArguments),
+    Doctor(doctor::DoctorArguments),
+    Apply(apply::ApplyArguments),
+    Export(apply::ExportArguments),
+    Replay(replay::ReplayArguments),
     #[command(subcommand)]
     Certs(certs::CertsCommand),
     LogLevel(log_level::LogLevelArguments),
@@ -156,6 +170,10 @@ impl ClientCommand {
             Command::Writer(command) => command.run(&client()?).await,
             Command::Group(command) => command.run(&client()?, environment).await,
             Command::Status(arguments) => status::run(&arguments, &client()?, environment).await,
+            Command::Doctor(arguments) => arguments.run(connection, environment).await,
+            Command::Apply(arguments) => arguments.run(&client()?).await,
+            Command::Export(_) => apply::export(&client()?).await,
+            Command::Replay(arguments) => arguments.run(connection, environment).await,
             Command::User(command) => command.run(&client()?).await,
             Command::Access(command) => command.run(&client()?).await,
             Command::Profile(command) => command.run(connection),

@@ -31,7 +31,7 @@ pub(crate) async fn instead_of_log(name: &str, error: ReadError, client: &Client
 }
 
 /// Returns true if the user lacks a permission.
-pub(crate) const fn is_denied(error: &RequestError) -> bool {
+pub const fn is_denied(error: &RequestError) -> bool {
     matches!(error, RequestError::Denied { denial: Denial::PermissionDenied { .. }, .. })
 }
 

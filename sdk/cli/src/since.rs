@@ -7,13 +7,16 @@ use quipu_sdk::Timestamp;
 
 /// A time, or a duration before now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Since {
+pub enum Since {
+    /// A time.
     At(Timestamp),
+    /// A duration before now.
     Ago(Duration),
 }
 
 impl Since {
-    pub(crate) fn timestamp(self, now: Timestamp) -> Timestamp {
+    /// Returns the time.
+    pub fn timestamp(self, now: Timestamp) -> Timestamp {
         match self {
             Self::At(timestamp) => timestamp,
             Self::Ago(span) => {

@@ -34,7 +34,8 @@ pub(crate) fn show(bar: &ProgressBar, progress: &ResyncProgress) {
     });
 }
 
-pub(crate) const fn phase_name(phase: ResyncPhase) -> &'static str {
+/// Returns the word for a phase.
+pub const fn phase_name(phase: ResyncPhase) -> &'static str {
     match phase {
         ResyncPhase::Checkpoint => "checkpoint",
         ResyncPhase::Records => "records",
@@ -42,7 +43,7 @@ pub(crate) const fn phase_name(phase: ResyncPhase) -> &'static str {
     }
 }
 
-fn styled(total: u64, template: &str) -> ProgressBar {
+pub(crate) fn styled(total: u64, template: &str) -> ProgressBar {
     let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
     ProgressBar::new(total).with_style(style.progress_chars("━╸─")).with_finish(ProgressFinish::AndClear)
 }

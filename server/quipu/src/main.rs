@@ -16,6 +16,7 @@ mod completions;
 mod config;
 mod core_dumps;
 mod demo;
+mod gameday;
 mod man;
 mod postgres;
 mod probe;
@@ -74,6 +75,7 @@ enum Command {
     Up(up::UpArguments),
     Recover(recover::RecoverArguments),
     Demo(demo::DemoArguments),
+    Gameday(gameday::GamedayArguments),
     #[command(hide = true)]
     Probe(probe::ProbeArguments),
     #[command(subcommand)]
@@ -193,6 +195,7 @@ async fn dispatch(arguments: Arguments) -> ExitCode {
         Command::Completions(arguments) => completions::run(&arguments),
         Command::Man(arguments) => man::run(&arguments),
         Command::Demo(arguments) => demo::run(arguments, environment).await,
+        Command::Gameday(arguments) => Box::pin(gameday::run(arguments, &connection, environment)).await,
         Command::Bench(command) => command.run(&connection, &environment).await,
         Command::Client(command) => command.run(&connection, &environment, cloud::open).await,
     };

@@ -11,8 +11,8 @@ use clap::Args;
 use futures_util::FutureExt as _;
 use futures_util::future::{self, LocalBoxFuture};
 use quipu_cli::failure::code::REFUSED;
-use quipu_cli::report;
 use quipu_cli::signals::Signals;
+use quipu_cli::{quoted, report};
 use quipu_protocol::NodeId;
 use quipu_protocol::environment::Environment;
 use quipu_server::config::{Draft, Origin};
@@ -34,7 +34,7 @@ const DEFAULTS: [(&str, u64); 2] = [("kafka.auto_create_topics", 1), ("kafka.ini
 
 /// Run a cluster of several nodes on this machine.
 ///
-/// Node i listens on 127.0.0.1, port BASE_PORT+i-1, and serves HTTP (/metrics, /healthz, /readyz)
+/// Node i listens on 127.0.0.1, port BASE_PORT+i-1, and serves HTTP (the console, /metrics, /healthz, /readyz)
 /// on port BASE_PORT+100+i-1. Its data is in DIRECTORY/node-i, and its log in DIRECTORY/node-i.log.
 /// A line is printed for each node once it serves.
 ///
@@ -187,12 +187,6 @@ fn kafka_hint(cluster: &LocalCluster) -> String {
     format!("Kafka's clients connect to {}. Try:\n  {kcat}", addresses.join(","))
 }
 
-/// Quotes a word if a shell needs that.
-fn quoted(word: &str) -> String {
-    let is_plain = word.chars().all(|it| it.is_ascii_alphanumeric() || "/._-".contains(it));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
-}
-
 /// Prints a line. The cluster continues if nobody reads standard output any more.
 fn print(line: &str) {
     let mut output = std::io::stdout().lock();
@@ -242,6 +236,9 @@ impl Supervisor<'_> {
                 && let Some(hint) = self.kafka_hint.take()
             {
                 report(&hint);
+                if let Some(address) = self.cluster.console_address(NodeId::new(1)) {
+                    report(&format!("the console is at {address}"));
+                }
                 if let Some(exports) = self.exports.take() {
                     print(&exports);
                 }

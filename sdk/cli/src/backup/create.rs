@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::Args;
 use indicatif::ProgressBar;
-use quipu_backup::{BackupError, Backups, CreateOptions, Created};
+use quipu_backup::{Backup, BackupError, Backups, CreateOptions, Created};
 use quipu_output as output;
-use quipu_sdk::{ByteCount, Client, Environment, LogPattern};
+use quipu_sdk::{BackupReport, ByteCount, Client, Environment, LogPattern};
 
 use crate::failure::{Failure, with_causes};
 
@@ -43,6 +43,7 @@ impl CreateArguments {
     pub(super) async fn run(
         self,
         backups: &Backups,
+        store: &str,
         bar: &ProgressBar,
         client: &Client,
         environment: &Environment,
@@ -59,6 +60,7 @@ impl CreateArguments {
             match created {
                 Ok(created) => {
                     print(&created, self.json)?;
+                    report(&created.backup, store, client).await;
                     recent.push(created.backup.id);
                     options.is_full = false;
                 }
@@ -79,6 +81,17 @@ impl CreateArguments {
             }
             clock.sleep(next.saturating_sub(clock.monotonic())).await;
         }
+    }
+}
+
+/// Tells the cluster, for its console and its doctor. Only an administrator may.
+async fn report(backup: &Backup, store: &str, client: &Client) {
+    let Backup { id, created_at, pattern, logs, bytes, .. } = backup.clone();
+    let store = std::fs::canonicalize(store).map_or_else(|_| store.to_owned(), |path| path.display().to_string());
+    let report =
+        BackupReport { id, store, pattern: pattern.unwrap_or_default(), created_at: created_at.get(), logs, bytes };
+    if let Some(error) = client.report_backup(report).await.err().filter(|error| !crate::is_denied(error)) {
+        crate::report(&format!("the backup is complete, but quipu doctor may not know of it: {error}"));
     }
 }
 

@@ -77,7 +77,9 @@ impl BackupArguments {
         let (backups, bar) = self.store.open(matches!(self.command, BackupCommand::Create(_)), cloud, environment)?;
         let line = match self.command {
             BackupCommand::Create(arguments) => {
-                return arguments.run(&backups, &bar, &connection.client(environment)?, environment).await;
+                return arguments
+                    .run(&backups, &self.store.store, &bar, &connection.client(environment)?, environment)
+                    .await;
             }
             BackupCommand::List { json } => return list(&backups.list().await?, json),
             BackupCommand::Verify { id } => {

@@ -15,7 +15,7 @@ use crate::transfer_bar;
 pub(super) struct StoreArguments {
     /// A directory, or s3://, gs:// or az:// with a bucket and a prefix.
     #[arg(long, env = "QUIPU_BACKUP_STORE", default_value = "quipu-backups", global = true)]
-    store: String,
+    pub(super) store: String,
     /// File with keys, one a line, from `openssl rand -base64 32`. The first one encrypts, and each decrypts.
     #[arg(long, env = "QUIPU_BACKUP_KEY_FILE", value_name = "FILE", global = true)]
     pub(super) key_file: Option<PathBuf>,

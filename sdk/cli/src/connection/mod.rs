@@ -122,8 +122,32 @@ impl ConnectionArguments {
     }
 
     /// Returns the configuration of a client, and `environment` with the chosen TLS.
-    fn prepare(&self, environment: &Environment) -> Result<(ClientConfig, Environment), Failure> {
-        let choice = self.chosen()?;
+    pub(crate) fn prepare(&self, environment: &Environment) -> Result<(ClientConfig, Environment), Failure> {
+        self.prepare_choice(&self.chosen()?, environment)
+    }
+
+    /// Creates a client of a second cluster: that of a profile, or at addresses without TLS. It gets no login of the first.
+    pub(crate) fn other_client(&self, target: &str, environment: &Environment) -> Result<Client, Failure> {
+        let values = Profile::default();
+        let choice = match target.contains(':') {
+            true => Choice {
+                profile: None,
+                values: Profile { bootstrap: target.split(',').map(str::to_owned).collect(), ..values },
+                has_secret_variable: false,
+            },
+            false => {
+                Self::with_profile(Choice { profile: Some(target.to_owned()), values, has_secret_variable: false })?
+            }
+        };
+        let (config, environment) = self.prepare_choice(&choice, environment)?;
+        Ok(Client::new(config, environment)?)
+    }
+
+    fn prepare_choice(
+        &self,
+        choice: &Choice,
+        environment: &Environment,
+    ) -> Result<(ClientConfig, Environment), Failure> {
         let mut config = ClientConfig::new(choice.addresses()?);
         config.retry_timeout = self.timeout().unwrap_or(config.retry_timeout);
         if let Some((user, source)) = choice.login()? {
@@ -156,7 +180,10 @@ impl ConnectionArguments {
     }
 
     fn chosen(&self) -> Result<Choice, Failure> {
-        let choice = self.flags_or_variables();
+        Self::with_profile(self.flags_or_variables())
+    }
+
+    fn with_profile(choice: Choice) -> Result<Choice, Failure> {
         if choice.profile.as_deref() == Some(NO_PROFILE) {
             return Ok(choice);
         }
@@ -170,7 +197,7 @@ impl ConnectionArguments {
 }
 
 /// Reads the trusted CAs, and no certificate: a user with a secret does not present one.
-fn authorities_only(directory: &Path) -> Result<Pem, TlsError> {
+pub fn authorities_only(directory: &Path) -> Result<Pem, TlsError> {
     let path = directory.join(AUTHORITIES_FILE);
     let authorities = fs::read_to_string(&path).map_err(|source| TlsError::Unreadable { path, source })?;
     Ok(Pem { authorities, own: None })

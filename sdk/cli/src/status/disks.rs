@@ -4,7 +4,7 @@ use quipu_sdk::{ByteCount, DiskAccount, LowSpace, NodeStatus};
 use serde_json::{Value, json};
 
 /// Returns a line if the node's disk is too full for appends or for checkpoints.
-pub(super) fn shortage(node: &NodeStatus) -> Option<String> {
+pub(crate) fn shortage(node: &NodeStatus) -> Option<String> {
     let (what, free, needed) = match (node.low_space, node.disk) {
         (Some(LowSpace { free_bytes, needed_bytes }), _) => ("appends", free_bytes, needed_bytes),
         (None, Some(DiskAccount { free: Some(free), needed_for_uploads, .. })) if free < needed_for_uploads => {

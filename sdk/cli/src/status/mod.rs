@@ -1,9 +1,9 @@
 //! `quipu status`: state of the nodes.
 
 mod archives;
-mod disks;
+pub(crate) mod disks;
 mod groups;
-mod security;
+pub(crate) mod security;
 
 /// Cluster ids are text, because a number in JSON may not hold 64 bits.
 fn to_json(status: &ClusterStatus) -> Value {
@@ -227,7 +227,8 @@ fn problems(status: &ClusterStatus) -> Vec<String> {
     problems
 }
 
-const fn state_name(state: NodeState) -> &'static str {
+/// Returns the word for the state of a node.
+pub const fn state_name(state: NodeState) -> &'static str {
     match state {
         NodeState::Up => "up",
         NodeState::Down => "down",

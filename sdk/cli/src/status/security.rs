@@ -38,7 +38,7 @@ pub(super) fn warnings(node: &NodeStatus, now: Timestamp) -> Vec<String> {
 }
 
 /// Describes the end of a certificate; `None` if it is far away.
-fn near_end(end: Timestamp, now: Timestamp) -> Option<String> {
+pub(crate) fn near_end(end: Timestamp, now: Timestamp) -> Option<String> {
     match u64::try_from(end.get().saturating_sub(now.get())).map(Duration::from_millis) {
         Ok(left) => (left < EXPIRY_WARNING).then(|| format!("expires in {}", TimeSpan(left))),
         Err(_) => Some("has expired".to_owned()),

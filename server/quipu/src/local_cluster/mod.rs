@@ -189,6 +189,11 @@ impl LocalCluster {
         self.config.base_http_port.map(|first| format!("127.0.0.1:{}", u64::from(first) + node.get() - 1))
     }
 
+    /// Returns the URL of a node's console, if it serves HTTP.
+    pub fn console_address(&self, node: NodeId) -> Option<String> {
+        Some(format!("{}://{}", if self.certificates.is_some() { "https" } else { "http" }, self.http_address(node)?))
+    }
+
     /// Returns the data directory of a node.
     pub fn data_directory(&self, node: NodeId) -> PathBuf {
         self.config.data_directory.join(format!("node-{node}"))

@@ -3,12 +3,15 @@
 mod own_certificates;
 
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use quipu_cli::doctor::Site;
 use quipu_cli::failure::code::{REFUSED, USAGE};
 use quipu_cli::report;
 use quipu_cli::signals::Signals;
+use quipu_console::{Console, ConsoleConfig};
 use quipu_protocol::environment::Environment;
 use quipu_server::config::{ConfigError, Draft};
 use quipu_server::telemetry::LogFilter;
@@ -48,6 +51,8 @@ pub(crate) struct ServeArguments {
     /// Id of the parent process. The node is killed when the parent ends.
     #[arg(long, value_name = "PID", hide = true)]
     ends_with: Option<i32>,
+    #[command(flatten)]
+    site: Site,
 }
 
 impl ServeArguments {
@@ -79,7 +84,7 @@ pub(crate) async fn run(arguments: ServeArguments) -> ExitCode {
         Ok(draft) => draft,
         Err(error) => return fail(&error),
     };
-    match serve(draft, certificates, log_filter).await {
+    match serve(draft, certificates, log_filter, arguments.site).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => fail(&*error),
     }
@@ -91,7 +96,12 @@ enum Certificates {
     MadeUnlessGiven,
 }
 
-async fn serve(draft: Draft, source: Certificates, log_filter: LogFilter) -> Result<(), Box<dyn std::error::Error>> {
+async fn serve(
+    draft: Draft,
+    source: Certificates,
+    log_filter: LogFilter,
+    site: Site,
+) -> Result<(), Box<dyn std::error::Error>> {
     let mut config = draft.clone().validate()?;
     let Some(directory) = config.data_directory().map(ToOwned::to_owned) else {
         return Err(ConfigError::Missing { key: "data_dir", flag: "--data-dir" }.into());
@@ -121,7 +131,20 @@ async fn serve(draft: Draft, source: Certificates, log_filter: LogFilter) -> Res
         quipu_storage::identity::read(&*outside.disk)?;
         own_certificates::make(own, config.advertised(), &environment)?;
     }
+    let console = (config.settings().console == 1).then(|| ConsoleConfig {
+        node: config.node(),
+        address: config.advertised().to_owned(),
+        certs: config.certs_directory().map(ToOwned::to_owned),
+        site,
+    });
     let server = Server::start(config, outside).await?;
+    if let Some(config) = console {
+        let console = Arc::new(Console::new(config, environment.clone()));
+        server.mount(Arc::new(move |request| {
+            let console = Arc::clone(&console);
+            Box::pin(async move { console.answer(request).await })
+        }));
+    }
     // A started node listens. It may wait for a majority, which systemd must not take for a failed
     // start.
     notify_systemd(&[NotifyState::Ready]);

@@ -1,0 +1,217 @@
+//! The steps from the present definitions to the wanted ones. Does no I/O.
+
+use quipu_sdk::{
+    CleanupPolicy, LOG_SETTINGS, LogAlteration, LogConfig, LogId, LogName, LogSetting, Permission, Quota, Quotas,
+    TopicAlteration, TopicConfig, TopicName, UserName,
+};
+
+use super::definitions::{Definitions, quota_text};
+
+/// Their defaults depend on the cluster.
+const KEPT_IF_OMITTED: [&str; 2] = ["replicas", "max_batch_bytes"];
+
+pub(super) struct Step {
+    pub(super) text: String,
+    pub(super) keeps_less: bool,
+    pub(super) operation: Operation,
+}
+
+pub(super) enum Operation {
+    CreateLog(LogName, LogConfig),
+    AlterLog(LogName, LogId, LogAlteration),
+    DeleteLog(LogName, LogId),
+    CreateTopic(TopicName, TopicConfig),
+    AlterTopic(TopicName, TopicAlteration),
+    DeleteTopic(TopicName, LogId),
+    CreateUser(UserName, Quotas),
+    SetQuotas(UserName, Quotas),
+    Grant(UserName, Permission),
+    Revoke(UserName, Permission),
+    DeleteUser(UserName),
+}
+
+impl Operation {
+    fn step(self, text: &str) -> Step {
+        Step { text: text.trim_end_matches([':', ',', ' ']).to_owned(), keeps_less: false, operation: self }
+    }
+}
+
+/// Returns true if a log may lose records, checkpoints, cursors or copies when `setting` changes in this way.
+pub fn keeps_less(setting: &LogSetting, before: &LogConfig, after: &LogConfig) -> bool {
+    let [old, new] = [before, after].map(|config| setting.get(config).unwrap_or(setting.default));
+    match setting.name {
+        // 0 is unlimited.
+        "retention_bytes" | "retention_ms" | "max_hold_bytes" | "max_hold_ms" | "cursor_expiry_ms" => {
+            new.wrapping_sub(1) < old.wrapping_sub(1)
+        }
+        "replicas" | "keep_checkpoints" | "delete_retention_ms" | "min_compaction_lag_ms" => new < old,
+        "trim_to_checkpoint" => new > old,
+        "cleanup_policy" => new != old && before.cleanup_policy != CleanupPolicy::CompactAndDelete,
+        _ => false,
+    }
+}
+
+/// All steps but deletions.
+pub(super) fn changes(present: &Definitions, wanted: &Definitions) -> Result<Vec<Step>, String> {
+    let mut steps = Vec::new();
+    for (name, (_, config)) in &wanted.logs {
+        let topic = name.as_partition().map_or(name.as_str(), |(topic, _)| topic);
+        match present.logs.get(name) {
+            None if [present, wanted].iter().any(|it| it.topics.contains_key(topic)) => {
+                return Err(format!("log {name}: the name belongs to the topic {topic}"));
+            }
+            None => steps.push(Operation::CreateLog(name.clone(), *config).step(&format!("+ log {name}: {config}"))),
+            Some((id, before)) => {
+                let difference = Difference::of(format!("log {name}"), before, config)?;
+                steps.extend(difference.step(Operation::AlterLog(name.clone(), *id, difference.change)));
+            }
+        }
+    }
+    for (name, (_, topic)) in &wanted.topics {
+        match present.topics.get(name) {
+            None if present.logs.contains_key(name.as_str()) => {
+                return Err(format!("topic {name}: the name belongs to a log"));
+            }
+            None => steps.push(
+                Operation::CreateTopic(name.clone(), topic.clone())
+                    .step(&format!("+ topic {name}: partitions {}, {}", topic.partitions, topic.config)),
+            ),
+            Some((_, before)) => steps.extend(topic_change(name, before, topic)?),
+        }
+    }
+    if present.hides_users && !wanted.users.is_empty() {
+        return Err("users need a cluster with TLS, and an administrator".to_owned());
+    }
+    steps.extend(user_changes(present, wanted));
+    Ok(steps)
+}
+
+pub(super) fn deletions(present: &Definitions, wanted: &Definitions) -> Vec<Step> {
+    let logs = present.logs.iter().filter(|(name, _)| !wanted.logs.contains_key(*name));
+    let topics = present.topics.iter().filter(|(name, _)| !wanted.topics.contains_key(*name));
+    let users = present.users.keys().filter(|name| !wanted.users.contains_key(*name));
+    logs.map(|(name, it)| Operation::DeleteLog(name.clone(), it.0).step(&format!("- log {name}")))
+        .chain(topics.map(|(name, it)| Operation::DeleteTopic(name.clone(), it.0).step(&format!("- topic {name}"))))
+        .chain(users.map(|name| Operation::DeleteUser(name.clone()).step(&format!("- user {name}"))))
+        .collect()
+}
+
+fn topic_change(name: &TopicName, before: &TopicConfig, after: &TopicConfig) -> Result<Option<Step>, String> {
+    let (old, new) = (before.partitions, after.partitions);
+    if new < old {
+        return Err(format!("topic {name} has {old} partitions, and cannot have {new}: their number only grows"));
+    }
+    let mut difference = Difference::of(format!("topic {name}"), &before.config, &after.config)?;
+    let keys = before
+        .properties
+        .keys()
+        .chain(after.properties.keys())
+        .filter(|key| before.properties.get(*key) != after.properties.get(*key));
+    let properties = keys.map(|key| (key.clone(), after.properties.get(key).cloned())).collect();
+    let change = TopicAlteration { partitions: (new > old).then_some(new), change: difference.change, properties };
+    difference.parts.extend((new > old).then(|| format!("partitions {old} -> {new} (keys move)")));
+    difference.parts.extend(
+        change.properties.iter().map(|(key, value)| format!("{key} -> {}", value.as_deref().unwrap_or("default"))),
+    );
+    Ok(difference.step(Operation::AlterTopic(name.clone(), change)))
+}
+
+/// Revocations come last, so that no client is locked out in between.
+fn user_changes(present: &Definitions, wanted: &Definitions) -> Vec<Step> {
+    let (mut steps, mut revocations) = (Vec::new(), Vec::new());
+    for (name, (quotas, permissions)) in &wanted.users {
+        let (limits, granted) = present.users.get(name).cloned().unwrap_or_default();
+        let changed = Quota::ALL.iter().filter(|it| limits.get(**it) != quotas.get(**it));
+        let changed: String = changed
+            .map(|it| format!("{} {}, ", it.name(), quotas.get(*it).map_or("default".to_owned(), quota_text)))
+            .collect();
+        if !present.users.contains_key(name) {
+            steps.push(Operation::CreateUser(name.clone(), *quotas).step(&format!("+ user {name}: {changed}")));
+        } else if !changed.is_empty() {
+            steps.push(Operation::SetQuotas(name.clone(), *quotas).step(&format!("~ user {name}: {changed}")));
+        }
+        let text = |sign, it: &Permission| format!("{sign} permission of {name}: {} {}", it.action, it.pattern);
+        steps.extend(
+            permissions
+                .iter()
+                .filter(|it| !granted.contains(it))
+                .map(|it| Operation::Grant(name.clone(), it.clone()).step(&text('+', it))),
+        );
+        revocations.extend(
+            granted
+                .iter()
+                .filter(|it| !permissions.contains(it))
+                .map(|it| Operation::Revoke(name.clone(), it.clone()).step(&text('-', it))),
+        );
+    }
+    steps.extend(revocations);
+    steps
+}
+
+#[derive(Default)]
+struct Difference {
+    subject: String,
+    change: LogAlteration,
+    parts: Vec<String>,
+    keeps_less: bool,
+}
+
+impl Difference {
+    fn of(subject: String, before: &LogConfig, after: &LogConfig) -> Result<Self, String> {
+        let mut difference = Self { subject, ..Self::default() };
+        for setting in LOG_SETTINGS.iter().filter(|it| it.has_flag()) {
+            let [old, new] = [before, after].map(|config| setting.get(config).unwrap_or(setting.default));
+            if old == new || (setting.get(after).is_none() && KEPT_IF_OMITTED.contains(&setting.name)) {
+                continue;
+            }
+            let [from, to] = [old, new].map(|it| {
+                if it == 0 && setting.default == 0 { setting.default_text.to_owned() } else { setting.text(it) }
+            });
+            if !setting.is_alterable() {
+                return Err(format!("{}: {} is {from}, and cannot change", difference.subject, setting.name));
+            }
+            let is_less = keeps_less(setting, before, after);
+            setting.alter(&mut difference.change, new);
+            difference.keeps_less |= is_less;
+            difference.parts.push(format!(
+                "{} {from} -> {to}{}",
+                setting.name,
+                if is_less { " (keeps less)" } else { "" }
+            ));
+        }
+        Ok(difference)
+    }
+
+    fn step(&self, operation: Operation) -> Option<Step> {
+        let text = format!("~ {}: {}", self.subject, self.parts.join(", "));
+        (!self.parts.is_empty()).then_some(Step { text, keeps_less: self.keeps_less, operation })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_changes_that_can_lose_something_need_the_flag() {
+        for (before, after, expected) in [
+            ("", "retention_ms = 5", Some(true)),
+            ("retention_bytes = 5", "", Some(false)),
+            ("cursor_expiry_ms = 0", "", Some(true)),
+            ("keep_checkpoints = 9", "", Some(true)),
+            ("keep_checkpoints = 2", "", None),
+            ("replicas = 5", "", None),
+            ("replicas = 5", "replicas = 3", Some(true)),
+            ("cleanup_policy = 'compact'", "", Some(true)),
+            ("cleanup_policy = 'compact,delete'", "cleanup_policy = 'compact'", Some(false)),
+            ("", "trim_to_checkpoint = 'on'", Some(true)),
+        ] {
+            let [old, new] = [before, after].map(|it| Definitions::parse(&format!("[logs.a]\n{it}")).expect("valid"));
+            assert_eq!(
+                changes(&old, &new).expect("possible").first().map(|it| it.keeps_less),
+                expected,
+                "{before} to {after}"
+            );
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! The result of a check.
+
+use serde::Serialize;
+
+/// Urgency of a finding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// Something does not work now.
+    Problem,
+    /// Something is at risk.
+    Warning,
+}
+
+/// Something that needs an operator.
+#[derive(Clone, Debug, Serialize)]
+pub struct Finding {
+    /// Its urgency.
+    pub severity: Severity,
+    /// Name of the check.
+    pub check: &'static str,
+    /// The node, log, group, user or setting. Empty for the cluster.
+    pub subject: String,
+    /// The cause, in a few words.
+    pub title: String,
+    /// Its effect, and the choices.
+    pub reason: String,
+    /// A line for a shell. Words in capitals are for the operator to fill in.
+    pub command: String,
+}
+
+impl Severity {
+    /// Returns its word.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Problem => "problem",
+            Self::Warning => "warning",
+        }
+    }
+
+    pub(super) fn of(self, check: &'static str, subject: impl ToString, title: impl Into<String>) -> Finding {
+        Finding {
+            severity: self,
+            check,
+            subject: subject.to_string(),
+            title: title.into(),
+            reason: String::new(),
+            command: String::new(),
+        }
+    }
+}
+
+impl Finding {
+    /// Returns `check:subject`.
+    pub fn name(&self) -> String {
+        if self.subject.is_empty() { self.check.to_owned() } else { format!("{}:{}", self.check, self.subject) }
+    }
+
+    pub(super) fn advice(self, reason: impl Into<String>, command: impl Into<String>) -> Self {
+        Self { reason: reason.into(), command: command.into(), ..self }
+    }
+}

@@ -1,0 +1,201 @@
+//! The facts that the checks need. A part that fails is named, and ends nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use quipu_sdk::{
+    Client, ClusterStatus, ConsumerGroupSummary, Environment, GroupSummary, InspectNodeResponse, LogContent, LogId,
+    LogQuery, LogSelection, LogSummary, NodeId, NodePlacement, NodeState, NodeStatus, Timestamp, UserDescription,
+};
+use tokio::io::AsyncReadExt as _;
+
+use super::site::Site;
+use crate::escape::command_line;
+use crate::failure::Failure;
+
+/// Numbers of the logs that are checked: the others are too small to matter, or follow once these are mended.
+const LARGEST_LOGS: u32 = 200;
+const LOGS_WITH_CURSORS: u32 = 1_000;
+const LOGS_WITH_FEW_COPIES: u32 = 20;
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// State of a cluster, as far as it has answered.
+#[derive(Clone, Debug)]
+pub struct Survey {
+    /// Its time.
+    pub now: Timestamp,
+    /// The nodes.
+    pub status: ClusterStatus,
+    /// Their zones and leaders. Empty without a majority.
+    pub placement: Vec<NodePlacement>,
+    /// Their settings and their last hour.
+    pub nodes: BTreeMap<NodeId, InspectNodeResponse>,
+    pub(super) outages: BTreeMap<NodeId, Outage>,
+    pub(super) logs: BTreeMap<LogId, (LogSummary, LogContent)>,
+    /// The topics of those logs.
+    pub(super) topics: BTreeSet<String>,
+    pub(super) reader_groups: Vec<GroupSummary>,
+    pub(super) consumer_groups: Vec<ConsumerGroupSummary>,
+    pub(super) users: Vec<UserDescription>,
+    /// The parts that are missing, with the reason.
+    pub(super) unchecked: BTreeMap<&'static str, String>,
+}
+
+/// Reason why the peers of a node get no answer.
+#[derive(Clone, Debug)]
+pub(super) enum Outage {
+    Dead,
+    LostDirectory,
+    Frozen,
+    Certificate(String),
+    Unreachable(String),
+    CutOff,
+}
+
+/// Limits of the surveys of one user.
+pub struct Scope {
+    timeout: Duration,
+    /// Parts that were refused. They are not requested again, because each denial is audited.
+    refused: Mutex<BTreeMap<&'static str, String>>,
+}
+
+impl Scope {
+    /// Leaves out the parts that take longer than `timeout`.
+    pub fn new(timeout: Duration) -> Self {
+        Self { timeout, refused: Mutex::default() }
+    }
+}
+
+struct Parts<'a> {
+    scope: &'a Scope,
+    environment: &'a Environment,
+    unchecked: Mutex<BTreeMap<&'static str, String>>,
+}
+
+impl Parts<'_> {
+    async fn get<T, E: Into<Failure>>(
+        &self,
+        name: &'static str,
+        is_wanted: bool,
+        call: impl Future<Output = Result<T, E>>,
+    ) -> Option<T> {
+        if !is_wanted || self.scope.refused.lock().contains_key(name) {
+            return None;
+        }
+        let (list, reason) =
+            match self.environment.clock.timeout(self.scope.timeout, call).await.map(|it| it.map_err(E::into)) {
+                Ok(Ok(part)) => return Some(part),
+                Ok(Err(Failure::Refused(reason))) => (&self.scope.refused, reason),
+                _ => (&self.unchecked, "no answer came in time".to_owned()),
+            };
+        list.lock().insert(name, reason);
+        None
+    }
+}
+
+impl Survey {
+    /// Asks the cluster. `environment` is that of the client.
+    ///
+    /// # Errors
+    /// If no node reports its status.
+    pub async fn take(client: &Client, environment: &Environment, site: &Site, scope: &Scope) -> Result<Self, Failure> {
+        let status = client.status().await?;
+        let parts = &Parts { scope, environment, unchecked: Mutex::default() };
+        let (down, up): (Vec<_>, Vec<_>) = status.nodes.iter().partition(|node| node.state == NodeState::Down);
+        let unavailable: BTreeSet<_> =
+            status.without_majority.first.iter().chain(&status.lost.first).map(|it| it.group).collect();
+        let has_catalog = !unavailable.contains(&LogId::CATALOG.get());
+        let logs = |selection, limit| {
+            parts.get("logs", true, client.inspect_logs(LogQuery { selection, limit, ..LogQuery::default() }))
+        };
+        let (placement, access) = (client.placement(), client.access());
+        let (outages, nodes, largest, with_cursors, few_copies, placement, reader_groups, consumer_groups, users) = tokio::join!(
+            join_all(down.iter().map(|node| outage(node, environment, site))),
+            join_all(up.iter().map(|node| parts.get(
+                "settings, fsync and backups",
+                true,
+                client.inspect_node(node.id)
+            ))),
+            logs(LogSelection::BySize, LARGEST_LOGS),
+            logs(LogSelection::WithCursors, LOGS_WITH_CURSORS),
+            logs(LogSelection::FewReplicas, LOGS_WITH_FEW_COPIES),
+            parts.get("zones", has_catalog, placement.describe(None)),
+            parts.get("groups", down.is_empty(), client.reader_groups()),
+            parts.get("groups", down.is_empty(), client.consumer_groups()),
+            parts.get("users", has_catalog && environment.tls.is_some(), access.users()),
+        );
+        let mut unchecked = scope.refused.lock().clone();
+        unchecked.append(&mut parts.unchecked.lock());
+        if !has_catalog {
+            unchecked.insert("zones, groups and users", "the catalog has no majority".to_owned());
+        }
+        let topics =
+            with_cursors.iter().chain(&few_copies).chain(&largest).flat_map(|page| page.topics.clone()).collect();
+        let logs = with_cursors.into_iter().chain(few_copies).chain(largest).flat_map(|page| page.logs);
+        Ok(Self {
+            now: environment.clock.wall(),
+            placement: placement.map(|it| it.nodes).unwrap_or_default(),
+            nodes: up.iter().zip(nodes).filter_map(|(node, facts)| Some((node.id, facts?))).collect(),
+            outages: down.iter().map(|node| node.id).zip(outages).collect(),
+            logs: logs.filter_map(|(log, content)| Some((log.id, (log, content?)))).collect(),
+            reader_groups: reader_groups.unwrap_or_default(),
+            consumer_groups: consumer_groups.unwrap_or_default(),
+            users: users.unwrap_or_default(),
+            topics,
+            unchecked,
+            status,
+        })
+    }
+
+    /// The command that alters `log`, or the topic of which it is a partition.
+    pub(super) fn alter(&self, log: &str, flags: &str) -> String {
+        match log.rsplit_once('/').filter(|(topic, _)| self.topics.contains(*topic)) {
+            Some((topic, _)) => command_line("topic alter", &[topic], flags),
+            None => command_line("log alter", &[log], flags),
+        }
+    }
+
+    /// Time since `ms` since 1970.
+    pub(super) fn since(&self, ms: i64) -> Duration {
+        Duration::from_millis(self.now.get().saturating_sub(ms).try_into().unwrap_or(0))
+    }
+}
+
+/// Connects to a node that is down. The kernel accepts a connection even for a process that is stopped.
+async fn outage(node: &NodeStatus, environment: &Environment, site: &Site) -> Outage {
+    let connected = environment.clock.timeout(PROBE_TIMEOUT, environment.network.connect(&node.address)).await;
+    let mut connection = match connected.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
+        Ok(connection) => connection,
+        // The queue of a frozen process fills up, and its port then drops connections.
+        Err(error) if error.kind() == ErrorKind::TimedOut && machine_answers(node, environment).await => {
+            return Outage::Frozen;
+        }
+        Err(error) if error.kind() != ErrorKind::ConnectionRefused => return Outage::Unreachable(error.to_string()),
+        Err(_) if site.lacks_data_of(node) => return Outage::LostDirectory,
+        Err(_) => return Outage::Dead,
+    };
+    // An HTTP/2 server sends its settings first.
+    let greeting = async {
+        match &environment.tls {
+            Some(tls) => tls.connect(connection, &node.address).await.map(drop),
+            None => connection.read_u8().await.map(drop),
+        }
+    };
+    let is_refused = |error: &io::Error| error.kind() == ErrorKind::PermissionDenied;
+    match environment.clock.timeout(PROBE_TIMEOUT, greeting).await {
+        Err(_) => Outage::Frozen,
+        Ok(Err(error)) if is_refused(&error) => Outage::Certificate(error.to_string()),
+        Ok(Err(error)) => Outage::Unreachable(error.to_string()),
+        Ok(Ok(())) => Outage::CutOff,
+    }
+}
+
+/// Tries the discard port, which a running machine refuses, unless a firewall hides it.
+async fn machine_answers(node: &NodeStatus, environment: &Environment) -> bool {
+    let address = format!("{}:9", node.address.rsplit_once(':').map_or("", |it| it.0));
+    let connected = environment.clock.timeout(PROBE_TIMEOUT, environment.network.connect(&address)).await;
+    connected.is_ok_and(|it| it.err().is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused))
+}

@@ -1,0 +1,132 @@
+//! Each check finds its cause in a healthy survey with one change. The game day tests those of outages.
+
+use quipu_sdk::{
+    ActivitySample, BackupReport, ClusterId, ClusterStatus, ConsumerGroupSummary, DiskAccount, InspectNodeResponse,
+    InspectedCursor, LogConfig, LogContent, LogId, LogSummary, NodeId, NodeSecurity, NodeState, NodeStatus, Permission,
+    Timestamp, UserDescription,
+};
+
+use super::*;
+
+const DAY_MS: i64 = 86_400_000;
+const NOW: i64 = 10 * DAY_MS;
+
+fn none<T: Default>() -> T {
+    T::default()
+}
+
+fn healthy() -> Survey {
+    let node = |id| NodeStatus {
+        id: NodeId::new(id),
+        address: format!("n{id}:7001"),
+        state: NodeState::Up,
+        absent_replicas: none(),
+        version: "1".to_owned(),
+        journal: None,
+        cpu: none(),
+        services: None,
+        damaged_replicas: 0,
+        refetched_entries: 0,
+        clock_ahead_ms: Some(3),
+        age_retention_held: false,
+        disk_stalled: None,
+        low_space: None,
+        largest_logs: none(),
+        archive: none(),
+        disk: Some(DiskAccount { free: Some(1_000_000), ..none() }),
+        security: None,
+    };
+    let status = ClusterStatus {
+        cluster: ClusterId::new(1),
+        recovered: None,
+        nodes: [1, 2, 3].map(node).into(),
+        logs: 1,
+        catalog_leader: None,
+        without_majority: none(),
+        lost: none(),
+        moves: none(),
+        zone_risks: none(),
+    };
+    let facts = InspectNodeResponse {
+        backups: vec![BackupReport { created_at: NOW, store: "/b".to_owned(), ..none() }],
+        ..none()
+    };
+    let config = LogConfig { replicas: Some(3), ..none() };
+    let log = LogSummary { name: "t/0".parse().expect("a name"), id: LogId::new(1), config };
+    Survey {
+        now: Timestamp::new(NOW),
+        nodes: status.nodes.iter().map(|it| (it.id, facts.clone())).collect(),
+        status,
+        placement: none(),
+        outages: none(),
+        logs: [(log.id, (log, LogContent { bytes: 10, age_ms: 86_400_000, ..none() }))].into(),
+        topics: ["t".to_owned()].into(),
+        reader_groups: none(),
+        consumer_groups: none(),
+        users: none(),
+        unchecked: none(),
+    }
+}
+
+#[track_caller]
+fn check(change: impl FnOnce(&mut Survey), expected: &str) {
+    let mut survey = healthy();
+    change(&mut survey);
+    let site =
+        Site { restart_command: "restart {host}".to_owned(), renew_command: "renew {node}".to_owned(), node_dir: None };
+    let found: Vec<_> = findings(&survey, &site).iter().map(|it| format!("{} $ {}", it.title, it.command)).collect();
+    assert!(found.len() == usize::from(!expected.is_empty()) && found.concat().ends_with(expected), "{found:?}");
+}
+
+fn log(survey: &mut Survey) -> &mut (LogSummary, LogContent) {
+    survey.logs.values_mut().next().expect("a log")
+}
+
+fn last_node(survey: &mut Survey) -> &mut InspectNodeResponse {
+    survey.nodes.values_mut().next_back().expect("a node")
+}
+
+#[test]
+fn risks_of_nodes_are_found() {
+    check(|_| (), "");
+    check(|it| it.status.nodes[1].version = "2".to_owned(), "differ in version $ restart n2");
+    check(|it| last_node(it).settings.push("a.b=1".to_owned()), "differ in a.b $ restart n3");
+    check(|it| it.status.nodes[0].clock_ahead_ms = Some(-9_000), "behind $ ssh n1 sudo timedatectl set-ntp true");
+    let sample = |fsyncs, fsync_ms| ActivitySample { fsyncs, fsync_ms, ..none() };
+    check(|it| last_node(it).activity.push(sample(1, 200)), "");
+    check(|it| last_node(it).activity.push(sample(100, 9_000)), "90 ms $ quipu node drain 3");
+    let [certificate_expires_at, authority_expires_at] = [11, 99].map(|day| Timestamp::new(day * DAY_MS));
+    let security = NodeSecurity {
+        certificate_expires_at,
+        authority_expires_at,
+        key: None,
+        allows_plaintext: false,
+        plaintext_connections: 0,
+    };
+    check(|it| it.status.nodes[1].security = Some(security), "$ renew 2");
+}
+
+#[test]
+fn risks_of_data_are_found() {
+    check(|it| log(it).0.config.replicas = Some(1), "1 copy $ quipu topic alter t --replicas 3");
+    check(|it| it.status.zone_risks.count = 2, "one zone: 2 logs $ quipu rebalance");
+    check(|it| log(it).1.bytes = 100_000, "full on 1970-01-21 $ quipu topic alter t --retention-bytes 600000");
+    let hold = |committed_at| InspectedCursor { name: "a b".to_owned(), held_bytes: 9, committed_at, ..none() };
+    check(|it| log(it).1.cursors.push(hold(NOW - 60_000)), "");
+    check(|it| log(it).1.cursors.push(hold(0)), "$ quipu cursor release t/0 'a b'");
+    check(
+        |it| it.consumer_groups.push(ConsumerGroupSummary { group: "g".to_owned(), lag: 1, ..none() }),
+        "$ quipu group delete g",
+    );
+    check(|it| it.now = Timestamp::new(12 * DAY_MS), "old $ quipu backup create --store /b");
+    let user = UserDescription {
+        name: "ann".parse().expect("a name"),
+        created_at: none(),
+        secret_set_at: None,
+        old_secret_ends_at: None,
+        permissions: vec![Permission::everything()],
+        quotas: none(),
+        logs: 0,
+    };
+    check(|it| it.users.push(user), "$ quipu access revoke ann administer '*'");
+}

@@ -1,0 +1,221 @@
+//! `quipu replay`: the records of a log or a topic, at the pace of their timestamps.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::io::Write as _;
+use std::time::Duration;
+
+use clap::Args;
+use quipu_output::{self as output, counted};
+use quipu_sdk::{
+    Client, Consistency, Environment, LogId, LogName, LogRef, Offset, ProducerConfig, ReadFrom, ReadRecord,
+    ReaderConfig, Record, TimeSpan, Timestamp,
+};
+
+use crate::connection::ConnectionArguments;
+use crate::failure::Failure;
+use crate::since::Since;
+use crate::{partitions, transfer_bar};
+
+/// Bytes that all partitions together read ahead, and the most for one. Each has at least one record.
+const BUFFER_BYTES: usize = 64 << 20;
+const PARTITION_BYTES: usize = 4 << 20;
+/// Number of records that may be unacknowledged.
+const IN_FLIGHT: usize = 8_192;
+
+/// Play a log or a topic into another cluster, at its original pace.
+///
+/// Ends at the source's present end. Keys, values and headers stay, and so does the order in each
+/// partition. The target must exist, with the same number of partitions. To create it, use quipu
+/// export and quipu apply.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  quipu replay orders --since -1d --to 127.0.0.1:7001\n  quipu replay orders --to staging --speed 10"
+)]
+pub(crate) struct ReplayArguments {
+    /// Name of a log or a topic.
+    name: LogName,
+    /// The other cluster: a profile, or addresses without TLS.
+    #[arg(long, value_name = "PROFILE|ADDRESS,…")]
+    to: String,
+    /// Name of the target. Default: the same.
+    #[arg(long, value_name = "NAME")]
+    into: Option<LogName>,
+    /// Keep the timestamps. Default: each record gets the present time.
+    #[arg(long)]
+    keep_timestamps: bool,
+    #[command(flatten)]
+    pace: Pace,
+}
+
+#[expect(missing_docs, reason = "it would replace the help text of a command")]
+#[derive(Clone, Copy, Debug, Args)]
+pub struct Pace {
+    /// Multiple of the original pace, from 0.001 to 1000000.
+    #[arg(long, value_name = "FACTOR", default_value = "1", value_parser = speed)]
+    speed: f64,
+    /// Begin at this time, as for quipu read. Default: at the start.
+    #[arg(long, value_name = "TIME|-DURATION", allow_hyphen_values = true)]
+    since: Option<Since>,
+    /// Shorten longer pauses to this, such as those that a wrong timestamp causes.
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = humantime::parse_duration)]
+    max_pause: Duration,
+}
+
+fn speed(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|it| (0.001..=1e6).contains(it)).ok_or("expected a number from 0.001 to 1000000")
+}
+
+impl ReplayArguments {
+    pub(crate) async fn run(self, connection: &ConnectionArguments, environment: &Environment) -> Result<(), Failure> {
+        let (source, target) = (connection.client(environment)?, connection.other_client(&self.to, environment)?);
+        let logs =
+            logs_of(self.into.as_ref().unwrap_or(&self.name), &target).await.map_err(|it| it.context("the target"))?;
+        let is_one_cluster = source.backup_calls().cluster_id().await? == target.backup_calls().cluster_id().await?;
+        let mut playback = Playback::open(&self.name, self.pace, source, environment).await?;
+        let (given, needed) = (logs.len(), playback.partitions.len());
+        if given != needed {
+            return Err(Failure::Refused(format!(
+                "the target has {given} partitions: expected {needed}, as in the source"
+            )));
+        }
+        if is_one_cluster && logs[0] == playback.partitions[0].log {
+            return Err(Failure::Refused(
+                "the target is the source: check --to, or name another log with --into".to_owned(),
+            ));
+        }
+        let config = || ProducerConfig { gapless: true, ..ProducerConfig::default() };
+        let producers: Vec<_> = logs
+            .iter()
+            .map(|(name, id)| target.producer(LogRef::new(name, *id), config()))
+            .collect::<Result<_, _>>()?;
+        let bar =
+            transfer_bar::styled(playback.offsets, "{bar:24.cyan} {human_pos} of {human_len} records, {eta} left");
+        let (clock, mut deliveries, began) = (&environment.clock, VecDeque::new(), environment.clock.monotonic());
+        while let Some((partition, record)) = playback.next().await? {
+            let timestamp = if self.keep_timestamps { record.timestamp } else { clock.wall() };
+            deliveries.push_back(producers[partition].send(Record { timestamp, ..record }).await?);
+            bar.inc(1);
+            for oldest in deliveries.drain(..deliveries.len().saturating_sub(IN_FLIGHT)) {
+                oldest.await?;
+            }
+        }
+        for delivery in deliveries {
+            delivery.await?;
+        }
+        let records = counted(bar.position(), "record", "records");
+        bar.finish_and_clear();
+        let [took, behind] = [began, playback.due].map(|since| TimeSpan(clock.monotonic().saturating_sub(since)));
+        Ok(writeln!(output::for_people(), "replayed {records} in {took}, and ended {behind} behind the pace")?)
+    }
+}
+
+/// The partitions of a topic, or the one log.
+async fn logs_of(name: &LogName, client: &Client) -> Result<Vec<(LogName, LogId)>, Failure> {
+    Ok(match partitions::find(name.as_str(), client).await? {
+        Some(topic) => topic.partitions.into_iter().map(|it| (it.log, it.log_id)).collect(),
+        None => vec![(name.clone(), client.describe_log(name).await?.log.id)],
+    })
+}
+
+/// Merges partitions by time. Keeps no stream open, so that a slow pace costs the source nothing.
+pub struct Playback {
+    client: Client,
+    environment: Environment,
+    pace: Pace,
+    partitions: Vec<Partition>,
+    offsets: u64,
+    /// Next timestamp and number of each partition that has not ended.
+    heads: BTreeSet<(Timestamp, usize)>,
+    /// The highest timestamp so far, and its monotonic time.
+    reached: Option<Timestamp>,
+    due: Duration,
+}
+
+struct Partition {
+    log: (LogName, LogId),
+    next: Offset,
+    end: Offset,
+    records: VecDeque<ReadRecord>,
+}
+
+impl Playback {
+    /// Opens the log or topic `name`, up to its present end.
+    ///
+    /// # Errors
+    /// If it cannot be read.
+    pub async fn open(name: &LogName, pace: Pace, client: Client, environment: &Environment) -> Result<Self, Failure> {
+        let (since, mut partitions) = (pace.since.map(|it| it.timestamp(environment.clock.wall())), Vec::new());
+        for log in logs_of(name, &client).await? {
+            let named = LogRef::new(&log.0, log.1);
+            let range = client.offsets(named, Consistency::Linearizable).await?;
+            let next = match since {
+                Some(time) => client.offset_at(named, time, Consistency::Linearizable).await?.offset.min(range.end()),
+                None => range.start(),
+            };
+            partitions.push(Partition { log, next, end: range.end(), records: VecDeque::new() });
+        }
+        let offsets = partitions.iter().map(|it| it.end.since(it.next)).sum();
+        let due = environment.clock.monotonic();
+        let mut playback = Self {
+            client,
+            environment: environment.clone(),
+            pace,
+            partitions,
+            offsets,
+            heads: BTreeSet::new(),
+            reached: None,
+            due,
+        };
+        for number in 0..playback.partitions.len() {
+            playback.queue(number).await?;
+        }
+        Ok(playback)
+    }
+
+    /// Returns the next record and its partition, once it is due.
+    ///
+    /// # Errors
+    /// Also if the retention has overtaken the playback.
+    pub async fn next(&mut self) -> Result<Option<(usize, Record)>, Failure> {
+        let Some((timestamp, number)) = self.heads.pop_first() else { return Ok(None) };
+        let ReadRecord { key, value, headers, .. } =
+            self.partitions[number].records.pop_front().expect("it has a head");
+        self.queue(number).await?;
+        let clock = &self.environment.clock;
+        self.due = self.reached.map_or(clock.monotonic(), |reached| {
+            let ms = timestamp.get().saturating_sub(reached.get()).max(0) as f64;
+            self.due.saturating_add(Duration::from_secs_f64(ms / 1e3 / self.pace.speed).min(self.pace.max_pause))
+        });
+        // The records after one from the far future keep their pace.
+        let is_outlier = |reached: &Timestamp| {
+            reached.get().saturating_sub(timestamp.get()) as f64 / 1e3 / self.pace.speed
+                > self.pace.max_pause.as_secs_f64()
+        };
+        self.reached = self.reached.filter(|it| !is_outlier(it)).max(Some(timestamp));
+        if let Some(pause) = self.due.checked_sub(clock.monotonic()) {
+            clock.sleep(pause).await;
+        }
+        Ok(Some((number, Record { timestamp, key, value, headers })))
+    }
+
+    async fn queue(&mut self, number: usize) -> Result<(), Failure> {
+        let mut room = PARTITION_BYTES.min(BUFFER_BYTES / self.partitions.len());
+        let Partition { log, next, end, records } = &mut self.partitions[number];
+        if records.is_empty() && next < end {
+            let mut reader = self.client.reader(
+                LogRef::new(&log.0, log.1),
+                ReaderConfig { from: ReadFrom::Offset(*next), ..ReaderConfig::default() },
+            )?;
+            while room > 0
+                && let Some(record) = reader.next().await?.filter(|it| it.offset < *end)
+            {
+                let parts = record.headers.iter().map(|it| &it.value).chain([&record.key, &record.value]).flatten();
+                room = room.saturating_sub(parts.fold(size_of::<ReadRecord>(), |sum, it| sum + it.len()));
+                *next = record.offset.next();
+                records.push_back(record);
+            }
+        }
+        self.heads.extend(records.front().map(|record| (record.timestamp, number)));
+        Ok(())
+    }
+}

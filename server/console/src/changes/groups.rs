@@ -1,0 +1,183 @@
+//! Changes of groups.
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use maud::html;
+use quipu_cli::failure::Failure;
+use quipu_cli::{command_line, quoted};
+use quipu_output::{counted, grouped};
+use quipu_sdk::{Client, Consistency, Cursor, LogRef, LogSummary, Offset, PartitionOffset, ReadFrom};
+
+use super::plan::{Described, Plan, change, done};
+use crate::html::{input, number, table, url};
+use crate::pages::groups::{GroupName, LOGS_OF_A_PAGE, Progress};
+use crate::visit::Visit;
+
+const CONCURRENT_LOGS: usize = 32;
+
+/// The move in one log.
+struct Seek {
+    log: LogSummary,
+    start: u64,
+    before: Option<u64>,
+    after: u64,
+    /// Cursor of a reader group, with its generation.
+    cursor: Option<(Cursor, u64)>,
+}
+
+pub(super) async fn seek<'a>(visit @ Visit { client, fields, .. }: &'a Visit<'a>) -> Described<'a> {
+    let name = GroupName::of(visit);
+    let mut group = name.describe(client, fields.optional("skip")?.unwrap_or(0), LOGS_OF_A_PAGE).await?;
+    let is_chosen = move |it: &Progress| !fields.has("only") || it.log == fields.text("only");
+    let today = match group.logs.iter().filter(|it| is_chosen(it)).collect::<Vec<_>>()[..] {
+        [Progress { position: Some(position), .. }] if !fields.has("to") => position.to_string(),
+        _ => fields.text("to").to_owned(),
+    };
+    let inputs = html! {
+        label { span { "Log" } select name="only" {
+            option value="" { @if group.total > group.logs.len() as u64 { "all of this page" } @else { "all" } }
+            @for it in &group.logs { option value=(it.log) selected[it.log == fields.text("only")] {
+                (it.log) @if let Some(position) = it.position { ", now at " (grouped(position)) }
+            } }
+        } }
+        (input("New position", "to", &today, ""))
+        small.muted { "start, end, an offset, or a time such as -2h or " (crate::html::time(visit.now().get())) }
+    };
+    group.logs.retain(is_chosen);
+    change(format!("Move {}", name.name), url("/group", &name.query()), inputs, async move {
+        if !group.members.is_empty() {
+            let members = counted(group.members.len() as u64, "member", "members");
+            return Err(Failure::Refused(format!(
+                "the group has {members}, whose next commit would undo the move: stop its readers first"
+            )));
+        }
+        let to = visit.position("to")?.ok_or_else(|| Failure::Usage("enter the new position".to_owned()))?;
+        let seeks: Vec<_> = group.logs.iter().map(|it| resolve(visit, &name, it, to)).collect();
+        let seeks: Vec<Seek> = stream::iter(seeks).buffered(CONCURRENT_LOGS).try_collect().await?;
+        Ok(plan(visit, name, seeks))
+    })
+}
+
+async fn resolve(visit: &Visit<'_>, group: &GroupName, progress: &Progress, to: ReadFrom) -> Result<Seek, Failure> {
+    let changed =
+        || Failure::Refused(format!("{} was created or deleted meanwhile: review the move again", progress.log));
+    let (log, _) = visit.find(&progress.log.parse()?).await?.ok_or_else(changed)?;
+    let (named, client) = (LogRef::new(&log.name, log.id), visit.client);
+    let range = client.offsets(named, Consistency::Linearizable).await?;
+    let after = match to {
+        _ if visit.fields.has("confirmed") => {
+            let id = format!("{}-", log.id);
+            Offset::new(
+                visit
+                    .fields
+                    .text("offsets")
+                    .split('.')
+                    .find_map(|it| it.strip_prefix(&id)?.parse().ok())
+                    .ok_or_else(changed)?,
+            )
+        }
+        ReadFrom::Start => range.start(),
+        ReadFrom::End => range.end(),
+        ReadFrom::Time(at) => client.offset_at(named, at, Consistency::Linearizable).await?.offset,
+        ReadFrom::Offset(offset) if (range.start()..=range.end()).contains(&offset) => offset,
+        ReadFrom::Offset(offset) => {
+            return Err(Failure::Usage(format!("offset {offset} is outside {}, which has {range}", log.name)));
+        }
+    };
+    let mut cursor = None;
+    if !group.is_kafka {
+        let own = client.group_cursor(&group.name.parse()?, named);
+        cursor = Some((own.clone(), own.get().await?.map_or(0, |it| it.generation)));
+    }
+    // The retention may have passed an offset since its review.
+    Ok(Seek {
+        log,
+        start: range.start().get(),
+        before: progress.position,
+        after: after.max(range.start()).get(),
+        cursor,
+    })
+}
+
+fn plan<'a>(visit: &'a Visit<'a>, name: GroupName, seeks: Vec<Seek>) -> Plan<'a> {
+    let present = |it: &Seek| it.before.unwrap_or(0).max(it.start);
+    let skipped: u64 = seeks.iter().map(|it| it.after.saturating_sub(present(it))).sum();
+    let loss = (skipped > 0)
+        .then(|| format!("The group will skip {}, and never process them.", counted(skipped, "record", "records")));
+    let rows = html! { @for it in &seeks { tr {
+        td { (it.log.name) } (number(it.before)) (number(it.after))
+        td { @match it.after.abs_diff(present(it)) {
+            0 => "none",
+            count if it.after > present(it) => { "skips " (grouped(count)) },
+            count => { "reads " (grouped(count)) " again" },
+        } }
+    } } };
+    let commands: Vec<_> = seeks.iter().map(|it| it.command(&name)).collect();
+    let pinned: Vec<_> = seeks.iter().map(|it| format!("{}-{}", it.log.id, it.after)).collect();
+    let plan = Plan::new(commands.join("\n"), loss, async move {
+        commit(visit.client, &name, &seeks).await?;
+        visit.session.trends.lock().clear();
+        done("/group", &name.query())
+    });
+    plan.pinning("offsets", pinned.join(".")).showing(table(
+        &["Log", " Now", " Afterwards", "Effect"],
+        "It reads no log.",
+        rows,
+    ))
+}
+
+async fn commit(client: &Client, name: &GroupName, seeks: &[Seek]) -> Result<(), Failure> {
+    if name.is_kafka {
+        let offsets: Vec<_> = seeks.iter().map(Seek::in_partition).collect();
+        return Ok(client.seek_consumer_group(&name.name.parse()?, &offsets).await?);
+    }
+    // A member that joins meanwhile raises the generation, which refuses these commits.
+    let commits: Vec<_> = seeks
+        .iter()
+        .filter_map(|it| {
+            let (cursor, generation) = it.cursor.as_ref()?;
+            Some(cursor.commit_as(cursor.at(Offset::new(it.after)).under(*generation)))
+        })
+        .collect();
+    let committed = stream::iter(commits).buffer_unordered(8 * CONCURRENT_LOGS).try_collect().await;
+    committed.map_err(|error| Failure::from(error).context("not all positions have moved"))
+}
+
+impl Seek {
+    fn in_partition(&self) -> PartitionOffset {
+        let (topic, partition) = self.log.name.as_partition().unwrap_or((self.log.name.as_str(), 0));
+        PartitionOffset { topic: topic.to_owned(), partition, offset: self.after }
+    }
+
+    fn command(&self, group: &GroupName) -> String {
+        let PartitionOffset { topic, partition, offset } = self.in_partition();
+        match &self.cursor {
+            Some((_, generation)) => command_line(
+                "cursor commit",
+                &[self.log.name.as_str(), &group.cursor(), &offset.to_string()],
+                &format!("--generation {generation}"),
+            ),
+            None => command_line(
+                "group seek",
+                &[&group.name],
+                &format!("--topic={} --partition {partition} --to {offset}", quoted(&topic)),
+            ),
+        }
+    }
+}
+
+pub(super) async fn delete<'a>(visit: &'a Visit<'a>) -> Described<'a> {
+    let group = GroupName::of(visit);
+    let loss = match group.is_kafka {
+        true => "Its offsets will be lost for good. Its consumers then begin as auto.offset.reset says.",
+        false => "The group will be forgotten. Its positions stay in its logs, as cursors.",
+    };
+    change(format!("Delete {}", group.name), url("/group", &group.query()), html! {}, async move {
+        Ok(Plan::new(command_line("group delete", &[&group.name], ""), Some(loss.to_owned()), async move {
+            match group.is_kafka {
+                true => visit.client.delete_consumer_group(&group.name.parse()?).await?,
+                false => visit.client.delete_reader_group(&group.name.parse()?).await?,
+            };
+            done("/groups", &[])
+        }))
+    })
+}

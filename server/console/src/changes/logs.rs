@@ -1,0 +1,210 @@
+//! Changes of logs and topics.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use maud::html;
+use quipu_cli::failure::Failure;
+use quipu_cli::{command_line, quoted};
+use quipu_output::{counted, grouped};
+use quipu_sdk::{
+    ByteCount, Bytes, CursorName, LogName, LogRef, LogSummary, Offset, ProducerConfig, Record, TopicAlteration,
+    TopicConfig, TopicDescription, TopicName,
+};
+use serde_json::json;
+
+use super::plan::{Described, Plan, change, done};
+use super::settings::{self, Settings};
+use crate::html::{bytes, input, url};
+use crate::visit::Visit;
+
+pub(super) async fn create<'a>(Visit { client, fields, .. }: &'a Visit<'a>) -> Described<'a> {
+    let inputs = html! { (input("Name", "name", fields.text("name"), "")) (settings::inputs(fields, None)) };
+    change("Create a log", "/logs", inputs, async move {
+        let (name, settings) = (fields.required::<LogName>("name")?, Settings::of(fields)?);
+        Ok(Plan::new(command_line("log create", &[name.as_str()], &settings.flags(None)), None, async move {
+            client.create_log(&name, settings.config()).await?;
+            done("/log", &[("log", name.as_str())])
+        }))
+    })
+}
+
+pub(super) async fn alter<'a>(visit: &'a Visit<'a>) -> Described<'a> {
+    let (LogSummary { name, id, config }, _) = visit.log().await?;
+    change(format!("Alter {name}"), page_of(&name), settings::inputs(&visit.fields, Some(&config)), async move {
+        let settings = Settings::of(&visit.fields)?;
+        let (alteration, loss, preview) = settings.altering(&config)?;
+        let plan = Plan::new(command_line("log alter", &[name.as_str()], &settings.flags(None)), loss, async move {
+            visit.client.alter_log(LogRef::new(&name, id), alteration).await?;
+            done("/log", &[("log", name.as_str())])
+        });
+        Ok(plan.pinning("id", id).showing(preview))
+    })
+}
+
+pub(super) async fn delete<'a>(visit: &'a Visit<'a>) -> Described<'a> {
+    let (LogSummary { name, id, .. }, content) = visit.log().await?;
+    let size = content.map(|it| {
+        format!(" ({}, {})", counted(it.end.saturating_sub(it.start), "offset", "offsets"), ByteCount(it.bytes))
+    });
+    let loss = format!(
+        "All records of {name}{} will be lost for good, with its cursors and checkpoints.",
+        size.unwrap_or_default()
+    );
+    change(format!("Delete {name}"), page_of(&name), html! {}, async move {
+        let plan = Plan::new(command_line("log delete", &[name.as_str()], ""), Some(loss), async move {
+            visit.client.delete_log(LogRef::new(&name, id)).await?;
+            done("/logs", &[])
+        });
+        Ok(plan.pinning("id", id))
+    })
+}
+
+pub(super) async fn trim<'a>(visit: &'a Visit<'a>) -> Described<'a> {
+    let (LogSummary { name, id, .. }, content) = visit.log_with_content().await?;
+    let range = format!("{} to {}", content.start, content.end);
+    let inputs = input("Delete the records before this offset", "offset", visit.fields.text("offset"), &range);
+    change(format!("Trim {name}"), page_of(&name), inputs, async move {
+        let to: u64 = visit.fields.required("offset")?;
+        if to > content.end {
+            return Err(Failure::Usage(format!("offset {to} is beyond the end: expected {range}")));
+        }
+        let unread: Vec<_> =
+            content.cursors.iter().filter(|it| it.position < to).take(10).map(|it| it.name.as_str()).collect();
+        let unread =
+            if unread.is_empty() { String::new() } else { format!(" Still before their end: {}.", unread.join(", ")) };
+        let loss = (to > content.start).then(|| {
+            format!(
+                "The records at offsets {} to {} will be lost for good.{unread}",
+                grouped(content.start),
+                grouped(to - 1)
+            )
+        });
+        let plan = Plan::new(command_line("log trim", &[name.as_str()], &format!("--to {to}")), loss, async move {
+            visit.client.trim(LogRef::new(&name, id), Offset::new(to)).await?;
+            done("/log", &[("log", name.as_str())])
+        });
+        Ok(plan.pinning("id", id))
+    })
+}
+
+pub(super) async fn release<'a>(visit: &'a Visit<'a>) -> Described<'a> {
+    let ((LogSummary { name, id, .. }, _), cursor) =
+        (visit.log().await?, visit.fields.required::<CursorName>("cursor")?);
+    let loss = format!("The retention of {name} may then delete the records that {cursor} has not read.");
+    change(format!("Release the hold {cursor}"), page_of(&name), html! {}, async move {
+        let plan =
+            Plan::new(command_line("cursor release", &[name.as_str(), cursor.as_str()], ""), Some(loss), async move {
+                visit.client.cursor(LogRef::new(&name, id), &cursor).release().await?;
+                done("/log", &[("log", name.as_str())])
+            });
+        Ok(plan.pinning("id", id))
+    })
+}
+
+pub(super) async fn append<'a>(visit: &'a Visit<'a>) -> Described<'a> {
+    let (LogSummary { name, id, config }, _) = visit.log().await?;
+    // A browser sends each line break as CR LF.
+    let (key, value) = (visit.fields.optional::<String>("key")?, visit.fields.text("value").replace("\r\n", "\n"));
+    let inputs = html! {
+        (input("Key", "key", visit.fields.text("key"), "none"))
+        label { span { "Value" } textarea name="value" rows="8" spellcheck="false" { "\n" (value) } }
+    };
+    change(format!("Append to {name}"), page_of(&name), inputs, async move {
+        let (line, flags) = match &key {
+            None if !value.contains('\n') => (value.clone(), ""),
+            Some(key) if !value.contains('\n') && !key.contains(['=', '\n']) => {
+                (format!("{key}={value}"), "--key-separator =")
+            }
+            _ => (
+                json!({ "key": key.as_ref().map(|it| STANDARD.encode(it)), "value": STANDARD.encode(&value) })
+                    .to_string(),
+                "--format json",
+            ),
+        };
+        let command = format!("printf '%s\\n' {} | {}", quoted(&line), command_line("append", &[name.as_str()], flags));
+        let loss = config.is_compacted().then(|| "Compaction will remove the earlier values of this key.".to_owned());
+        let preview = html! { .card { (bytes::block(Some(value.as_bytes()), value.len(), false)) } };
+        let plan = Plan::new(command, loss, async move {
+            let config = ProducerConfig { delivery_timeout: Duration::from_secs(6), ..ProducerConfig::default() };
+            let producer = visit.client.producer(LogRef::new(&name, id), config)?;
+            let range = producer.append(vec![Record { key: key.map(Bytes::from), ..producer.record(value) }]).await?;
+            done("/record", &[("log", name.as_str()), ("offset", &range.start().to_string())])
+        });
+        Ok(plan.pinning("id", id).showing(preview))
+    })
+}
+
+pub(super) async fn create_topic<'a>(Visit { client, fields, .. }: &'a Visit<'a>) -> Described<'a> {
+    let inputs = html! {
+        (input("Name", "name", fields.text("name"), ""))
+        (input("Partitions", "partitions", fields.text("partitions"), "1"))
+        (settings::inputs(fields, None))
+    };
+    change("Create a topic", "/topics", inputs, async move {
+        let (name, settings) = (fields.required::<TopicName>("name")?, Settings::of(fields)?);
+        let partitions = fields.optional("partitions")?.unwrap_or(1);
+        Ok(Plan::new(
+            command_line("topic create", &[name.as_str()], &settings.flags(Some(partitions))),
+            None,
+            async move {
+                client
+                    .create_topic(&name, TopicConfig { config: settings.config(), ..TopicConfig::new(partitions) })
+                    .await?;
+                done("/topic", &[("topic", name.as_str())])
+            },
+        ))
+    })
+}
+
+pub(super) async fn alter_topic<'a>(visit @ Visit { client, fields, .. }: &'a Visit<'a>) -> Described<'a> {
+    let topic = find_topic(visit).await?.topic;
+    let inputs = html! {
+        (input("Partitions", "partitions", fields.text("partitions"), &topic.partitions.to_string()))
+        (settings::inputs(fields, Some(&topic.config)))
+    };
+    let name = topic.name.clone();
+    change(format!("Alter {name}"), url("/topic", &[("topic", name.as_str())]), inputs, async move {
+        let (settings, partitions) = (Settings::of(fields)?, fields.optional("partitions")?);
+        let (change, mut loss, preview) = settings.altering(&topic.config)?;
+        let preview = html! { @if let Some(count) = partitions { p { "Partitions: " (topic.partitions) " → " (count) } } (preview) };
+        if partitions > Some(topic.partitions) {
+            loss.get_or_insert_default()
+                .push_str(" Keys will map to other partitions, so their order is lost. Partitions cannot be removed.");
+        }
+        let plan =
+            Plan::new(command_line("topic alter", &[name.as_str()], &settings.flags(partitions)), loss, async move {
+                client.alter_topic(&name, TopicAlteration { partitions, change, ..TopicAlteration::default() }).await?;
+                done("/topic", &[("topic", name.as_str())])
+            });
+        Ok(plan.pinning("id", topic.id).showing(preview))
+    })
+}
+
+pub(super) async fn delete_topic<'a>(visit: &'a Visit<'a>) -> Described<'a> {
+    let TopicDescription { topic, partitions, .. } = find_topic(visit).await?;
+    let (name, id) = (topic.name, topic.id);
+    let offsets = partitions.iter().map(|it| Some(it.range?.count())).sum::<Option<u64>>();
+    let size = offsets.map(|it| format!(" ({})", counted(it, "offset", "offsets"))).unwrap_or_default();
+    let loss = format!(
+        "All records in {}{size} will be lost for good, with the positions of groups.",
+        counted(partitions.len() as u64, "partition", "partitions")
+    );
+    change(format!("Delete {name}"), url("/topic", &[("topic", name.as_str())]), html! {}, async move {
+        let plan = Plan::new(command_line("topic delete", &[name.as_str()], ""), Some(loss), async move {
+            visit.client.delete_topic(&name, id).await?;
+            done("/topics", &[])
+        });
+        Ok(plan.pinning("id", id))
+    })
+}
+
+async fn find_topic(visit: &Visit<'_>) -> Result<TopicDescription, Failure> {
+    let described = visit.client.describe_topic(&visit.fields.required("topic")?).await?;
+    visit.check_id(described.topic.id.get()).map(|()| described)
+}
+
+fn page_of(log: &LogName) -> String {
+    url("/log", &[("log", log.as_str())])
+}

@@ -1,0 +1,86 @@
+//! Changes, which all take the same steps:
+//!
+//! ```text
+//!   GET: form ──▶ POST: review, with the loss and the command ──▶ POST `confirmed`: run
+//! ```
+//!
+//! The node keeps nothing between the steps. A review pins the ids and offsets that it has shown.
+
+mod groups;
+mod logs;
+mod plan;
+mod settings;
+mod users;
+
+use futures_util::future::BoxFuture;
+use maud::{Markup, html};
+use quipu_cli::failure::Failure;
+
+use self::plan::{Change, Plan};
+use crate::html::hidden;
+use crate::html::layout::{Answer, Page, complaint};
+use crate::visit::Visit;
+
+pub(crate) async fn answer(visit: &Visit<'_>, name: &str, is_post: bool) -> Answer {
+    let change: BoxFuture<'_, Result<Change<'_>, Failure>> = match name {
+        "create-log" => Box::pin(logs::create(visit)),
+        "alter-log" => Box::pin(logs::alter(visit)),
+        "delete-log" => Box::pin(logs::delete(visit)),
+        "create-topic" => Box::pin(logs::create_topic(visit)),
+        "alter-topic" => Box::pin(logs::alter_topic(visit)),
+        "delete-topic" => Box::pin(logs::delete_topic(visit)),
+        "append" => Box::pin(logs::append(visit)),
+        "trim" => Box::pin(logs::trim(visit)),
+        "release" => Box::pin(logs::release(visit)),
+        "seek" => Box::pin(groups::seek(visit)),
+        "delete-group" => Box::pin(groups::delete(visit)),
+        "create-user" => Box::pin(users::create(visit)),
+        "delete-user" => Box::pin(users::delete(visit)),
+        "grant" => Box::pin(users::grant(visit)),
+        "revoke" => Box::pin(users::revoke(visit)),
+        _ => return Err(Failure::Usage(format!("there is no change {name:?}"))),
+    };
+    let Change { title, back, inputs, plan } = change.await?;
+    let (page, has_inputs) = (Page::new(&title), !inputs.0.is_empty());
+    if has_inputs && !is_post {
+        return page.body(form(visit, &inputs, &back));
+    }
+    let failure = match plan.await {
+        Ok(plan) if is_post && visit.fields.has("confirmed") => match plan.run.await {
+            Ok(reply) => return Ok(reply),
+            Err(failure) => failure,
+        },
+        Ok(plan) => return page.body(review(visit, &plan, &title, &back)),
+        Err(failure) => failure,
+    };
+    match failure {
+        Failure::Refused(_) | Failure::Usage(_) if has_inputs => {
+            page.body(html! { (complaint(failure.message())) (form(visit, &inputs, &back)) })
+        }
+        _ => Err(failure),
+    }
+}
+
+fn form(visit: &Visit<'_>, inputs: &Markup, back: &str) -> Markup {
+    html! { form.card.narrow method="post" {
+        // An input of the same name comes later, and replaces these.
+        @for name in ["log", "topic", "group", "kind", "skip", "user"] {
+            @if visit.fields.has(name) { (hidden(name, visit.fields.text(name))) }
+        }
+        (hidden("token", &visit.session.token))
+        (inputs)
+        p.row { button.primary { "Review" } a.button href=(back) { "Cancel" } }
+    } }
+}
+
+fn review(visit: &Visit<'_>, plan: &Plan<'_>, title: &str, back: &str) -> Markup {
+    let fields = visit.fields.with(&[("token", &visit.session.token), ("confirmed", &1), (plan.pin.0, &plan.pin.1)]);
+    html! { form method="post" {
+        @for (name, value) in fields.pairs() { (hidden(name, value)) }
+        p.notice.problem[plan.loss.is_some()] { (plan.loss.as_deref().unwrap_or("Nothing will be lost.")) }
+        (plan.preview)
+        h2 { "The same in a terminal" }
+        pre.command { (plan.command) }
+        p.row { button.primary.danger[plan.loss.is_some()] { (title) } a.button href=(back) { "Cancel" } }
+    } }
+}

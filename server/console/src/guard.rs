@@ -1,0 +1,97 @@
+//! Defences against other web sites, and against the contents of records.
+
+use std::net::IpAddr;
+
+use http::uri::Authority;
+use http::{HeaderValue, Method, Request, Response};
+
+const HEADERS: [(&str, &str); 6] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+         form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+    ),
+    ("x-content-type-options", "nosniff"),
+    // With `no-referrer`, a browser would send forms with `Origin: null`.
+    ("referrer-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cache-control", "no-store"),
+];
+
+/// Refuses a request that another site has caused, unless it follows a link. `address` is the node's own.
+pub(crate) fn check<B>(request: &Request<B>, address: &str, has_tls: bool) -> Result<(), String> {
+    let header = |name| request.headers().get(name).map(|it| it.to_str().unwrap_or("?"));
+    let name_in = |address: &str| Some(address.parse::<Authority>().ok()?.host().to_ascii_lowercase());
+    let host = header("host").unwrap_or_default();
+    // The owner of any other name can point it at this machine (DNS rebinding). TLS rules that out.
+    let is_own = |name: String| {
+        name == "localhost" || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok() || Some(name) == name_in(address)
+    };
+    if !has_tls && !name_in(host).is_some_and(is_own) {
+        return Err(format!("Host {host:?} is refused: use an IP address, localhost, the advertised name, or TLS\n"));
+    }
+    if !matches!(*request.method(), Method::GET | Method::HEAD | Method::POST) {
+        return Err("this method is refused: expected GET, HEAD or POST\n".to_owned());
+    }
+    let is_other_origin = |origin: &str| {
+        origin.strip_prefix("https://").or(origin.strip_prefix("http://").filter(|_| !has_tls)) != Some(host)
+    };
+    let follows_link = request.method() == Method::GET && header("sec-fetch-dest") == Some("document");
+    let is_other_site = matches!(header("sec-fetch-site"), Some("cross-site" | "same-site"));
+    if header("origin").is_some_and(is_other_origin) || (is_other_site && !follows_link) {
+        return Err(format!("a request from another origin than {host:?} is refused: a proxy must pass on Host\n"));
+    }
+    Ok(())
+}
+
+pub(crate) fn protected<B>(mut response: Response<B>) -> Response<B> {
+    for (name, value) in HEADERS {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}
+
+/// Returns `path` if a redirect to it stays on this host, and otherwise `/`.
+pub(crate) fn local_path(path: &str) -> &str {
+    let is_local = matches!(path.as_bytes(), [b'/', b'a'..=b'z', ..]) && path.bytes().all(|it| it.is_ascii_graphic());
+    if is_local && path != "/login" { path } else { "/" }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_allowed(method: &str, headers: &[(&str, &str)]) -> bool {
+        let request =
+            headers.iter().fold(Request::builder().method(method), |it, (name, value)| it.header(*name, *value));
+        check(&request.body(()).expect("a request"), "db1:7001", false).is_ok()
+    }
+
+    #[test]
+    fn names_that_others_control_are_refused_without_tls() {
+        for host in ["localhost:1", "127.0.0.1:1", "[::1]:1", "DB1"] {
+            assert!(is_allowed("GET", &[("host", host)]), "{host}");
+        }
+        for host in ["", "example.com", "localhost.example.com:1", "127.0.0.1.example.com"] {
+            assert!(!is_allowed("GET", &[("host", host)]), "{host}");
+        }
+    }
+
+    #[test]
+    fn other_sites_may_only_link() {
+        let (host, other) = (("host", "localhost:1"), ("sec-fetch-site", "same-site"));
+        assert!(is_allowed("POST", &[host, ("origin", "http://localhost:1")]));
+        assert!(!is_allowed("POST", &[host, ("origin", "http://localhost:2")]));
+        assert!(!is_allowed("POST", &[host, ("origin", "null")]));
+        assert!(is_allowed("GET", &[host, other, ("sec-fetch-dest", "document")]));
+        assert!(!is_allowed("POST", &[host, other, ("sec-fetch-dest", "document")]));
+        assert!(!is_allowed("GET", &[host, other, ("sec-fetch-dest", "image")]));
+    }
+
+    #[test]
+    fn login_leads_to_no_other_host() {
+        assert_eq!(local_path("/log?log=a"), "/log?log=a");
+        assert_eq!(["//a.b", "/\\a.b", "/\t/a.b", "https://a.b", "/a\r\nb: c"].map(local_path), ["/"; 5]);
+    }
+}

@@ -1,0 +1,84 @@
+//! Keys and values: JSON folded, other bytes as text or hex. The output is bounded.
+
+use maud::{Markup, html};
+use quipu_sdk::ByteCount;
+
+use crate::json;
+
+const MAX_DEPTH: usize = 8;
+const LINE_BYTES: usize = 120;
+
+/// The beginning, in one line.
+pub(crate) fn line(bytes: Option<&[u8]>) -> Markup {
+    let Some(bytes) = bytes else { return html! { span.muted { "null" } } };
+    html! { @match text(bytes, LINE_BYTES) {
+        Some("") => span.muted { "empty" },
+        Some(text) => code { (text) @if text.len() < bytes.len() { "…" } },
+        None => { span.muted { "hex " } code { (hex(&bytes[..bytes.len().min(16)])) @if bytes.len() > 16 { "…" } } },
+    } }
+}
+
+/// Up to `most` bytes.
+pub(crate) fn block(bytes: Option<&[u8]>, most: usize, as_hex: bool) -> Markup {
+    let Some(bytes) = bytes.filter(|it| !it.is_empty()) else { return line(bytes) };
+    let shown = &bytes[..bytes.len().min(most)];
+    let printable = |byte: &u8| if byte.is_ascii_graphic() { char::from(*byte) } else { '.' };
+    html! {
+        @match (text(bytes, most).filter(|_| !as_hex), json::checked(shown)) {
+            (Some(_), Some(json)) => .json { (folded("", json, 0)) },
+            (Some(text), None) => pre { "\n" (text) },
+            (None, _) => pre.hex { @for (row, bytes) in shown.chunks(16).enumerate() {
+                (format!("{:06x}  {:48} {}\n", row * 16, hex(bytes), bytes.iter().map(printable).collect::<String>()))
+            } },
+        }
+        @if bytes.len() > most {
+            p.muted { "The first " (ByteCount(most as u64)) " of " (ByteCount(bytes.len() as u64)) ". The download has all." }
+        }
+    }
+}
+
+fn folded(name: &str, json: &str, depth: usize) -> Markup {
+    let members = if depth < MAX_DEPTH { json::members(json).collect() } else { Vec::new() };
+    let name = html! { @if !name.is_empty() { b { (name) } ": " } };
+    html! { @if members.is_empty() { div { (name) (json) } } @else {
+        details open[depth < 2] {
+            summary { (name) span.muted { (json[..1]) (members.len()) (json[json.len() - 1..]) } }
+            @for (name, value) in members { (folded(name, value, depth + 1)) }
+        }
+    } }
+}
+
+/// The characters in the first `most` bytes, unless one is invalid, a control, or reorders the others.
+fn text(bytes: &[u8], most: usize) -> Option<&str> {
+    let text = match str::from_utf8(&bytes[..bytes.len().min(most)]) {
+        Err(cut) if cut.error_len().is_none() && bytes.len() > most => {
+            str::from_utf8(&bytes[..cut.valid_up_to()]).ok()?
+        }
+        text => text.ok()?,
+    };
+    let misleads = |it: char| {
+        (it.is_control() && !"\t\r\n".contains(it)) || matches!(it, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    (!text.contains(misleads)).then_some(text)
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x} ")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cut_character_leaves_text_and_a_wrong_one_gives_hex() {
+        assert_eq!(text("aé".as_bytes(), 2), Some("a"));
+        assert_eq!([text(b"a\xc3", 2), text(b"a\0", 2), text("\u{202e}".as_bytes(), 9)], [None; 3]);
+    }
+
+    #[test]
+    fn deep_json_is_folded_to_a_limit() {
+        let json = "[".repeat(30_000) + &"]".repeat(30_000);
+        assert_eq!(block(Some(json.as_bytes()), 1 << 16, false).0.matches("<details").count(), MAX_DEPTH);
+    }
+}

@@ -1,0 +1,49 @@
+//! Pictures in SVG. Their geometry is in attributes, because the security policy allows no inline style.
+
+use std::ops::Range;
+
+use maud::{Markup, html};
+
+use super::span;
+
+/// Draws values over their times in ms, oldest first.
+pub(crate) fn chart(title: &str, points: &[(i64, u64)], text: fn(u64) -> String) -> Markup {
+    let (first, last) = (points.first().copied().unwrap_or_default(), points.last().copied().unwrap_or_default());
+    let (ms, peak) = (last.0.abs_diff(first.0), points.iter().map(|it| it.1).max().unwrap_or(0));
+    let point = |(at, value): &(i64, u64)| {
+        format!(
+            "{:.1},{:.1} ",
+            percent(at.abs_diff(first.0), &(0..ms)),
+            99.0 - 0.95 * percent(*value, &(0..peak.max(1)))
+        )
+    };
+    let line: String = points.iter().map(point).collect();
+    html! { figure.card {
+        figcaption { span.muted { (title) } strong { (text(last.1)) } }
+        @if points.len() < 2 { p.chart.muted { "The first points take 30 s." } } @else {
+            svg.chart viewBox="0 0 100 100" preserveAspectRatio="none" role="img" aria-label=(title) {
+                polygon points={ "0,100 " (line) "100,100" } {}
+                polyline points=(line) {}
+            }
+            .axis { span { (span(ms)) " ago" } span { "peak " (text(peak)) } span { "now" } }
+        }
+    } }
+}
+
+/// Draws a log's `range`, with a mark at `offset`, and the part `filled`.
+pub(crate) fn bar(range: &Range<u64>, offset: u64, filled: Range<u64>, kind: &str) -> Markup {
+    let [at, from, to] = [offset, filled.start, filled.end].map(|it| percent(it, range));
+    html! { svg class={ "bar " (kind) } aria-hidden="true" {
+        rect.track y="4" width="100%" height="8" rx="4" {}
+        rect.part y="4" x=(format!("{from:.1}%")) width=(format!("{:.1}%", (to - from).max(0.0))) height="8" rx="4" {}
+        circle cx=(format!("{at:.1}%")) cy="8" r="6" {}
+    } }
+}
+
+fn percent(value: u64, range: &Range<u64>) -> f64 {
+    if value >= range.end {
+        100.0
+    } else {
+        100.0 * value.saturating_sub(range.start) as f64 / range.end.abs_diff(range.start).max(1) as f64
+    }
+}

@@ -1,0 +1,161 @@
+//! The frame around each page, and responses.
+
+use http::header::{CONTENT_TYPE, LOCATION};
+use http::{HeaderName, Response, StatusCode};
+use maud::{DOCTYPE, Markup, html};
+use quipu_cli::failure::Failure;
+use quipu_sdk::{Bytes, NodeId};
+
+use super::hidden;
+
+/// Label, and the paths that belong to it.
+const MENU: [(&str, &[&str]); 9] = [
+    ("Cluster", &["/"]),
+    ("Logs", &["/logs", "/log", "/records", "/record"]),
+    ("Topics", &["/topics", "/topic"]),
+    ("Groups", &["/groups", "/group"]),
+    ("Resyncs", &["/resyncs"]),
+    ("Backups", &["/backups"]),
+    ("Users", &["/users"]),
+    ("Audit", &["/audit"]),
+    ("Doctor", &["/doctor"]),
+];
+
+pub(crate) type Answer = Result<Reply, Failure>;
+
+pub(crate) enum Reply {
+    Page(Page),
+    Other(Response<Bytes>),
+}
+
+#[derive(Default)]
+pub(crate) struct Page {
+    title: String,
+    /// Buttons and forms, which an update leaves alone.
+    tools: Markup,
+    body: Markup,
+    /// Seconds between updates.
+    interval: Option<u64>,
+}
+
+impl Page {
+    pub(crate) fn new(title: impl ToString) -> Self {
+        Self { title: title.to_string(), ..Self::default() }
+    }
+
+    pub(crate) fn tools(self, tools: Markup) -> Self {
+        Self { tools, ..self }
+    }
+
+    pub(crate) fn live(self, seconds: u64) -> Self {
+        Self { interval: Some(seconds), ..self }
+    }
+
+    pub(crate) fn body(self, body: Markup) -> Answer {
+        Ok(Reply::Page(Self { body, ..self }))
+    }
+}
+
+pub(crate) struct Frame<'a> {
+    pub(crate) node: NodeId,
+    pub(crate) path: &'a str,
+    /// Name and token.
+    pub(crate) user: Option<(&'a str, &'a str)>,
+    pub(crate) is_post: bool,
+    /// True on the page after a change.
+    pub(crate) is_done: bool,
+}
+
+impl Frame<'_> {
+    pub(crate) fn page(&self, status: StatusCode, page: &Page) -> Response<Bytes> {
+        let document = html! { (DOCTYPE) html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (page.title) " · Quipu" }
+                link rel="icon" href="/icon.svg";
+                link rel="stylesheet" href="/console.css";
+                script type="module" src="/console.js" {}
+            }
+            body {
+                a.skip href="#main" { "Skip to the content" }
+                header {
+                    strong { img src="/icon.svg" alt="" width="22" height="22"; "Quipu" }
+                    nav { @if status != StatusCode::UNAUTHORIZED { @for (label, paths) in MENU {
+                        a href=(paths[0]) aria-current=[paths.contains(&self.path).then_some("page")] { (label) }
+                    } } }
+                    span.muted { "node " (self.node) }
+                    @if let Some((user, token)) = self.user {
+                        form method="post" action="/logout" { (hidden("token", token)) button { "Log out " (user) } }
+                    }
+                }
+                main #main {
+                    p #offline .notice.problem role="alert" hidden {
+                        "Node " (self.node) " does not answer, so this page is out of date. "
+                        "Each of the other nodes has a console too."
+                    }
+                    @if self.is_done { p.notice role="status" { "Done." } }
+                    .title { h1 { (page.title) } (page.tools) }
+                    #content data-live=[page.interval.filter(|_| !self.is_post)] { (page.body) }
+                }
+            }
+        } };
+        response(status, "text/html; charset=utf-8", document.0)
+    }
+
+    /// A refusal is not requested again, because each denial is audited.
+    pub(crate) fn failure(&self, failure: &Failure) -> Response<Bytes> {
+        let (status, title, interval) = match failure {
+            Failure::Unavailable(_) => (StatusCode::SERVICE_UNAVAILABLE, "No answer", Some(2)),
+            Failure::OutcomeUnknown(_) if !self.is_post => (StatusCode::SERVICE_UNAVAILABLE, "No answer", Some(2)),
+            Failure::OutcomeUnknown(_) => {
+                (StatusCode::GATEWAY_TIMEOUT, "The change may or may not have been made", None)
+            }
+            Failure::Usage(_) => (StatusCode::BAD_REQUEST, "Invalid input", None),
+            Failure::Refused(_) | Failure::OutputClosed => (StatusCode::FORBIDDEN, "Refused", None),
+        };
+        let body = html! {
+            (complaint(failure.message()))
+            @if status.is_server_error() && self.path != "/doctor" {
+                p { "The " a href="/doctor" { "doctor" } " may know the cause." }
+            }
+        };
+        self.page(status, &Page { body, interval, ..Page::new(title) })
+    }
+
+    pub(crate) fn not_found(&self) -> Response<Bytes> {
+        let body =
+            html! { p.empty { "Besides the menu's pages, a node has /metrics, /healthz, /readyz and /may-stop." } };
+        self.page(StatusCode::NOT_FOUND, &Page { body, ..Page::new("No such page") })
+    }
+
+    pub(crate) fn login(&self, next: &str, error: Option<&str>) -> Response<Bytes> {
+        let body = html! { (complaint(error)) form.card.narrow method="post" action="/login" {
+            (hidden("next", next))
+            label { span { "User" } input name="user" autocomplete="username" required autofocus; }
+            label { span { "Secret" } input name="secret" type="password" autocomplete="current-password" required; }
+            p { button.primary { "Log in" } }
+            p.muted { "An administrator makes both with " code { "quipu user create" } "." }
+        } };
+        self.page(StatusCode::UNAUTHORIZED, &Page { body, ..Page::new("Log in") })
+    }
+}
+
+pub(crate) fn complaint(message: Option<&str>) -> Markup {
+    html! { @if let Some(message) = message { p.notice.problem role="alert" { (message) } } }
+}
+
+pub(crate) fn response(status: StatusCode, kind: &str, body: impl Into<Bytes>) -> Response<Bytes> {
+    let mut response = Response::new(body.into());
+    *response.status_mut() = status;
+    with_header(response, CONTENT_TYPE, kind)
+}
+
+pub(crate) fn redirect(path: &str) -> Response<Bytes> {
+    with_header(response(StatusCode::SEE_OTHER, "text/plain", ""), LOCATION, path)
+}
+
+pub(crate) fn with_header(mut response: Response<Bytes>, name: HeaderName, value: &str) -> Response<Bytes> {
+    response.headers_mut().extend(value.parse().ok().map(|value| (name, value)));
+    response
+}

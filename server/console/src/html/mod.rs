@@ -1,0 +1,81 @@
+//! The parts of pages. All text passes through maud, which escapes it.
+
+pub(crate) mod bytes;
+pub(crate) mod chart;
+pub(crate) mod layout;
+
+use std::time::Duration;
+
+use maud::{Markup, html};
+use quipu_output::grouped;
+use quipu_sdk::{TimeSpan, Timestamp};
+
+/// Names travel in the query: in a path, browsers and proxies would resolve their slashes and dots.
+pub(crate) fn url(path: &str, query: &[(&str, &str)]) -> String {
+    format!("{path}?{}", form_urlencoded::Serializer::new(String::new()).extend_pairs(query).finish())
+}
+
+pub(crate) fn log_link(name: &str) -> Markup {
+    html! { a href=(url("/log", &[("log", name)])) { (name) } }
+}
+
+pub(crate) fn button(label: &str, path: &str, query: &[(&str, &str)]) -> Markup {
+    html! { a.button href=(url(path, query)) { (label) } }
+}
+
+/// A table, or the text `empty`. A heading with a space in front belongs to numbers.
+pub(crate) fn table(headings: &[&str], empty: &str, rows: Markup) -> Markup {
+    html! {
+        @if rows.0.is_empty() { p.empty { (empty) } } @else {
+            .scroll { table {
+                thead { tr { @for heading in headings { th.number[heading.starts_with(' ')] { (heading) } } } }
+                tbody { (rows) }
+            } }
+        }
+    }
+}
+
+pub(crate) fn number(value: impl Into<Option<u64>>) -> Markup {
+    html! { td.number { (value.into().map_or("–".to_owned(), grouped)) } }
+}
+
+pub(crate) fn input(label: &str, name: &str, value: &str, hint: &str) -> Markup {
+    html! { label { span { (label) } input name=(name) value=(value) placeholder=(hint) spellcheck="false"; } }
+}
+
+pub(crate) fn hidden(name: &str, value: &str) -> Markup {
+    html! { input type="hidden" name=(name) value=(value); }
+}
+
+pub(crate) fn state(text: &str, is_well: bool) -> Markup {
+    html! { span.state.bad[!is_well] { (text) } }
+}
+
+pub(crate) fn time(ms: i64) -> String {
+    quipu_cli::utc(Timestamp::new(ms)).unwrap_or_else(|| format!("{ms} ms"))
+}
+
+pub(crate) fn span(ms: u64) -> TimeSpan {
+    TimeSpan(Duration::from_millis(ms))
+}
+
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it saturates")]
+pub(crate) fn rounded(value: f64) -> u64 {
+    value.abs().round() as u64
+}
+
+pub(crate) fn rate(per_second: Option<f64>) -> String {
+    per_second.map_or("…".to_owned(), |it| {
+        if it > 0.0 && it < 10.0 { format!("{it:.1}") } else { grouped(rounded(it.max(0.0))) }
+    })
+}
+
+/// Links to the neighbours of the page that has `size` of `total` rows after `skip`.
+pub(crate) fn pager(skip: u64, size: u64, total: u64, url: &dyn Fn(u64) -> String) -> Markup {
+    let end = skip.saturating_add(size).min(total);
+    html! { @if total > size || skip > 0 { p.row {
+        span.muted { (grouped(skip.saturating_add(1).min(end))) " to " (grouped(end)) " of " (grouped(total)) }
+        @if skip > 0 { a.button href=(url(skip.min(total).saturating_sub(size))) { "Previous" } }
+        @if end < total { a.button href=(url(end)) { "Next" } }
+    } } }
+}

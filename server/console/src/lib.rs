@@ -1,0 +1,144 @@
+//! The web console: pages that a node renders on its HTTP port.
+//!
+//! ```text
+//!   request ─▶ guard ─▶ session ─▶ pages, changes ─▶ the session's Client ─▶ cluster
+//!              Host,    cookie,                      permissions, quotas
+//!              Origin   token                        and audit apply
+//! ```
+//!
+//! # Invariant
+//!
+//! The console has no authority of its own: it holds neither the node nor its key.
+#![forbid(unsafe_code)]
+
+mod changes;
+mod guard;
+mod html;
+mod json;
+mod pages;
+mod sessions;
+mod trends;
+mod visit;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use http::header::SET_COOKIE;
+use http::{Method, Request, Response, StatusCode};
+use quipu_cli::doctor::Site;
+use quipu_cli::failure::Failure;
+use quipu_sdk::{Bytes, Environment, NodeId};
+
+use self::html::layout::{self, Frame, Reply, response};
+use self::sessions::Sessions;
+use self::visit::{Fields, Visit};
+
+/// Time for one request. The node closes its connection after 10 s.
+const TIMEOUT: Duration = Duration::from_secs(8);
+
+const ASSETS: [(&str, &str, &str); 3] = [
+    ("/console.css", "text/css", include_str!("../assets/console.css")),
+    ("/console.js", "text/javascript", include_str!("../assets/console.js")),
+    ("/icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
+];
+
+/// The node that serves a console.
+#[derive(Clone, Debug)]
+pub struct ConsoleConfig {
+    /// Its id.
+    pub node: NodeId,
+    /// Its address for clients, `host:port`.
+    pub address: String,
+    /// Its certificates, of which only the CAs are read. `None` without TLS.
+    pub certs: Option<PathBuf>,
+    /// The commands that the doctor suggests.
+    pub site: Site,
+}
+
+/// A console. It has no task and no connection before its first visit.
+pub struct Console {
+    config: ConsoleConfig,
+    environment: Environment,
+    sessions: Sessions,
+}
+
+impl Console {
+    /// Creates a console. The TLS of `environment` is not used.
+    pub fn new(config: ConsoleConfig, environment: Environment) -> Self {
+        let environment = Environment { tls: None, ..environment };
+        Self { sessions: Sessions::new(&config, environment.clone()), config, environment }
+    }
+
+    /// Answers a request.
+    pub async fn answer(&self, request: Request<Bytes>) -> Response<Bytes> {
+        let checked = guard::check(&request, &self.config.address, self.config.certs.is_some());
+        guard::protected(match (checked, ASSETS.iter().find(|asset| asset.0 == request.uri().path())) {
+            (Err(reason), _) => response(StatusCode::FORBIDDEN, "text/plain; charset=utf-8", reason),
+            (Ok(()), Some((_, kind, text))) => response(StatusCode::OK, kind, *text),
+            (Ok(()), None) => self.page(&request).await,
+        })
+    }
+
+    async fn page(&self, request: &Request<Bytes>) -> Response<Bytes> {
+        let (path, is_post, clock) = (request.uri().path(), request.method() == Method::POST, &self.environment.clock);
+        let fields =
+            Fields::parse(if is_post { request.body() } else { request.uri().query().unwrap_or("").as_bytes() });
+        let frame = Frame { node: self.config.node, path, user: None, is_post, is_done: fields.has("done") };
+        if is_post && path == "/login" {
+            return self.log_in(&frame, &fields).await;
+        }
+        let began = clock.monotonic();
+        let session = match self.sessions.of(request.headers()).await {
+            Ok(Some(session)) => session,
+            Ok(None) => {
+                return frame.login(
+                    if is_post { "/" } else { request.uri().path_and_query().map_or("/", |it| it.as_str()) },
+                    None,
+                );
+            }
+            Err(failure) => return frame.failure(&failure),
+        };
+        let frame = Frame { user: session.user.as_ref().map(|user| (user.as_str(), session.token.as_str())), ..frame };
+        if is_post && !session.has_token(fields.text("token")) {
+            return frame
+                .failure(&Failure::Refused("this form is not from your session: load its page again".to_owned()));
+        }
+        let visit = Visit {
+            session: &session,
+            client: &session.client,
+            node: frame.node,
+            site: &self.config.site,
+            fields,
+            began,
+        };
+        let reply = match path.strip_prefix("/change/") {
+            Some(name) => Box::pin(changes::answer(&visit, name, is_post)),
+            None if is_post && path == "/logout" => {
+                self.sessions.end(&session);
+                return layout::redirect("/");
+            }
+            None if path == "/login" => return layout::redirect("/"),
+            None => match pages::find(&visit, path) {
+                Some(page) => page,
+                None => return frame.not_found(),
+            },
+        };
+        let late = if is_post { Failure::OutcomeUnknown } else { Failure::Unavailable };
+        let reply = clock.timeout(TIMEOUT.saturating_sub(visit.elapsed()), reply).await;
+        match reply.unwrap_or_else(|_| {
+            Err(late("no answer came in time: nodes are down or busy, or your quota is used up".to_owned()))
+        }) {
+            Ok(Reply::Page(page)) => frame.page(StatusCode::OK, &page),
+            Ok(Reply::Other(response)) => response,
+            Err(failure) => frame.failure(&failure),
+        }
+    }
+
+    async fn log_in(&self, frame: &Frame<'_>, fields: &Fields) -> Response<Bytes> {
+        let next = guard::local_path(fields.text("next"));
+        match self.sessions.begin(fields.text("user").trim(), fields.text("secret").trim()).await {
+            Ok(cookie) => layout::with_header(layout::redirect(next), SET_COOKIE, &cookie),
+            Err(failure) => frame.login(next, failure.message()),
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Users with their permissions, and the audit log.
+
+use maud::html;
+use quipu_cli::failure::Failure;
+use quipu_sdk::{LogName, ReadRecord};
+
+use super::records::record_url;
+use super::search::Filter;
+use crate::html::layout::{Answer, Page};
+use crate::html::{button, number, pager, state, table, time, url};
+use crate::json;
+use crate::visit::Visit;
+
+const ROWS: usize = 100;
+
+pub(super) async fn users(visit: &Visit<'_>) -> Answer {
+    if visit.session.user.is_none() {
+        return without_tls("Users");
+    }
+    let (users, skip) = (visit.client.access().users().await?, visit.fields.optional("skip")?.unwrap_or(0));
+    let rows = html! { @for user in users.iter().skip(skip).take(ROWS) { tr {
+        @let named = ("user", user.name.as_str());
+        td { strong { (user.name) } }
+        td { (user.secret_set_at.map_or("certificate only".to_owned(), |it| time(it.get()))) }
+        (number(user.logs))
+        td.wrap { @for it in &user.permissions { span.chip {
+            (it.action.name()) " " code { (it.pattern) } " "
+            a href=(url("/change/revoke", &[named, ("actions", it.action.name()), ("pattern", it.pattern.as_str())]))
+                title="Revoke" aria-label="Revoke" { "×" }
+        } " " } }
+        td { a href=(url("/change/grant", &[named])) { "Grant" } " · " a href=(url("/change/delete-user", &[named])) { "Delete" } }
+    } } };
+    Page::new("Users").tools(button("Create a user", "/change/create-user", &[])).live(10).body(html! {
+        (table(&["User", "Secret since", " Logs", "Permissions", ""], "No users.", rows))
+        (pager(skip as u64, ROWS as u64, users.len() as u64, &|skip| format!("/users?skip={skip}")))
+    })
+}
+
+pub(super) async fn audit(visit: &Visit<'_>) -> Answer {
+    if visit.session.user.is_none() {
+        return without_tls("Audit log");
+    }
+    let name = LogName::audit();
+    let found = match visit.find(&name).await? {
+        Some((log, Some(content))) => (log, content),
+        Some(_) => return Err(Failure::Unavailable("no replica of the audit log answers".to_owned())),
+        None => return Err(Failure::Refused(format!("this page needs the permission read on {name}"))),
+    };
+    let (skip, mut rows) = (visit.fields.optional("skip")?.unwrap_or(0), Vec::new());
+    let mut take = |record: ReadRecord| {
+        let event = record.value.as_deref().and_then(json::checked).unwrap_or_default();
+        let field = |name| json::field(event, name).filter(|it| it != "null").unwrap_or_default();
+        rows.push(html! { tr {
+            td { a href=(record_url(&found.0, &record)) { (time(record.timestamp.get())) } }
+            td { (field("user")) } td { (field("from")) }
+            td { (field("call").trim_start_matches("quipu.v1.")) } td.wrap { (field("target")) }
+            @let result = field("result");
+            td title=(field("message")) { (state(&result, matches!(&*result, "ok" | "begun" | "login"))) }
+        } });
+        true
+    };
+    let (start, end) = (found.1.start, found.1.end.saturating_sub(skip));
+    Filter::default().scan(visit, &found, end.saturating_sub(ROWS as u64).max(start)..end, &mut take).await?;
+    Page::new("Audit log").tools(button("Search", "/records", &[("log", name.as_str())])).live(5).body(html! {
+        (table(&["Time", "User", "From", "Call", "Target", "Result"], "No events.", html! { @for row in rows.iter().rev() { (row) } }))
+        (pager(skip, ROWS as u64, found.1.end.saturating_sub(start), &|skip| format!("/audit?skip={skip}")))
+    })
+}
+
+fn without_tls(title: &str) -> Answer {
+    Page::new(title).body(html! { p.empty {
+        "This node runs without TLS, so it has neither users nor an audit log. To try them: " code { "quipu up --secure" }
+    } })
+}

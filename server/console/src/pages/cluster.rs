@@ -1,0 +1,171 @@
+//! The cluster as a whole: health, nodes, load, resyncs and backups.
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+use quipu_cli::doctor::{Finding, Severity, Survey, findings};
+use quipu_cli::failure::Failure;
+use quipu_cli::{phase_name, state_name};
+use quipu_output::{counted, grouped};
+use quipu_sdk::{ByteCount, NodeState, NodeStatus, ResyncPhase, SessionDescription};
+
+use crate::html::chart::chart;
+use crate::html::layout::{Answer, Page};
+use crate::html::{log_link, number, state, table, time};
+use crate::visit::Visit;
+
+/// Seconds of one sample of a node's activity.
+const SAMPLE_SECONDS: u64 = 10;
+
+pub(super) async fn overview(visit: &Visit<'_>) -> Answer {
+    let (survey, sessions) = tokio::join!(survey(visit), visit.within(700, visit.client.resync_sessions()));
+    let (survey, sessions) = (survey?, sessions.and_then(Result::ok).unwrap_or_default());
+    let headings = ["Node", "State", "Address", "Zone", "Disk", " Replicas", " Leaders", "Certificate", "Version"];
+    Page::new("Cluster").live(interval(&survey)).body(html! {
+        (verdict(&survey, &findings(&survey, visit.site)))
+        @if !survey.nodes.is_empty() { (charts(&survey)) }
+        h2 { "Nodes" }
+        (table(&headings, "", html! { @for it in &survey.status.nodes { (node(it, &survey)) } }))
+        h2 { "In progress" }
+        (work(&survey, &sessions))
+    })
+}
+
+pub(super) async fn doctor(visit: &Visit<'_>) -> Answer {
+    let survey = survey(visit).await?;
+    let findings = findings(&survey, visit.site);
+    Page::new("Doctor").live(interval(&survey)).body(html! {
+        @if findings.is_empty() { (verdict(&survey, &[])) }
+        @for it in &findings {
+            section class={ "notice " (it.severity.name()) } {
+                strong { (it.severity.name()) ": " (it.title) }
+                p { (it.reason) }
+                pre.command { (it.command) }
+            }
+        }
+        p.muted { code { "quipu doctor" } " prints the same." }
+    })
+}
+
+pub(super) async fn resyncs(visit: &Visit<'_>) -> Answer {
+    let sessions = visit.client.resync_sessions().await?;
+    let rows = html! { @for it in &sessions { tr {
+        td { (it.name) } td { (log_link(&it.log)) } td { (it.node) } td { (phase_name(it.phase)) }
+        td { @if it.phase == ResyncPhase::Live { "caught up" } @else { (progress(it.done_bytes, it.total_bytes)) } }
+        (number(it.lag))
+    } } };
+    let empty = "No session is open. A program, or quipu resync, opens one to catch up with a log.";
+    Page::new("Resync sessions").live(2).body(table(
+        &["Session", "Log", "Node", "Phase", "Progress", " Lag"],
+        empty,
+        rows,
+    ))
+}
+
+pub(super) async fn backups(visit: &Visit<'_>) -> Answer {
+    let backups = visit.client.inspect_node(visit.node).await?.backups;
+    let rows = html! { @for it in backups.iter().rev() { tr {
+        td { (time(it.created_at)) } td { code { (it.id) } } td.wrap { (it.store) }
+        td { @if it.pattern.is_empty() { "the whole cluster" } @else { code { (it.pattern) } } }
+        (number(it.logs)) td.number { (ByteCount(it.bytes)) }
+    } } };
+    Page::new("Backups").live(5).body(html! {
+        (table(&["Made", "Id", "Store", "Of", " Logs", " Size"], "No backup yet. Make one with quipu backup create.", rows))
+        p.muted { "This is the newest one in each store. " code { "quipu backup list" } " asks the store for all." }
+    })
+}
+
+async fn survey(visit: &Visit<'_>) -> Result<Survey, Failure> {
+    Box::pin(Survey::take(visit.client, &visit.session.environment, visit.site, &visit.session.scope)).await
+}
+
+/// A survey looks closely at the first thousand logs, and briefly at all.
+fn interval(survey: &Survey) -> u64 {
+    2 + survey.status.logs.min(1_000) / 300 + survey.status.logs / 5_000
+}
+
+fn verdict(Survey { status, .. }: &Survey, findings: &[Finding]) -> Markup {
+    let nodes = counted(status.nodes.len() as u64, "node serves", "nodes serve");
+    let serving = format!("{nodes} {}", counted(status.logs, "log", "logs"));
+    if findings.first().is_some_and(|it| it.check == "unchecked") {
+        return html! { p.notice.verdict {
+            (serving) ", and all is well as far as " a href="/doctor" { "it was checked" } "."
+        } };
+    }
+    html! { p class={ "notice verdict " (findings.first().map_or("", |it| it.severity.name())) } {
+        @match findings.first() {
+            None => { "All is well: " (serving) "." }
+            Some(first) => {
+                @if first.severity == Severity::Warning { (serving) ". Warning: " } @else { "Problem: " }
+                (first.title) ". "
+                a href="/doctor" { "See " (counted(findings.len() as u64, "finding", "findings")) }
+            }
+        }
+    } }
+}
+
+fn charts(survey: &Survey) -> Markup {
+    // One node may have finished a sample that another has not.
+    let complete = survey.nodes.values().filter_map(|node| Some(node.activity.last()?.at)).min().unwrap_or(0);
+    let mut sums = BTreeMap::<i64, [u64; 3]>::new();
+    for it in survey.nodes.values().flat_map(|node| &node.activity).filter(|it| it.at <= complete) {
+        let sum = sums.entry(it.at).or_default();
+        *sum = [sum[0].saturating_add(it.records), sum[1].saturating_add(it.bytes), sum[2].max(it.p99_micros)];
+    }
+    let series = |number: usize| sums.iter().map(|(at, sum)| (*at, sum[number])).collect::<Vec<_>>();
+    html! { .cards {
+        (chart("Records per second", &series(0), |it| grouped(it.div_ceil(SAMPLE_SECONDS))))
+        (chart("Bytes per second", &series(1), |it| ByteCount(it / SAMPLE_SECONDS).to_string()))
+        (chart("p99 of appends, slowest node", &series(2), |it| format!("{:.1} ms", it as f64 / 1e3)))
+    } }
+}
+
+fn node(node: &NodeStatus, survey: &Survey) -> Markup {
+    let place = survey.placement.iter().find(|it| it.id == node.id.get());
+    let is_down = node.state == NodeState::Down;
+    html! { tr {
+        td { strong { (node.id) } }
+        td { (state(state_name(node.state), node.state == NodeState::Up)) }
+        td { (node.address) }
+        td { (place.map(|it| it.zone.as_str()).filter(|it| !it.is_empty()).unwrap_or("–")) }
+        td { @if let Some((disk, free)) = node.disk.and_then(|it| Some((it, it.free?))) {
+            @let used = disk.records + disk.checkpoints + disk.reclaimable + disk.reserved + disk.metadata;
+            progress.bad[node.low_space.is_some()] value=(used) max=(used + free) title=(disk) {}
+            " " (ByteCount(used)) " used, " (ByteCount(free)) " free"
+        } @else { "–" } }
+        (number(place.map(|it| it.replicas)))
+        (number(place.filter(|_| !is_down).map(|it| it.leaders)))
+        td { @match node.security {
+            Some(it) => (format!("until {:.10}", time(it.certificate_expires_at.get()))),
+            None => "–",
+        } }
+        td { (node.version) }
+    } }
+}
+
+fn work(Survey { status, placement, .. }: &Survey, sessions: &[SessionDescription]) -> Markup {
+    let rows = html! {
+        @for it in &status.moves { tr {
+            td { "move" }
+            td { (it.name) @if it.from > 0 { " from node " (it.from) } @if it.to > 0 { " to node " (it.to) } }
+            td.wrap { (progress(it.copied_bytes, it.bytes)) " " (it.obstacle) }
+        } }
+        @for node in &status.nodes {
+            @let all = placement.iter().find(|it| it.id == node.id.get()).map_or(0, |it| it.replicas);
+            @for (kind, left) in [("repair", node.damaged_replicas), ("catch-up", node.absent_replicas.count)] {
+                @if left > 0 { tr {
+                    td { (kind) } td { "node " (node.id) }
+                    td { progress value=(all.saturating_sub(left)) max=(all) {} " " (counted(left, "replica", "replicas")) " left" }
+                } }
+            }
+        }
+        @for it in sessions.iter().filter(|it| it.done_bytes < it.total_bytes) { tr {
+            td { "resync" } td { (it.name) " of " (log_link(&it.log)) } td { (progress(it.done_bytes, it.total_bytes)) }
+        } }
+    };
+    table(&["Work", "Of", "Progress"], "Nothing is being moved, repaired or resynced.", rows)
+}
+
+fn progress(done: u64, total: u64) -> Markup {
+    html! { progress value=(done) max=(total) {} " " (ByteCount(done)) " of " (ByteCount(total)) }
+}

@@ -1,0 +1,231 @@
+//! Reader groups and Kafka's consumer groups, in one shape.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use maud::{Markup, html};
+use quipu_cli::failure::Failure;
+use quipu_output::grouped;
+use quipu_sdk::{Client, LogContent, LogQuery, LogSummary};
+
+use crate::html::layout::{Answer, Page};
+use crate::html::{button, input, log_link, number, pager, rate, rounded, span, state, table, url};
+use crate::visit::Visit;
+
+/// Beginning of the name of a reader group's cursor.
+pub(super) const CURSOR_PREFIX: &str = "group:";
+
+const GROUPS_OF_A_PAGE: usize = 20;
+/// Logs of one group: on its page, and in the sum of a list.
+pub(crate) const LOGS_OF_A_PAGE: u32 = 1_000;
+const SUMMED_LOGS: u32 = 100;
+/// Consumer groups that are shown beside their logs.
+const MAX_CONSUMERS: usize = 100;
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct GroupName {
+    pub(crate) name: String,
+    pub(crate) is_kafka: bool,
+}
+
+pub(crate) struct Group {
+    /// Id and client.
+    pub(crate) members: Vec<(String, String)>,
+    /// One page of the `total`.
+    pub(crate) logs: Vec<Progress>,
+    pub(crate) total: u64,
+}
+
+/// A group's place in one log, or in `TOPIC/PARTITION`.
+pub(crate) struct Progress {
+    pub(crate) log: String,
+    pub(crate) position: Option<u64>,
+    end: Option<u64>,
+    lag: Option<u64>,
+    member: String,
+}
+
+impl GroupName {
+    pub(crate) fn of(visit: &Visit<'_>) -> Self {
+        Self { name: visit.fields.text("group").to_owned(), is_kafka: visit.fields.text("kind") == "kafka" }
+    }
+
+    pub(crate) fn query(&self) -> [(&str, &str); 2] {
+        [("group", &self.name), ("kind", if self.is_kafka { "kafka" } else { "reader" })]
+    }
+
+    pub(super) fn link(&self) -> Markup {
+        html! { a href=(url("/group", &self.query())) { (self.name) } }
+    }
+
+    pub(crate) fn cursor(&self) -> String {
+        format!("{CURSOR_PREFIX}{}", self.name)
+    }
+
+    fn kind(&self) -> &'static str {
+        if self.is_kafka { "Consumer group" } else { "Reader group" }
+    }
+
+    pub(crate) async fn describe(&self, client: &Client, skip: u64, limit: u32) -> Result<Group, Failure> {
+        if self.is_kafka {
+            let group = client.describe_consumer_group(&self.name.parse()?).await?;
+            let group = group.ok_or_else(|| Failure::Refused("there is no such group".to_owned()))?;
+            let total = group.partitions.len() as u64;
+            let page = group.partitions.into_iter().skip(skip.try_into().unwrap_or(usize::MAX)).take(limit as usize);
+            let logs = page.map(|it| Progress {
+                log: format!("{}/{}", it.topic, it.partition),
+                position: it.offset,
+                end: it.end,
+                lag: it.lag,
+                member: it.member,
+            });
+            let members = group.members.into_iter().map(|it| (it.member, format!("{} at {}", it.client, it.host)));
+            return Ok(Group { members: members.collect(), logs: logs.collect(), total });
+        }
+        let (group, cursor) = (client.describe_reader_group(&self.name.parse()?).await?, self.cursor());
+        let query = LogQuery {
+            pattern: Some(group.pattern.parse()?),
+            skip,
+            limit,
+            cursor_prefix: cursor.clone(),
+            ..LogQuery::default()
+        };
+        let page = client.inspect_logs(query).await?;
+        let readers: BTreeMap<_, _> =
+            group.members.iter().flat_map(|it| it.assignments.iter().map(|log| (log.log_id, it.member))).collect();
+        let logs = page.logs.iter().map(|(log, content)| {
+            let position = content.iter().flat_map(|it| &it.cursors).find(|it| it.name == cursor).map(|it| it.position);
+            Progress {
+                log: log.name.to_string(),
+                position,
+                end: content.as_ref().map(|it| it.end),
+                lag: content.as_ref().and_then(|it| Some(lag(position.or((it.start == it.end).then_some(0))?, it))),
+                member: readers.get(&log.id).map(ToString::to_string).unwrap_or_default(),
+            }
+        });
+        let members = group.members.iter().map(|it| (it.member.to_string(), it.client.clone()));
+        Ok(Group { members: members.collect(), logs: logs.collect(), total: page.total })
+    }
+
+    fn trend(&self, visit: &Visit<'_>, part: &str, lag: Option<u64>) -> Markup {
+        let Some(lag) = lag else { return html! { "–" } };
+        html! { @match visit.rate(&format!("{} {part} {}", self.is_kafka, self.name), lag) {
+            _ if lag == 0 => (state("caught up", true)),
+            None => "…",
+            Some(it) if it < 0.0 => { "↘ " (rate(Some(-it))) "/s, caught up in " (span(rounded(1e3 * lag as f64 / it))) },
+            Some(it) if it > 0.0 => { "↗ " (rate(Some(it))) "/s, falling behind" },
+            Some(_) => "→ steady",
+        } }
+    }
+}
+
+impl Group {
+    fn lag(&self) -> Option<u64> {
+        self.logs.iter().filter_map(|it| it.lag).reduce(u64::saturating_add)
+    }
+}
+
+/// Offsets that a reader at `position` has yet to pass.
+pub(super) fn lag(position: u64, content: &LogContent) -> u64 {
+    content.end.saturating_sub(position.max(content.start))
+}
+
+pub(super) async fn groups(visit: &Visit<'_>) -> Answer {
+    let (readers, consumers) = tokio::join!(visit.client.reader_groups(), visit.client.consumer_groups());
+    let readers = readers?
+        .into_iter()
+        .map(|it| (GroupName { name: it.name.to_string(), is_kafka: false }, it.members, it.logs, None));
+    let consumers = consumers?
+        .into_iter()
+        .map(|it| (GroupName { name: it.group, is_kafka: true }, it.members, it.partitions, Some(it.lag)));
+    let mut all: Vec<_> = readers.chain(consumers).filter(|it| it.0.name.contains(visit.fields.text("q"))).collect();
+    all.sort();
+    let skip = visit.fields.optional("skip")?.unwrap_or(0);
+    let rows = all.iter().skip(skip).take(GROUPS_OF_A_PAGE).map(|(group, members, logs, lag)| async move {
+        let described = if lag.is_none() { group.describe(visit.client, 0, SUMMED_LOGS).await.ok() } else { None };
+        let (logs, lag) = described.map_or((*logs, *lag), |it| (it.total, it.lag()));
+        html! { tr {
+            td.wrap { (group.link()) } td { (group.kind()) } (number(*members)) (number(logs)) (number(lag))
+            td {
+                (group.trend(visit, "*", lag))
+                @if !group.is_kafka && logs > SUMMED_LOGS.into() { span.muted { " in its first " (SUMMED_LOGS) " logs" } }
+            }
+        } }
+    });
+    let rows = join_all(rows.collect::<Vec<_>>()).await;
+    let search =
+        html! { form.row role="search" { (input("Name", "q", visit.fields.text("q"), "a part")) button { "Search" } } };
+    let empty = "No groups found. A group shares logs among its members, and keeps their positions.";
+    Page::new("Groups").tools(search).live(visit.interval()).body(html! {
+        (table(&["Group", "Kind", " Members", " Logs", " Lag", "Trend"], empty, html! { @for row in rows { (row) } }))
+        (pager(skip as u64, GROUPS_OF_A_PAGE as u64, all.len() as u64, &|skip| visit.fields.with(&[("skip", &skip)]).url("/groups")))
+    })
+}
+
+pub(super) async fn group(visit: &Visit<'_>) -> Answer {
+    let (name, skip) = (GroupName::of(visit), visit.fields.optional("skip")?.unwrap_or(0));
+    let group = name.describe(visit.client, skip, LOGS_OF_A_PAGE).await?;
+    let logs = html! { @for it in &group.logs { tr {
+        td.wrap { (log_link(&it.log)) } (number(it.position)) (number(it.end)) (number(it.lag))
+        td { (name.trend(visit, &it.log, it.lag)) } td.wrap { (it.member) }
+        td { a href=(visit.fields.with(&[("only", &it.log)]).url("/change/seek")) { "Move" } }
+    } } };
+    let members = html! { @for (id, client) in &group.members { tr { td.wrap { (id) } td.wrap { (client) } } } };
+    let tools = html! {
+        a.button href=(visit.fields.url("/change/seek")) { "Move positions" }
+        (button("Delete", "/change/delete-group", &name.query()))
+    };
+    Page::new(format!("{} {}", name.kind(), name.name)).tools(tools).live(visit.interval()).body(html! {
+        .cards {
+            .card.fact { span.muted { "Lag in these logs" } strong { (group.lag().map_or("–".to_owned(), grouped)) } }
+            .card.fact { span.muted { "Trend" } strong { (name.trend(visit, &format!("*{skip}"), group.lag())) } }
+        }
+        h2 { "Logs" }
+        (table(&["Log", " Position", " End", " Lag", "Trend", "Member", ""], "It reads no log.", logs))
+        (pager(skip, LOGS_OF_A_PAGE.into(), group.total, &|skip| visit.fields.with(&[("skip", &skip)]).url("/group")))
+        h2 { "Members" }
+        (table(&["Member", "Client"], "It has no members now.", members))
+    })
+}
+
+/// The offsets of consumer groups, by `TOPIC/PARTITION`. Their coordinators keep them, not the logs.
+#[derive(Default)]
+pub(super) struct Consumers {
+    positions: BTreeMap<String, Vec<(GroupName, u64)>>,
+    is_complete: bool,
+}
+
+impl Consumers {
+    pub(super) async fn ask(visit: &Visit<'_>) -> Self {
+        let asked = async {
+            let mut all = visit.client.consumer_groups().await.ok()?;
+            let mut found = Self { is_complete: all.len() <= MAX_CONSUMERS, ..Self::default() };
+            all.sort_by_key(|it| Reverse(it.lag));
+            let names: Vec<_> =
+                all.into_iter().take(MAX_CONSUMERS).map(|it| GroupName { name: it.group, is_kafka: true }).collect();
+            let groups = join_all(names.iter().map(|it| it.describe(visit.client, 0, u32::MAX))).await;
+            for (name, group) in names.iter().zip(groups) {
+                found.is_complete &= group.is_ok();
+                for log in group.into_iter().flat_map(|it| it.logs) {
+                    found.positions.entry(log.log).or_default().extend(log.position.map(|it| (name.clone(), it)));
+                }
+            }
+            Some(found)
+        };
+        visit.within(700, asked).await.flatten().unwrap_or_default()
+    }
+
+    /// The groups of both kinds that have a position in `log`.
+    pub(super) fn and_readers_of(&self, log: &LogSummary, content: &LogContent) -> Vec<(GroupName, u64)> {
+        let (topic, partition) = log.name.as_partition().unwrap_or((log.name.as_str(), 0));
+        let readers = content.cursors.iter().filter_map(|it| {
+            Some((GroupName { name: it.name.strip_prefix(CURSOR_PREFIX)?.to_owned(), is_kafka: false }, it.position))
+        });
+        readers.chain(self.positions.get(&format!("{topic}/{partition}")).into_iter().flatten().cloned()).collect()
+    }
+
+    pub(super) fn caveat(&self) -> Markup {
+        html! { @if !self.is_complete { p.muted { "Some consumer groups may be missing here. See " a href="/groups" { "Groups" } "." } } }
+    }
+}

@@ -1,0 +1,93 @@
+//! One log, as a bar from its start to its end.
+
+use std::ops::Range;
+
+use maud::{Markup, html};
+use quipu_output::grouped;
+use quipu_sdk::{ByteCount, LogContent, LogDescription, LogRef, LogSummary, ReplicaRole};
+
+use super::groups::{CURSOR_PREFIX, Consumers, lag};
+use super::logs::retention;
+use crate::html::chart::bar;
+use crate::html::layout::{Answer, Page};
+use crate::html::{button, number, rate, state, table, time, url};
+use crate::visit::Visit;
+
+/// Rows of each kind.
+const MAX_MARKS: usize = 200;
+
+pub(super) async fn log(visit: &Visit<'_>) -> Answer {
+    let (log, content) = visit.log_with_content().await?;
+    let described = visit.within(3_000, visit.client.describe_log(LogRef::new(&log.name, log.id)));
+    let (described, consumers) = tokio::join!(described, Consumers::ask(visit));
+    let described = described.and_then(Result::ok);
+    let query = [("log", log.name.as_str())];
+    let tools = html! {
+        (button("Records", "/records", &query))
+        (button("Append", "/change/append", &query))
+        (button("Alter", "/change/alter-log", &query))
+        (button("Trim", "/change/trim", &query))
+        (button("Delete", "/change/delete-log", &query))
+    };
+    let writer = match content.writer.as_str() {
+        "" => "none".to_owned(),
+        holder => format!("{holder}, epoch {}", content.writer_epoch),
+    };
+    let facts = [
+        ("Size", ByteCount(content.bytes).to_string()),
+        ("Records per second", rate(visit.rate(&format!("{} 1", log.id), content.end))),
+        ("Retention", retention(&log.config)),
+        ("Exclusive writer", writer),
+    ];
+    let settings = html! { @for (setting, value) in log.config.settings() { tr {
+        td { code { (setting.name) } } td { (setting.text(value)) } td.wrap.muted { (setting.help) }
+    } } };
+    Page::new(format!("Log {}", log.name)).tools(tools).live(visit.interval()).body(html! {
+        .cards { @for (name, value) in facts { .card.fact { span.muted { (name) } strong { (value) } } } }
+        h2 { "From start to end" }
+        (table(&["Kind", "Name", "Place", " Offset", ""], "", marks(&log, &content, described.as_ref(), &consumers)))
+        @if described.is_none() { p.notice.warning { "Its replicas are unknown now. This is the copy of node " (content.node) "." } }
+        @if content.cursors.len() > MAX_MARKS { p.muted { code { "quipu cursor list" } " has the further cursors." } }
+        (consumers.caveat())
+        h2 { "Settings" }
+        (table(&["Setting", "Value", "Meaning"], "All have their defaults.", settings))
+    })
+}
+
+fn marks(log: &LogSummary, content: &LogContent, described: Option<&LogDescription>, consumers: &Consumers) -> Markup {
+    let range = content.start..content.end;
+    let row = |kind: &str, name: Markup, offset: Option<u64>, filled: Range<u64>, note: Markup| {
+        html! { tr {
+            td { (kind) } td.wrap { (name) }
+            td.wide { @if let Some(offset) = offset { (bar(&range, offset, filled, kind)) } }
+            (number(offset)) td.wrap { (note) }
+        } }
+    };
+    let behind = |position| html! { "lag " (grouped(lag(position, content))) @if position < range.start { " " (state("before the start", false)) } };
+    html! {
+        tr { td colspan="2" {} td { .axis { span { "start " (grouped(range.start)) } span { "end " (grouped(range.end)) } } } td colspan="2" {} }
+        @for it in described.iter().flat_map(|it| &it.replicas) {
+            @let end = (it.state.is_healthy() || it.end.get() > 0).then_some(it.end.get());
+            (row("replica", html! { "node " (it.node) }, end, 0..it.end.get(), html! {
+                (state(&format!("{:?}", it.state).to_lowercase(), it.state.is_healthy()))
+                @match it.role { Some(ReplicaRole::Leader) => " leader", Some(ReplicaRole::Learner) => " learner", _ => {} }
+            }))
+        }
+        @for (group, position) in consumers.and_readers_of(log, content).into_iter().take(MAX_MARKS) {
+            (row("group", group.link(), Some(position), 0..position, behind(position)))
+        }
+        @for it in content.cursors.iter().take(MAX_MARKS) {
+            @if it.held_until != 0 {
+                (row("hold", html! { (it.name) }, Some(it.position), it.position..range.end, html! {
+                    (ByteCount(it.held_bytes)) " until " (time(it.held_until)) " "
+                    a href=(url("/change/release", &[("log", log.name.as_str()), ("cursor", &it.name)])) { "Release" }
+                }))
+            } @else if !it.name.starts_with(CURSOR_PREFIX) {
+                (row("cursor", html! { (it.name) }, Some(it.position), 0..it.position, behind(it.position)))
+            }
+        }
+        @for it in content.checkpoints.iter().take(MAX_MARKS) {
+            (row("checkpoint", html! { (it.id) }, Some(it.offset), 0..0, html! { (ByteCount(it.bytes)) ", " (time(it.created_at)) }))
+        }
+    }
+}

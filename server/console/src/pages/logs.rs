@@ -1,0 +1,171 @@
+//! Lists of logs and of topics.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use maud::{Markup, html};
+use quipu_cli::failure::Failure;
+use quipu_output::grouped;
+use quipu_sdk::{
+    ByteCount, InspectedLogs, LogConfig, LogContent, LogPattern, LogQuery, LogSelection, LogSummary, TopicName,
+};
+
+use super::groups::{CURSOR_PREFIX, Consumers, lag};
+use crate::html::layout::{Answer, Page};
+use crate::html::{button, input, log_link, number, pager, rate, span, state, table, url};
+use crate::visit::Visit;
+
+const LOGS_OF_A_PAGE: u32 = 50;
+const TOPICS_OF_A_PAGE: u32 = 20;
+/// Partitions that the row of a topic adds up.
+const SUMMED_PARTITIONS: u32 = 100;
+const GROUPS_OF_A_ROW: usize = 4;
+
+const ORDERS: [(&str, &str, LogSelection); 4] = [
+    ("", "all, by name", LogSelection::ByName),
+    ("size", "largest first", LogSelection::BySize),
+    ("awake", "in use now", LogSelection::Awake),
+    ("cursors", "with cursors", LogSelection::WithCursors),
+];
+
+pub(super) async fn logs(visit: &Visit<'_>) -> Answer {
+    let order = ORDERS.iter().find(|it| it.0 == visit.fields.text("order")).unwrap_or(&ORDERS[0]);
+    let body = list(visit, "/logs", searched(visit, "")?, order.2).await?;
+    let tools = html! {
+        (button("Create a log", "/change/create-log", &[]))
+        form.row role="search" {
+            (input("Name", "q", visit.fields.text("q"), "a part, or orders/*"))
+            label { span { "Show" } select name="order" {
+                @for it in &ORDERS { option value=(it.0) selected[it == order] { (it.1) } }
+            } }
+            button { "Search" }
+        }
+    };
+    Page::new("Logs").tools(tools).live(visit.interval()).body(body)
+}
+
+pub(super) async fn topic(visit: &Visit<'_>) -> Answer {
+    let name: TopicName = visit.fields.required("topic")?;
+    let body = list(visit, "/topic", Some(LogPattern::partitions_of(&name)), LogSelection::ByName).await?;
+    let query = [("topic", name.as_str())];
+    let tools = html! {
+        (button("Records", "/records", &[("log", &format!("{name}/0")), query[0]]))
+        (button("Alter", "/change/alter-topic", &query))
+        (button("Delete", "/change/delete-topic", &query))
+    };
+    Page::new(format!("Topic {name}")).tools(tools).live(visit.interval()).body(body)
+}
+
+pub(super) async fn topics(visit: &Visit<'_>) -> Answer {
+    let skip = visit.fields.optional("skip")?.unwrap_or(0);
+    let first = query(searched(visit, "/0")?, LogSelection::Topics, skip, TOPICS_OF_A_PAGE);
+    let InspectedLogs { topics, total, .. } = visit.client.inspect_logs(first).await?;
+    let each = topics.iter().map(|name| {
+        visit.client.inspect_logs(query(format!("{name}/*").parse().ok(), LogSelection::ByName, 0, SUMMED_PARTITIONS))
+    });
+    let (partitions, consumers) = tokio::join!(join_all(each), Consumers::ask(visit));
+    let partitions: Vec<_> = partitions.into_iter().collect::<Result<_, _>>()?;
+    let rows = html! { @for (name, page) in topics.iter().zip(&partitions) { tr {
+        td.wrap {
+            a href=(url("/topic", &[("topic", name)])) { (name) }
+            @let summed = page.logs.iter().filter(|it| it.1.is_some()).count() as u64;
+            @if summed < page.total { span.muted { " (figures of " (summed) " partitions)" } }
+        }
+        (number(page.total)) (figures(visit, &page.logs, &consumers))
+    } } };
+    let tools = html! {
+        (button("Create a topic", "/change/create-topic", &[]))
+        form.row role="search" { (input("Name", "q", visit.fields.text("q"), "a part, or orders*")) button { "Search" } }
+    };
+    Page::new("Topics").tools(tools).live(visit.interval()).body(html! {
+        (table(&headings("Topic", " Partitions"), "No topics found. A topic is a set of logs, its partitions.", rows))
+        (pager(skip, TOPICS_OF_A_PAGE.into(), total, &|skip| visit.fields.with(&[("skip", &skip)]).url("/topics")))
+        (consumers.caveat())
+    })
+}
+
+async fn list(
+    visit: &Visit<'_>,
+    path: &str,
+    pattern: Option<LogPattern>,
+    selection: LogSelection,
+) -> Result<Markup, Failure> {
+    let skip = visit.fields.optional("skip")?.unwrap_or(0);
+    let page = visit.client.inspect_logs(query(pattern, selection, skip, LOGS_OF_A_PAGE));
+    let (page, consumers) = tokio::join!(page, Consumers::ask(visit));
+    let mut page = page?;
+    if path == "/topic" {
+        if page.total == 0 {
+            return Err(Failure::Refused("there is no such topic, or you may not see it".to_owned()));
+        }
+        page.logs.sort_by_key(|(log, _)| log.name.as_partition().map(|it| it.1));
+    }
+    let rows = html! { @for row in page.logs.chunks(1) { tr {
+        td.wrap { (log_link(row[0].0.name.as_str())) }
+        td { (activity(row[0].1.as_ref())) }
+        (figures(visit, row, &consumers))
+    } } };
+    Ok(html! {
+        (table(&headings("Log", "State"), "No logs found.", rows))
+        (pager(skip, LOGS_OF_A_PAGE.into(), page.total, &|skip| visit.fields.with(&[("skip", &skip)]).url(path)))
+        (consumers.caveat())
+    })
+}
+
+fn query(pattern: Option<LogPattern>, selection: LogSelection, skip: u64, limit: u32) -> LogQuery {
+    LogQuery { pattern, selection, skip, limit, cursor_prefix: CURSOR_PREFIX.to_owned() }
+}
+
+fn searched(visit: &Visit<'_>, suffix: &str) -> Result<Option<LogPattern>, Failure> {
+    Ok(match visit.fields.text("q").trim() {
+        "" => None,
+        pattern if pattern.contains(['*', '?']) => Some(format!("{pattern}{suffix}").parse()?),
+        part => Some(format!("*{part}*{suffix}").parse()?),
+    })
+}
+
+fn headings<'a>(first: &'a str, second: &'a str) -> [&'a str; 7] {
+    [first, second, " Offsets", " Size", " Records/s", "Retention", "Groups and their lag"]
+}
+
+/// The cells with the sums of `logs`.
+fn figures(visit: &Visit<'_>, logs: &[(LogSummary, Option<LogContent>)], consumers: &Consumers) -> Markup {
+    let known: Vec<_> = logs.iter().filter_map(|(log, content)| Some((log, content.as_ref()?))).collect();
+    let Some((first, _)) = known.first() else { return html! { td.muted colspan="5" { "unknown" } } };
+    let sum = |of: fn(&LogContent) -> u64| known.iter().map(|it| of(it.1)).fold(0, u64::saturating_add);
+    let mut lags = BTreeMap::<_, u64>::new();
+    for (log, content) in &known {
+        for (group, position) in consumers.and_readers_of(log, content) {
+            *lags.entry(group).or_default() += lag(position, content);
+        }
+    }
+    html! {
+        (number(sum(|it| it.end.saturating_sub(it.start))))
+        td.number { (ByteCount(sum(|it| it.bytes))) }
+        td.number { (rate(visit.rate(&format!("{} {}", first.id, known.len()), sum(|it| it.end)))) }
+        td { (retention(&first.config)) }
+        td.wrap {
+            @for (group, lag) in lags.iter().take(GROUPS_OF_A_ROW) { span.chip { (group.link()) " " (grouped(*lag)) } " " }
+            @if lags.len() > GROUPS_OF_A_ROW { "and " (lags.len() - GROUPS_OF_A_ROW) " more" }
+        }
+    }
+}
+
+fn activity(content: Option<&LogContent>) -> Markup {
+    match content {
+        None => state("no answer", false),
+        Some(it) if it.is_awake => state("awake", true),
+        Some(_) => html! { span.muted { "asleep" } },
+    }
+}
+
+pub(super) fn retention(config: &LogConfig) -> String {
+    let limits = [
+        config.retention_bytes.map(|it| ByteCount(it).to_string()),
+        config.retention_ms.map(|it| span(it).to_string()),
+        config.trim_to_checkpoint.then(|| "to checkpoints".to_owned()),
+        config.is_compacted().then(|| "compacted".to_owned()),
+        config.is_tiered().then(|| "tiered".to_owned()),
+    ];
+    limits.into_iter().flatten().reduce(|all, it| format!("{all}, {it}")).unwrap_or_else(|| "unlimited".to_owned())
+}

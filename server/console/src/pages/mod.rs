@@ -1,0 +1,34 @@
+//! The pages that only look. None wakes a log.
+
+mod access;
+mod cluster;
+pub(crate) mod groups;
+mod log;
+mod logs;
+mod records;
+mod search;
+
+use futures_util::future::BoxFuture;
+
+use crate::html::layout::Answer;
+use crate::visit::Visit;
+
+pub(crate) fn find<'a>(visit: &'a Visit<'a>, path: &str) -> Option<BoxFuture<'a, Answer>> {
+    Some(match path {
+        "/" => Box::pin(cluster::overview(visit)),
+        "/doctor" => Box::pin(cluster::doctor(visit)),
+        "/resyncs" => Box::pin(cluster::resyncs(visit)),
+        "/backups" => Box::pin(cluster::backups(visit)),
+        "/logs" => Box::pin(logs::logs(visit)),
+        "/topics" => Box::pin(logs::topics(visit)),
+        "/topic" => Box::pin(logs::topic(visit)),
+        "/log" => Box::pin(log::log(visit)),
+        "/records" => Box::pin(records::records(visit)),
+        "/record" => Box::pin(records::record(visit)),
+        "/groups" => Box::pin(groups::groups(visit)),
+        "/group" => Box::pin(groups::group(visit)),
+        "/users" => Box::pin(access::users(visit)),
+        "/audit" => Box::pin(access::audit(visit)),
+        _ => return None,
+    })
+}

@@ -1,0 +1,154 @@
+//! Logins. A session is a client with its user's secret, in the memory of one node.
+//!
+//! The cluster checks that secret for each page, so a session ends with it, and with its user.
+//! Without TLS there are no users, and all visitors share one session.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::HeaderMap;
+use http::header::COOKIE;
+use parking_lot::Mutex;
+use quipu_cli::connection::authorities_only;
+use quipu_cli::doctor::Scope;
+use quipu_cli::failure::Failure;
+use quipu_sdk::system::tls::SystemTls;
+use quipu_sdk::{Client, ClientConfig, Denial, Digest, Environment, LogQuery, Login, RequestError, Secret, UserName};
+
+use crate::ConsoleConfig;
+use crate::trends::Trends;
+
+/// A further login ends the oldest session: that of its own user first.
+const MAX_SESSIONS: usize = 256;
+const MAX_SESSIONS_OF_A_USER: usize = 8;
+const LIFETIME: Duration = Duration::from_secs(12 * 3_600);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
+const UNCONFIRMED: &str = "Your login cannot be confirmed: this node reaches no majority, its certificate is refused, \
+    or your user has used up a quota. In a terminal, quipu doctor with the certificate of admin still works.";
+
+pub(crate) struct Sessions {
+    address: String,
+    certs: Option<PathBuf>,
+    /// Browsers share cookies between ports, so each node has its own name.
+    cookie: String,
+    environment: Environment,
+    /// Oldest first.
+    open: Mutex<Vec<Arc<Session>>>,
+}
+
+pub(crate) struct Session {
+    /// Hash of the cookie. The time of a comparison of hashes reveals nothing.
+    id: Digest,
+    ends_at: Duration,
+    pub(crate) user: Option<UserName>,
+    /// Part of each form. Other sites cannot read it.
+    pub(crate) token: String,
+    pub(crate) client: Client,
+    pub(crate) environment: Environment,
+    pub(crate) scope: Scope,
+    pub(crate) trends: Mutex<Trends>,
+}
+
+impl Sessions {
+    pub(crate) fn new(config: &ConsoleConfig, environment: Environment) -> Self {
+        let cookie = format!("__Host-quipu-{}", config.address.replace(|it: char| !it.is_ascii_alphanumeric(), "-"));
+        Self {
+            address: config.address.clone(),
+            certs: config.certs.clone(),
+            cookie,
+            environment,
+            open: Mutex::default(),
+        }
+    }
+
+    /// Returns the session of a request, or `None` if it needs a login.
+    pub(crate) async fn of(&self, headers: &HeaderMap) -> Result<Option<Arc<Session>>, Failure> {
+        if self.certs.is_none() {
+            let mut open = self.open.lock();
+            if open.is_empty() {
+                open.push(self.connect("", None, self.environment.clone())?);
+            }
+            return Ok(open.first().cloned());
+        }
+        let Some(session) = self.find(headers) else { return Ok(None) };
+        if session.is_valid().await? {
+            return Ok(Some(session));
+        }
+        self.end(&session);
+        Ok(None)
+    }
+
+    /// Logs in, and returns the cookie to set.
+    pub(crate) async fn begin(&self, user: &str, secret: &str) -> Result<String, Failure> {
+        let wrong = || Failure::Refused("the user or the secret is wrong".to_owned());
+        let (Some(certs), Ok(user), Ok(secret)) = (&self.certs, user.parse(), secret.parse()) else {
+            return Err(wrong());
+        };
+        let tls = authorities_only(certs).and_then(|pem| SystemTls::from_pem(pem, Arc::clone(&self.environment.clock)));
+        let tls = tls.map_err(|error| Failure::system("read the CAs", &error))?;
+        let (cookie, environment) =
+            (self.token(), Environment { tls: Some(Arc::new(tls)), ..self.environment.clone() });
+        let session = self.connect(&cookie, Some(Login::new(user, &secret)), environment)?;
+        if !session.is_valid().await? {
+            return Err(wrong());
+        }
+        let mut open = self.open.lock();
+        let own: Vec<usize> = (0..open.len()).filter(|it| open[*it].user == session.user).collect();
+        if own.len() >= MAX_SESSIONS_OF_A_USER || open.len() >= MAX_SESSIONS {
+            open.remove(own.first().copied().unwrap_or(0));
+        }
+        open.push(session);
+        Ok(format!("{}={cookie}; Path=/; Secure; HttpOnly; SameSite=Lax", self.cookie))
+    }
+
+    pub(crate) fn end(&self, session: &Session) {
+        self.open.lock().retain(|it| it.id != session.id);
+    }
+
+    fn find(&self, headers: &HeaderMap) -> Option<Arc<Session>> {
+        let (mut open, now) = (self.open.lock(), self.environment.clock.monotonic());
+        open.retain(|it| now < it.ends_at);
+        let mut cookies = headers.get_all(COOKIE).iter().flat_map(|it| it.as_bytes().split(|byte| *byte == b';'));
+        let id = Digest::of(
+            cookies.find_map(|it| it.trim_ascii().strip_prefix(self.cookie.as_bytes())?.strip_prefix(b"="))?,
+        );
+        open.iter().find(|it| it.id == id).cloned()
+    }
+
+    fn connect(&self, cookie: &str, login: Option<Login>, environment: Environment) -> Result<Arc<Session>, Failure> {
+        let user = login.as_ref().map(|it| it.user().clone());
+        let (request_timeout, retry_timeout) = (Duration::from_secs(4), Duration::from_secs(6));
+        let config = ClientConfig { login, request_timeout, retry_timeout, ..ClientConfig::new([&self.address]) };
+        Ok(Arc::new(Session {
+            id: Digest::of(cookie.as_bytes()),
+            ends_at: environment.clock.monotonic() + LIFETIME,
+            user,
+            token: self.token(),
+            client: Client::new(config, environment.clone())?,
+            environment,
+            scope: Scope::new(Duration::from_secs(3)),
+            trends: Mutex::default(),
+        }))
+    }
+
+    fn token(&self) -> String {
+        Secret::generate(&*self.environment.random).expose()[Secret::PREFIX.len()..].to_owned()
+    }
+}
+
+impl Session {
+    pub(crate) fn has_token(&self, token: &str) -> bool {
+        Digest::of(token.as_bytes()) == Digest::of(self.token.as_bytes())
+    }
+
+    /// Makes a cheap call, which any permission on a log allows.
+    async fn is_valid(&self) -> Result<bool, Failure> {
+        let call = self.client.inspect_logs(LogQuery { pattern: "_login".parse().ok(), ..LogQuery::default() });
+        match self.environment.clock.timeout(LOGIN_TIMEOUT, call).await {
+            Ok(Err(RequestError::Denied { denial: Denial::Unauthenticated { .. }, .. })) => Ok(false),
+            Ok(answer) => Ok(answer.map(|_| true)?),
+            Err(_) => Err(Failure::Unavailable(UNCONFIRMED.to_owned())),
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! One request of a session, and its fields.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::str::FromStr;
+use std::time::Duration;
+
+use quipu_cli::Since;
+use quipu_cli::doctor::Site;
+use quipu_cli::failure::Failure;
+use quipu_sdk::{Client, LogContent, LogName, LogQuery, LogSummary, NodeId, Offset, ReadFrom, Timestamp};
+
+use crate::html::url;
+use crate::sessions::Session;
+
+pub(crate) struct Visit<'a> {
+    pub(crate) session: &'a Session,
+    pub(crate) client: &'a Client,
+    pub(crate) node: NodeId,
+    pub(crate) site: &'a Site,
+    pub(crate) fields: Fields,
+    pub(crate) began: Duration,
+}
+
+/// A query or a form. An empty field is a missing one.
+#[derive(Clone, Default)]
+pub(crate) struct Fields(BTreeMap<String, String>);
+
+impl Visit<'_> {
+    pub(crate) fn now(&self) -> Timestamp {
+        self.session.environment.clock.wall()
+    }
+
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.session.environment.clock.monotonic().saturating_sub(self.began)
+    }
+
+    /// Seconds until the next update, so that a costly page takes about 1 % of the time.
+    pub(crate) fn interval(&self) -> u64 {
+        (self.elapsed() * 100).as_secs().clamp(2, 15)
+    }
+
+    pub(crate) fn rate(&self, name: &str, value: u64) -> Option<f64> {
+        self.session.trends.lock().rate(name, value, self.began)
+    }
+
+    /// Waits for a part that a page can do without.
+    pub(crate) async fn within<T>(&self, ms: u64, part: impl Future<Output = T>) -> Option<T> {
+        self.session.environment.clock.timeout(Duration::from_millis(ms), Box::pin(part)).await.ok()
+    }
+
+    /// Finds the log of the fields `log` and `id`.
+    pub(crate) async fn log(&self) -> Result<(LogSummary, Option<LogContent>), Failure> {
+        let found = self.find(&self.fields.required("log")?).await?;
+        let found = found.ok_or_else(|| Failure::Refused("there is no such log, or you may not see it".to_owned()))?;
+        self.check_id(found.0.id.get())?;
+        Ok(found)
+    }
+
+    /// Also finds a plain log as `NAME/0`, which is its name in a consumer group.
+    pub(crate) async fn find(&self, name: &LogName) -> Result<Option<(LogSummary, Option<LogContent>)>, Failure> {
+        let plain = name.as_str().strip_suffix("/0").filter(|it| !it.is_empty() && !it.contains('/'));
+        for name in [name.as_str()].into_iter().chain(plain) {
+            let query = LogQuery { pattern: Some(name.parse()?), limit: 1, ..LogQuery::default() };
+            if let Some(found) = self.client.inspect_logs(query).await?.logs.pop() {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(crate) async fn log_with_content(&self) -> Result<(LogSummary, LogContent), Failure> {
+        let (log, content) = self.log().await?;
+        let content = content.ok_or_else(|| Failure::Unavailable(format!("no replica of {} answers", log.name)))?;
+        Ok((log, content))
+    }
+
+    pub(crate) fn check_id(&self, id: u64) -> Result<(), Failure> {
+        match self.fields.optional::<u64>("id")? {
+            Some(meant) if meant != id => {
+                Err(Failure::Refused("it was deleted, and its name is used again: open it from the list".to_owned()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Parses a place in a log.
+    pub(crate) fn position(&self, field: &str) -> Result<Option<ReadFrom>, Failure> {
+        let text = self.fields.text(field).trim();
+        Ok(Some(match (text, text.replace(',', "").parse(), text.parse::<Since>()) {
+            ("", ..) => return Ok(None),
+            ("start", ..) => ReadFrom::Start,
+            ("end", ..) => ReadFrom::End,
+            (_, Ok(offset), _) => ReadFrom::Offset(Offset::new(offset)),
+            (.., Ok(since)) => ReadFrom::Time(since.timestamp(self.now())),
+            _ => {
+                return Err(Failure::Usage(format!(
+                    "{text:?}: expected start, end, an offset, or a time such as -5m or 2026-11-25T12:00:00Z"
+                )));
+            }
+        }))
+    }
+}
+
+impl Fields {
+    pub(crate) fn parse(encoded: &[u8]) -> Self {
+        Self(form_urlencoded::parse(encoded).into_owned().collect())
+    }
+
+    pub(crate) fn text(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    pub(crate) fn has(&self, name: &str) -> bool {
+        !self.text(name).is_empty()
+    }
+
+    pub(crate) fn required<T: FromStr<Err: Display>>(&self, name: &str) -> Result<T, Failure> {
+        let text = self.text(name);
+        text.parse().map_err(|error| Failure::Usage(format!("invalid {name} {text:?}: {error}")))
+    }
+
+    pub(crate) fn optional<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, Failure> {
+        self.has(name).then(|| self.required(name)).transpose()
+    }
+
+    pub(crate) fn with(&self, changes: &[(&str, &dyn Display)]) -> Self {
+        let mut fields = self.clone();
+        fields.0.extend(changes.iter().map(|(name, value)| ((*name).to_owned(), value.to_string())));
+        fields
+    }
+
+    pub(crate) fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0
+            .iter()
+            .filter(|(name, value)| !value.is_empty() && *name != "done")
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
+    pub(crate) fn url(&self, path: &str) -> String {
+        url(path, &self.pairs().collect::<Vec<_>>())
+    }
+}

@@ -1,0 +1,67 @@
+//! The game's service manager. A request on its socket is a node's id. The reply is `ok`, or an error.
+
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::pin::pin;
+use std::time::Duration;
+
+use quipu::local_cluster::{LocalCluster, LocalClusterError};
+use quipu_cli::failure::Failure;
+use quipu_sdk::NodeId;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{UnixListener, UnixStream};
+
+const SOCKET: &str = "game.socket";
+
+pub(super) struct Control(UnixListener);
+
+impl Control {
+    pub(super) fn listen(directory: &Path) -> Result<Self, Failure> {
+        let path = directory.join(SOCKET);
+        UnixListener::bind(&path)
+            .map(Self)
+            .map_err(|error| Failure::system(format!("listen on {}", path.display()), &error))
+    }
+
+    /// Restarts nodes on request until `work` is done.
+    pub(super) async fn serve_during<T>(
+        &self,
+        cluster: &mut LocalCluster,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Failure> {
+        let (mut work, clock) = (pin!(work), cluster.environment().clock.clone());
+        loop {
+            let (mut caller, _) = tokio::select! {
+                done = &mut work => return Ok(done),
+                accepted = self.0.accept() => accepted.map_err(|error| Failure::system("accept a request", &error))?,
+            };
+            if let Ok(Ok(node)) = clock.timeout(Duration::from_secs(5), caller.read_u64()).await {
+                let reply = restart(cluster, NodeId::new(node))
+                    .await
+                    .map_or_else(|error| error.to_string(), |_| "ok".to_owned());
+                // A caller that has left needs no reply.
+                let _ = caller.write_all(reply.as_bytes()).await;
+            }
+        }
+    }
+}
+
+async fn restart(cluster: &mut LocalCluster, node: NodeId) -> Result<u32, LocalClusterError> {
+    if cluster.pid(node).is_some() {
+        cluster.kill(node).await?;
+    }
+    cluster.start(node)
+}
+
+pub(super) async fn request_restart(directory: &Path, node: u64) -> Result<(), Failure> {
+    let asked = async {
+        let (mut game, mut reply) = (UnixStream::connect(directory.join(SOCKET)).await?, String::new());
+        game.write_u64(node).await?;
+        game.take(4_096).read_to_string(&mut reply).await?;
+        io::Result::Ok(reply)
+    };
+    match asked.await.map_err(|error| Failure::system(format!("reach a game in {}", directory.display()), &error))? {
+        reply if reply == "ok" => Ok(writeln!(quipu_output::for_people(), "node {node} is starting")?),
+        error => Err(Failure::Refused(error)),
+    }
+}

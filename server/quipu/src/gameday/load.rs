@@ -1,0 +1,113 @@
+//! The load of a game, and the check of its acknowledged records.
+
+use std::time::Duration;
+
+use quipu_cli::failure::Failure;
+use quipu_cli::replay::Playback;
+use quipu_cli::report;
+use quipu_output::{counted, grouped};
+use quipu_sdk::{
+    Client, Digest, Environment, LogConfig, LogName, Offset, ProducerConfig, ReadFrom, ReadRecord, ReaderConfig,
+    Record, TimeSpan,
+};
+use serde_json::json;
+use tokio::sync::mpsc;
+
+/// The load ends here, so that it fills neither the small disks nor this process.
+const MAX_BYTES: usize = 48 << 20;
+const BYTES_OF_AN_EMPTY_RECORD: usize = 64;
+const IN_FLIGHT: usize = 4_096;
+
+pub(super) struct Ledger {
+    client: Client,
+    environment: Environment,
+    log: LogName,
+    acknowledged: Vec<(Offset, Digest)>,
+    failed: u64,
+    longest_wait: Duration,
+}
+
+impl Ledger {
+    pub(super) async fn open(client: Client, environment: Environment) -> Result<Self, Failure> {
+        let log = "orders".parse()?;
+        client
+            .create_log(&log, LogConfig { retention_bytes: Some(2 * MAX_BYTES as u64), ..LogConfig::default() })
+            .await?;
+        Ok(Self { client, environment, log, acknowledged: Vec::new(), failed: 0, longest_wait: Duration::ZERO })
+    }
+
+    /// Appends the playback, and generated records after it. Returns only if it cannot begin.
+    pub(super) async fn keep_appending(&mut self, mut playback: Option<Playback>) -> Failure {
+        let producer = match self.client.producer(&self.log, ProducerConfig::default()) {
+            Ok(producer) => producer,
+            Err(error) => return error.into(),
+        };
+        let ((sent, mut unanswered), environment) = (mpsc::channel(IN_FLIGHT), &self.environment);
+        let sending = async {
+            let (mut bytes, mut number) = (0, 0);
+            while bytes < MAX_BYTES
+                && let Ok(place) = sent.reserve().await
+            {
+                let record = next(&mut playback, number, environment).await;
+                let parts = record.headers.iter().map(|it| &it.value).chain([&record.key, &record.value]).flatten();
+                bytes += parts.fold(BYTES_OF_AN_EMPTY_RECORD, |sum, it| sum + it.len());
+                number += 1;
+                place.send((environment.clock.monotonic(), producer.send(record.clone()).await, record));
+            }
+        };
+        let noting = async {
+            while let Some((began, delivery, Record { timestamp, key, value, headers })) = unanswered.recv().await {
+                match async { delivery.ok()?.await.ok() }.await {
+                    Some(offset) => {
+                        self.acknowledged
+                            .push((offset, ReadRecord { offset, timestamp, key, value, headers }.digest()));
+                    }
+                    None => self.failed += 1,
+                }
+                self.longest_wait = self.longest_wait.max(environment.clock.monotonic().saturating_sub(began));
+            }
+        };
+        tokio::join!(sending, noting, std::future::pending()).2
+    }
+
+    /// Compares the log with the acknowledged records, and returns the summary.
+    pub(super) async fn check(&mut self) -> Result<String, Failure> {
+        let mut reader =
+            self.client.reader(&self.log, ReaderConfig { from: ReadFrom::Start, ..ReaderConfig::default() })?;
+        self.acknowledged.sort_unstable();
+        let (all, mut intact) = (self.acknowledged.len() as u64, 0);
+        while let Some(record) = reader.next().await? {
+            intact += u64::from(self.acknowledged.binary_search(&(record.offset, record.digest())).is_ok());
+        }
+        if intact < all {
+            return Err(Failure::Refused(format!(
+                "{} of {} acknowledged records of {} are missing or changed",
+                grouped(all - intact),
+                grouped(all),
+                self.log
+            )));
+        }
+        let (failed, wait) = (counted(self.failed, "append", "appends"), TimeSpan(self.longest_wait));
+        Ok(format!(
+            "The application: {failed} failed, and the slowest took {wait}.\nAll {} acknowledged records are intact.",
+            grouped(all)
+        ))
+    }
+}
+
+async fn next(playback: &mut Option<Playback>, number: u64, Environment { clock, random, .. }: &Environment) -> Record {
+    if let Some(source) = playback {
+        match source.next().await {
+            Ok(Some((_, record))) => return Record { timestamp: clock.wall(), ..record },
+            Ok(None) => report("the replay is over: generated records follow"),
+            Err(failure) => report(&format!("{}: generated records follow", failure.message().unwrap_or_default())),
+        }
+        *playback = None;
+    }
+    if number.is_multiple_of(10) {
+        clock.sleep(Duration::from_millis(100)).await;
+    }
+    let customer = random.below(1_000);
+    let value = json!({ "order": number, "customer": { "id": customer }, "cents": random.below(20_000) });
+    Record { key: Some(format!("customer-{customer}").into()), ..Record::new(clock.wall(), value.to_string().into()) }
+}
