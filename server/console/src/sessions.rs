@@ -3,6 +3,7 @@
 //! The cluster checks that secret for each page, so a session ends with it, and with its user.
 //! Without TLS there are no users, and all visitors share one session.
 
+use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +23,8 @@ use crate::trends::Trends;
 /// A further login ends the oldest session: that of its own user first.
 const MAX_SESSIONS: usize = 256;
 const MAX_SESSIONS_OF_A_USER: usize = 8;
+/// Number of reviews whose confirmation a session remembers.
+const MAX_CONFIRMED: usize = 1_024;
 const LIFETIME: Duration = Duration::from_secs(12 * 3_600);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 const UNCONFIRMED: &str = "Your login cannot be confirmed: this node reaches no majority, its certificate is refused, \
@@ -48,6 +51,7 @@ pub(crate) struct Session {
     pub(crate) environment: Environment,
     pub(crate) scope: Scope,
     pub(crate) trends: Mutex<Trends>,
+    confirmed: Mutex<VecDeque<u64>>,
 }
 
 impl Sessions {
@@ -129,6 +133,7 @@ impl Sessions {
             environment,
             scope: Scope::new(Duration::from_secs(3)),
             trends: Mutex::default(),
+            confirmed: Mutex::default(),
         }))
     }
 
@@ -138,6 +143,19 @@ impl Sessions {
 }
 
 impl Session {
+    /// Accepts each review once. A browser sends a form again on a reload, and after a lost answer.
+    pub(crate) fn confirm(&self, review: u64) -> Result<(), Failure> {
+        let mut confirmed = self.confirmed.lock();
+        if confirmed.contains(&review) {
+            return Err(Failure::Refused(
+                "this was confirmed already: check its result before you repeat it".to_owned(),
+            ));
+        }
+        confirmed.push_front(review);
+        confirmed.truncate(MAX_CONFIRMED);
+        Ok(())
+    }
+
     pub(crate) fn has_token(&self, token: &str) -> bool {
         Digest::of(token.as_bytes()) == Digest::of(self.token.as_bytes())
     }

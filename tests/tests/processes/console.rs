@@ -48,7 +48,12 @@ async fn changes_do_exactly_what_their_review_has_shown() {
     browser.types("name", "orders").await;
     follow(&browser, &["Review", "Create a log", "Append"]).await;
     browser.types("value", "a\nb").await;
-    follow(&browser, &["Review", "Append to orders"]).await;
+    browser.follows("Review").await;
+    // The answer to the first confirmation never reaches the page.
+    let send = "fetch(location, {method: 'POST', body: new URLSearchParams(new FormData(document.forms[0]))})";
+    assert_eq!(browser.evaluates(&format!("{send}.then(it => it.ok)")).await, true);
+    browser.follows("Append to orders").await;
+    browser.shows("confirmed already").await;
     cluster.quipu(["read", "orders"]).succeeds().await.prints("a\nb\n");
     cluster.quipu(["group", "seek", "billing", "--topic", "orders", "--to", "0"]).succeeds().await;
     let group =

@@ -45,8 +45,12 @@ pub(crate) async fn answer(visit: &Visit<'_>, name: &str, is_post: bool) -> Answ
     if has_inputs && !is_post {
         return page.body(form(visit, &inputs, &back));
     }
+    let confirmed = visit.fields.optional("confirmed")?.filter(|_| is_post);
+    if let Some(review) = confirmed {
+        visit.session.confirm(review)?;
+    }
     let failure = match plan.await {
-        Ok(plan) if is_post && visit.fields.has("confirmed") => match plan.run.await {
+        Ok(plan) if confirmed.is_some() => match plan.run.await {
             Ok(reply) => return Ok(reply),
             Err(failure) => failure,
         },
@@ -74,7 +78,9 @@ fn form(visit: &Visit<'_>, inputs: &Markup, back: &str) -> Markup {
 }
 
 fn review(visit: &Visit<'_>, plan: &Plan<'_>, title: &str, back: &str) -> Markup {
-    let fields = visit.fields.with(&[("token", &visit.session.token), ("confirmed", &1), (plan.pin.0, &plan.pin.1)]);
+    let review = visit.session.environment.random.next();
+    let fields =
+        visit.fields.with(&[("token", &visit.session.token), ("confirmed", &review), (plan.pin.0, &plan.pin.1)]);
     html! { form method="post" {
         @for (name, value) in fields.pairs() { (hidden(name, value)) }
         p.notice.problem[plan.loss.is_some()] { (plan.loss.as_deref().unwrap_or("Nothing will be lost.")) }
