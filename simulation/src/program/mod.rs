@@ -28,6 +28,10 @@ use crate::workloads::program::{Model, Modelled, Process, Program};
 const CAUSES: &str = "Usual causes: threads or spawn_blocking, real files or sockets, process ids, addresses in memory, \
 and times or random numbers from before the simulation. Take time, randomness, tasks and network from Process::environment.";
 
+/// Further failing seeds are shrunk while the story has more lines than this.
+const SHORT_STORY: usize = 20;
+const MAX_SHRUNK_SEEDS: usize = 3;
+
 /// Runs the processes of your program against a simulated cluster, under faults that follow from a seed.
 ///
 /// Each run starts the test again in a process of its own, which ends inside [`run`](Self::run). Code before that call is
@@ -125,6 +129,7 @@ impl Simulation {
             let scenario = serde_json::from_slice(&fs::read(&file).with_context(|| format!("QUIPU_SCENARIO={file}"))?)?;
             return describe(&test, &scenario, &test.run_aloud(&scenario)?);
         }
+        let mut failures: Vec<Failure> = Vec::new();
         for seed in self.chosen_seeds()? {
             let scenario =
                 Scenario::of_program(seed, self.nodes, self.processes, self.duration.as_millis().try_into()?);
@@ -143,9 +148,16 @@ impl Simulation {
                 shrinking.delay_last_step()?;
             }
             shrinking.shrink(&[Part::Chaos])?;
-            return describe(&test, &shrinking.best, &shrinking.report);
+            failures.extend(describe(&test, &shrinking.best, &shrinking.report)?);
+            // A race may vanish with any change of its run. That of another seed often shrinks further.
+            if runs_left == 0
+                || failures.len() == MAX_SHRUNK_SEEDS
+                || failures.iter().any(|it| it.story.len() <= SHORT_STORY)
+            {
+                break;
+            }
         }
-        Ok(None)
+        Ok(failures.into_iter().min_by_key(|it| it.story.len()))
     }
 
     fn chosen_seeds(&self) -> anyhow::Result<Range<u64>> {
