@@ -28,6 +28,7 @@ pub mod log;
 mod log_store;
 pub mod machine;
 pub mod node;
+mod participant;
 mod peers;
 mod points;
 mod rate_limiter;
@@ -39,18 +40,20 @@ pub mod types;
 pub use catalog::{AccessRules, JoinToken, MAX_PERMISSIONS, Topic, User};
 pub use clocks::{NodeClock, Skew, Stamp};
 pub use coordinator::{
-    ConsumerGroup, ConsumerRefusal, CoordinatorError, CoordinatorReplica, DEFAULT_SESSION_MS, JoinedGeneration,
-    LogAssignment, MAX_CLIENT_BYTES, MAX_GROUP_LOGS, NewMember, Owner, Refused, WriterSession,
+    ASSIGNORS, ConsumerGroup, ConsumerRefusal, CoordinatorError, CoordinatorReplica, DEFAULT_SESSION_MS,
+    JoinedGeneration, LogAssignment, MAX_CLIENT_BYTES, MAX_GROUP_LOGS, NewMember, Owner, Refused, TransactionAnswer,
+    WriterSession,
 };
 pub use group::{
     BarrierError, Group, GroupOptions, GroupStatus, PeerSpace, ProposeError, Role, Staleness, StartError, StopReason,
 };
 pub use log::{
     AppendConditions, AppendError, Appended, BatchRefusal, CommandError, Cursor, CursorAction, CursorError, CursorHold,
-    CursorTotals, CursorView, Hold, HoldPolicy, HoldState, HoldUsage, LogMachine, LogOptions, LogReplica, LogView,
-    MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, MAX_HOLDER_BYTES, MAX_HOLDS,
-    Newcomers, REQUEST_ID_BYTES, ReadError, ReadResult, Retained, Retention, SeekResult, TrimError, WeakReplica,
-    WriterLease, WriterStatus, check_batch, limits_timestamps, next_producer_id,
+    CursorTotals, CursorView, Hold, HoldPolicy, HoldState, HoldUsage, Isolation, LogMachine, LogOptions, LogRange,
+    LogReplica, LogView, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES, MAX_CURSORS,
+    MAX_HOLDER_BYTES, MAX_HOLDS, Newcomers, ProducerState, REQUEST_ID_BYTES, ReadError, ReadResult, Retained,
+    Retention, SeekResult, TrimError, WeakReplica, WriterLease, WriterStatus, check_batch, limits_timestamps,
+    next_producer_id,
 };
 pub use log_store::LogStore;
 pub use machine::{CompactionPoint, LoadError, Machine, MachineError, MachineStore, Raft, Row};
@@ -59,7 +62,8 @@ pub use node::{
     ChangeLogError, CheckpointError, ChunkCounters, Completeness, CoordinatorLookupError, CreateLogError, CursorLag,
     FailedReplica, Fatal, Gauge, GrowthCredit, ImportedRecords, Location, Locations, LogCopy, LogHandle,
     LogLookupError, MAX_INSPECTED, NodeConfig, NodeStartError, ObservedLog, PeersService, PlacementError, ProcessInfo,
-    RaftNode, Recovered, RecoveryError, RecoveryMode, SleepOptions, StorageOptions, TransferError, WakeLane, recover,
+    RaftNode, Recovered, RecoveryError, RecoveryMode, SleepOptions, StorageOptions, TransactionLoad, TransferError,
+    WakeLane, recover,
 };
 pub use rate_limiter::RateLimiter;
 pub use rounds::RoundBudget;

@@ -37,7 +37,7 @@
 //! - An idempotent producer (the default) appends each batch at most once, in the order of its
 //!   calls, regardless of retries. If the outcome cannot be known, the error says so:
 //!   [`AppendError::OutcomeUnknown`]. [`Producer::append_settled`] resolves such outcomes.
-//! - A reader returns contiguous offsets, or an error.
+//! - A reader returns contiguous offsets, or an error. Only key compaction and [transactions](Transaction) leave gaps.
 //!
 //! All time, randomness, tasks and connections come from the [`Environment`].
 //! [`system::environment`] provides those of the operating system. To provide others, implement the
@@ -73,6 +73,8 @@ mod resync;
 mod staleness;
 pub mod system;
 mod topics;
+mod transaction_ref;
+mod transactions;
 mod trims;
 mod wire;
 mod writers;
@@ -90,8 +92,8 @@ pub use election::{WriterLease, WriterState, WriterWatch};
 pub use errors::{
     AccessError, AlterLogError, AppendError, CheckpointError, ClientError, ClusterMismatch, CreateLogError,
     CursorError, DeleteLogError, Denial, Divergence, FailedAttempt, GroupError, LogError, Lost, PlacementError,
-    PositionError, ProposeError, ReadError, ReplicaError, RequestError, ResyncError, SendError, TopicError, TrimError,
-    WriterError,
+    PositionError, ProposeError, ReadError, ReplicaError, RequestError, ResyncError, SendError, TopicError,
+    TransactionError, TrimError, WriterError,
 };
 pub use groups::{
     Committed, GroupConfig, GroupDescription, GroupMember, GroupReader, GroupRecords, GroupSummary, LogAssignment,
@@ -115,13 +117,14 @@ pub use quipu_protocol::v1::{
     ConsumerGroupState, ConsumerGroupSummary, DiskAccount, GroupProblem, GroupProblems, InspectNodeResponse,
     InspectedCursor, JournalCounters, KeyCompaction, LogContent, LogSelection, LowSpace, Move, NodeBalance, NodeLoad,
     NodePhase, NodePlacement, PartitionOffset, PlacementPolicy, RebalancePlan, RebalanceStep, ServiceCounters,
+    TransactionDescription, TransactionState,
 };
 pub use quipu_protocol::{
     ByteCount, Checkpoint, CheckpointId, CleanupPolicy, ClusterId, ConsumerGroupId, CursorName, CursorRefusal, Digest,
     DiskHold, DiskUsage, Generation, KEPT_CHECKPOINTS, LOG_SETTINGS, LogAlteration, LogConfig, LogId, LogName,
     LogPattern, LogSetting, LogUnit, MemberId, NameError, NodeId, Offset, OffsetRange, Position, ProducerEpoch,
     ProducerId, ReaderGroupName, Resolution, RetentionDelay, Sequence, SessionName, TimeSpan, Timestamp, TopicName,
-    UserName, WriterEpoch, Writers,
+    TransactionalId, UserName, WriterEpoch, Writers,
 };
 pub use reader::{ReadRecord, Reader};
 pub use replica::{
@@ -134,6 +137,8 @@ pub use resync::{
 };
 pub use staleness::{Barrier, LocalOffsets, Staleness};
 pub use topics::{ChangedTopic, PartitionDescription, TopicAlteration, TopicConfig, TopicDescription, TopicSummary};
+pub use transaction_ref::{TransactionOutcome, TransactionRef};
+pub use transactions::{Transaction, TransactionalProducer};
 pub use trims::Trimmed;
 pub use writers::{AcquireWriter, AcquiredWriter, WriterDescription};
 

@@ -24,6 +24,7 @@ pub(crate) struct Offsets {
     /// The log's id.
     pub(crate) log_id: u64,
     pub(crate) range: OffsetRange,
+    pub(crate) stable_end: Offset,
     /// Set for local reads.
     pub(crate) staleness: Option<Staleness>,
 }
@@ -45,7 +46,12 @@ pub(crate) async fn offsets(
         return Err(CallError::GivenUp(RequestError::Protocol { address, violation }));
     }
     let range = OffsetRange::new(Offset::new(value.start), Offset::new(value.end));
-    Ok(Offsets { log_id: value.log_id, range, staleness: value.staleness.map(FromMessage::of) })
+    Ok(Offsets {
+        log_id: value.log_id,
+        range,
+        stable_end: Offset::new(value.stable_end),
+        staleness: value.staleness.map(FromMessage::of),
+    })
 }
 
 /// Requests the first record of `log` at or after `at` from `target`. Also returns the log's id.

@@ -275,6 +275,20 @@ pub const ALL: &[(&str, &str)] = &[
         "a-wal-receiver-catches-up",
         "Once all faults are over, a receiver reports all WAL that the newest primary had then.",
     ),
+    // Of transactions.
+    ("no-aborted-read", "No reader gets a record or an offset of a transaction that is open or aborted."),
+    ("transactions-are-whole", "Readers get all records of a transaction that is committed, or of which they get one."),
+    ("transactions-are-stored-once", "A record of a transaction has one offset, the acknowledged one."),
+    ("ended-transactions-stay-ended", "No batch of a transaction follows its marker."),
+    (
+        "transactional-offsets-are-kept",
+        "A stable OffsetFetch returns the offset of the last committed transaction, or a later one.",
+    ),
+    ("transactions-fence-members", "A member that has left its group commits no offset in a transaction."),
+    (
+        "no-transaction-hangs",
+        "Without faults, all transactions end, and each last stable offset reaches the end, within 30 s.",
+    ),
     // Of Kafka's clients.
     ("kafka-acknowledged-is-stored", "Every replica has an acknowledged batch at its offset."),
     ("kafka-batches-are-stored-once", "A partition has only whole batches that were sent, each once."),

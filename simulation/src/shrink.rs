@@ -208,6 +208,7 @@ fn logs_of(job: &mut Job) -> [Option<&mut usize>; 2] {
         | Job::Visit { .. }
         | Job::Recreate { .. }
         | Job::Archive { .. }
+        | Job::Transactions { .. }
         | Job::Group { .. }
         | Job::Kafka { .. }
         | Job::RevokeKeys

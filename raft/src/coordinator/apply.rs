@@ -66,6 +66,11 @@ impl Machine for GroupCoordinator {
                 self.consumers.apply(command, self.time.now()).unwrap_or_else(CoordinatorAnswer::Refused)
             }
             Some(Command::SweepConsumerGroups(sweep)) => self.consumers.sweep(&sweep.deleted_logs, self.time.now()),
+            Some(Command::Transaction(command)) => self
+                .transactions
+                .apply(command, id.term, self.time.now())
+                .map_or_else(CoordinatorAnswer::Refused, CoordinatorAnswer::Transaction),
+            Some(Command::Marker(marker)) => self.consumers.end_transaction(marker, self.time.now()),
             Some(Command::DeleteGroups(deletion)) => self.delete(&deletion),
             Some(Command::OpenSession(stored::OpenWriterSession { timeout_ms, owner, fence_key })) => {
                 self.sessions.open(timeout_ms, &Owner::from_stored(owner), fence_key)

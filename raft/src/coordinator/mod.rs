@@ -18,8 +18,8 @@
 //! log is always reassigned at a higher one. The log refuses positions under a lower generation
 //! than the highest that it has received.
 //!
-//! Coordinators also store the sessions of clients that lead logs (`writer_sessions`), and the groups of
-//! Kafka's clients (`consumers`).
+//! Coordinators also store the sessions of clients that lead logs (`writer_sessions`), the groups of
+//! Kafka's clients (`consumers`), and transactional ids (`transactions`).
 //!
 //! Invariants:
 //! - Each assignment of a log to a member of a reader group has a higher generation than all earlier ones. A generation
@@ -41,11 +41,12 @@ mod owner;
 mod replica;
 mod session_timers;
 mod state;
+mod transactions;
 mod writer_sessions;
 
 pub use assignment::{LogAssignment, SharedLog, plan};
 pub use commands::{Matched, NewMember, encode};
-pub use consumers::ConsumerGroup;
+pub use consumers::{ASSIGNORS, ConsumerGroup};
 pub use owner::Owner;
 pub(crate) use replica::CoordinatorFootprint;
 pub use replica::{CoordinatorError, CoordinatorReplica, JoinedGeneration, MemberAssignment};
@@ -55,7 +56,7 @@ pub use writer_sessions::WriterSession;
 pub use quipu_protocol::{MAX_SESSION_MS, MIN_SESSION_MS};
 
 use crate::machine::CompactionPoint;
-pub use crate::types::coordinator_outcomes::{ConsumerRefusal, CoordinatorAnswer, Refused};
+pub use crate::types::coordinator_outcomes::{ConsumerRefusal, CoordinatorAnswer, Refused, TransactionAnswer};
 
 /// Maximum number of reader groups of a coordinator.
 pub const MAX_GROUPS: usize = 10_000;
@@ -77,6 +78,10 @@ pub const MAX_WRITER_SESSIONS: usize = 20_000;
 pub const MAX_OFFSETS: usize = 250_000;
 /// Maximum size of the names, metadata and assignments in these groups, in bytes.
 pub const MAX_CONSUMER_BYTES: usize = 32 << 20;
+/// Maximum number of transactional ids of a coordinator.
+pub const MAX_TRANSACTIONAL_IDS: usize = 20_000;
+/// Maximum number of participants in all unfinished transactions of a coordinator.
+pub const MAX_PARTICIPANTS: usize = 250_000;
 /// Default session timeout in ms.
 pub const DEFAULT_SESSION_MS: u64 = 6_000;
 
@@ -88,3 +93,8 @@ pub(crate) const COMPACTION_POINT: CompactionPoint = CompactionPoint::Applied;
 
 #[cfg(test)]
 mod tests;
+
+/// Position of the coordinator that `shard` selects.
+pub(crate) fn number_of(shard: u64, coordinators: &[quipu_protocol::LogId]) -> usize {
+    usize::try_from(shard % (coordinators.len() as u64).max(1)).unwrap_or_default()
+}

@@ -24,6 +24,7 @@ impl Owner {
             group_members: limit(Quota::GroupMembers),
             group_logs: limit(Quota::GroupLogs),
             writer_sessions: limit(Quota::WriterSessions),
+            transactional_ids: limit(Quota::TransactionalIds),
         })
     }
 
@@ -36,7 +37,8 @@ impl Owner {
         Self(stored.unwrap_or_default())
     }
 
-    pub(super) fn to_stored(&self) -> Option<stored::Owner> {
+    /// The form that commands carry.
+    pub fn to_stored(&self) -> Option<stored::Owner> {
         (*self != Self::default()).then(|| self.0.clone())
     }
 
@@ -46,6 +48,7 @@ impl Owner {
             Quota::GroupMembers => self.0.group_members,
             Quota::GroupLogs => self.0.group_logs,
             Quota::WriterSessions => self.0.writer_sessions,
+            Quota::TransactionalIds => self.0.transactional_ids,
             _ => 0,
         };
         usize::try_from(limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)

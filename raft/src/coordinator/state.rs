@@ -9,9 +9,11 @@ use quipu_protocol::{Generation, LogId, LogPattern, MemberId, Offset, ReaderGrou
 
 use super::assignment::{LogAssignment, SharedLog, plan};
 use super::consumers::ConsumerGroups;
+use super::transactions::TransactionalIds;
 use super::writer_sessions::WriterSessions;
 use super::{MAX_CLIENT_BYTES, MAX_SESSION_MS, MIN_SESSION_MS, Owner};
 use crate::machine::{GroupTime, MachineError};
+use crate::participant::Participant;
 
 /// A coordinator's state.
 ///
@@ -27,6 +29,7 @@ pub struct GroupCoordinator {
     pub(super) groups: BTreeMap<ReaderGroupName, ReaderGroup>,
     pub(super) sessions: WriterSessions,
     pub(super) consumers: ConsumerGroups,
+    pub(super) transactions: TransactionalIds,
 }
 
 /// A reader group.
@@ -81,6 +84,7 @@ impl Default for GroupCoordinator {
             groups: BTreeMap::new(),
             sessions: WriterSessions::default(),
             consumers: ConsumerGroups::default(),
+            transactions: TransactionalIds::default(),
         }
     }
 }
@@ -103,11 +107,18 @@ impl GroupCoordinator {
         self.next_member = self.next_member.max(last + 1);
         self.generation = self.generation.max(Generation::new(last));
         self.sessions.number_after(last);
+        self.transactions.last_number = self.transactions.last_number.max(last);
     }
 
-    /// Takes the committed offsets of a coordinator from before a recovery. None stays above the `end` of its log.
-    pub(crate) fn keep_offsets_of(&mut self, former: Self, end: impl Fn(LogId) -> Offset) {
+    /// Takes the offsets and transactions of a coordinator from before a recovery. No offset stays above the `end` of its log.
+    pub(crate) fn inherit(&mut self, former: Self, end: impl Fn(LogId) -> Offset) {
+        self.transactions.inherit(former.transactions);
         (self.time, self.consumers) = (former.time, former.consumers.recovered(former.time.now(), end));
+    }
+
+    /// The transactions with pending offsets.
+    pub(crate) fn offset_transactions(&self) -> &Participant {
+        &self.consumers.transactions
     }
 
     /// The last generation of any group.
@@ -128,6 +139,9 @@ impl GroupCoordinator {
             generation: self.generation.get(),
             groups: groups.collect(),
             consumer_groups: self.consumers.to_stored(),
+            offset_transactions: self.consumers.transactions.snapshot(),
+            transactional_ids: self.transactions.all().values().cloned().collect(),
+            last_transaction: self.transactions.last_number,
         };
         snapshot.encode_to_vec().into()
     }
@@ -139,6 +153,7 @@ impl GroupCoordinator {
             ("member", snapshot.next_member),
             ("generation", snapshot.generation),
             ("writer session", snapshot.last_session),
+            ("transaction", snapshot.last_transaction),
         ] {
             if number > MAX_COUNTER {
                 return Err(bad(format!("its next {what} is {number}, which no cluster comes to")));
@@ -163,7 +178,11 @@ impl GroupCoordinator {
             generation: Generation::new(snapshot.generation),
             groups,
             sessions: WriterSessions::from_snapshot(snapshot.last_session, &snapshot.sessions).map_err(bad)?,
-            consumers: ConsumerGroups::from_stored(snapshot.consumer_groups),
+            consumers: ConsumerGroups::from_stored(
+                snapshot.consumer_groups,
+                Participant::from_snapshot(snapshot.offset_transactions),
+            ),
+            transactions: TransactionalIds::from_stored(snapshot.transactional_ids, snapshot.last_transaction),
         })
     }
 }

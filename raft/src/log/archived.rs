@@ -5,11 +5,12 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use quipu_protocol::batch::{self, PlacedBatch};
 use quipu_protocol::environment::BoxFuture;
-use quipu_protocol::{Offset, OffsetRange, Timestamp};
+use quipu_protocol::{Offset, Timestamp};
 use quipu_storage::journal::ReplicaKey;
 
 use super::archive::Archive;
 use super::errors::ReadError;
+use super::isolation::LogRange;
 use super::read::ReadResult;
 use super::seek::first_in;
 use crate::machine::MachineError;
@@ -40,7 +41,7 @@ pub(super) struct Archived<'a> {
     pub(super) access: &'a ArchiveAccess,
     pub(super) key: ReplicaKey,
     pub(super) archive: Archive,
-    pub(super) range: OffsetRange,
+    pub(super) range: LogRange,
 }
 
 impl Archived<'_> {

@@ -148,6 +148,9 @@ pub enum AppendError {
         /// Maximum number of producers.
         limit: u64,
     },
+    /// The transaction has ended here, or an earlier one of its producer has not. A retry asks the coordinator.
+    #[error("the transaction is not open in this log")]
+    TransactionNotOpen,
     /// The batch's header cannot be decoded: it was not validated.
     #[error("the batch's header cannot be read")]
     Malformed,

@@ -9,6 +9,7 @@
 //! Only the state machine assigns offsets, when it applies an entry. A read returns what this
 //! replica has applied.
 
+mod aborted;
 mod activity;
 mod archive;
 mod archived;
@@ -16,7 +17,9 @@ mod checkpoints;
 mod commands;
 mod cursors;
 mod errors;
+mod isolation;
 mod machine;
+mod markers;
 mod offsets;
 mod producers;
 mod queue;
@@ -65,10 +68,13 @@ pub use cursors::{
     REMEMBERED_COMMITS,
 };
 pub use errors::{AppendError, CommandError, CursorError, ReadError, TrimError};
+pub use isolation::{Isolation, LogRange};
 pub(crate) use machine::{Due, Work};
 pub use machine::{HoldUsage, LogMachine, Retained, Retention};
 pub(crate) use offsets::read_offset_row;
-pub use producers::{MAX_PRODUCERS, Newcomers, PRODUCER_EXPIRY_MS, REMEMBERED_APPENDS, allocated_at, next_producer_id};
+pub use producers::{
+    MAX_PRODUCERS, Newcomers, PRODUCER_EXPIRY_MS, ProducerState, REMEMBERED_APPENDS, allocated_at, next_producer_id,
+};
 pub(crate) use queue::QueueFootprint;
 pub use queue::{AppendConditions, LogOptions};
 pub use read::ReadResult;
@@ -176,6 +182,8 @@ struct Inner {
     /// See [`LogReplica::voters_lock`].
     voters_lock: Arc<RwLock<()>>,
     pass_lock: tokio::sync::Mutex<()>,
+    /// Cloned by each reader that waits for the end of a transaction.
+    held_up: Arc<()>,
     /// Round of the barriers in flight. They share their heartbeats.
     barrier_round: tokio::sync::Mutex<Weak<Round>>,
 }
@@ -222,6 +230,7 @@ impl LogReplica {
             retention_due: Arc::default(),
             voters_lock: Arc::default(),
             pass_lock: tokio::sync::Mutex::default(),
+            held_up: Arc::default(),
             barrier_round: tokio::sync::Mutex::default(),
         };
         let log = Self { inner: Arc::new(inner) };
@@ -304,7 +313,7 @@ impl LogReplica {
         (self.inner.queue.footprint(), self.inner.queue.options())
     }
 
-    /// Moves the log's start forward to `min(to, end)`. The start never moves back.
+    /// Moves the log's start forward to `min(to, stable end)`. The start never moves back.
     ///
     /// # Errors
     /// Trimming again is harmless, whatever the outcome of the first attempt.
@@ -513,15 +522,26 @@ impl LogReplica {
 
     /// Waits until the record at `offset` can be read here. Fails once this replica has stopped.
     pub async fn wait_past(&self, offset: Offset) -> Result<(), StopReason> {
+        self.wait_for_record(offset, Isolation::Committed).await
+    }
+
+    /// Number of readers that wait here for records behind an open transaction.
+    pub(crate) fn held_up_readers(&self) -> usize {
+        Arc::strong_count(&self.inner.held_up) - 1
+    }
+
+    pub(crate) async fn wait_for_record(&self, offset: Offset, isolation: Isolation) -> Result<(), StopReason> {
         let _reader = self.inner.group.readers().wait();
         let mut applied = self.inner.group.applied();
         let stopped = self.inner.group.stopped();
         let mut stopped = std::pin::pin!(stopped);
         loop {
             applied.mark_unchanged();
-            if self.range().end() > offset {
+            let range = self.log_range();
+            if range.end_for(isolation) > offset {
                 return Ok(());
             }
+            let _held_up = (range.end() > offset).then(|| Arc::clone(&self.inner.held_up));
             tokio::select! {
                 biased;
                 reason = &mut stopped => return Err(reason),

@@ -5,19 +5,23 @@
 //! ```
 //!
 //! Returns the bytes as they were appended, shared with the journal's cache. The two header fields
-//! that depend on the batch's place are inserted when the batch is sent.
+//! that depend on the batch's place are inserted when the batch is sent. For a reader of committed records,
+//! a [`Marker`] replaces each aborted batch.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
 use quipu_formats::stored;
-use quipu_protocol::batch::{BatchHeader, PlacedBatch};
+use quipu_protocol::batch::{BatchHeader, BatchKind, Marker, PlacedBatch};
 use quipu_protocol::v1::KeyCompaction;
-use quipu_protocol::{Offset, OffsetRange, Term};
+use quipu_protocol::{Offset, Term};
 use quipu_storage::journal::{Journal, ReplicaKey};
 use quipu_storage::{Kv, KvError};
 
 use super::LogMachine;
 use super::errors::ReadError;
+use super::isolation::{Isolation, LogRange};
 use super::offsets::{OffsetRow, RowsError, saved_from};
 use crate::log_store;
 use crate::machine::{MachineError, Shared};
@@ -34,7 +38,7 @@ pub struct ReadResult {
     /// Offset after the last batch, at which the next read continues.
     pub next: Offset,
     /// Readable range at the time of the read.
-    pub range: OffsetRange,
+    pub range: LogRange,
     /// Set if key compaction had changed the log by then.
     pub compaction: Option<KeyCompaction>,
 }
@@ -45,8 +49,42 @@ pub(super) async fn read(
     kv: &dyn Kv,
     from: Offset,
     max_bytes: u64,
+    isolation: Isolation,
 ) -> Result<ReadResult, ReadError> {
-    let (range, rows) = rows_from(state, kv, from)?;
+    let mut read = read_stored(state, journal, kv, from, max_bytes, isolation).await?;
+    let mut transactional =
+        read.batches.iter_mut().filter(|it| BatchKind::of(it.shared()) == BatchKind::Transactional).peekable();
+    if isolation == Isolation::Uncommitted || transactional.peek().is_none() {
+        return Ok(read);
+    }
+    let aborted = match state.view(|log| log.aborted().search(from..read.next)).finish(kv, state.key()) {
+        Ok(aborted) => aborted,
+        Err(_) if state.lacks_rows() => return Err(RowsError::Kv(KvError::Lost).into()),
+        Err(error) => return state.view(|log| check_is_kept(log, from)).and(Err(error.into())),
+    };
+    let markers: BTreeMap<_, _> = aborted.iter().map(|row| ((row.producer, row.first_offset), row.marker)).collect();
+    for batch in transactional {
+        let base_offset = batch.base_offset().map_err(ReadError::storage)?;
+        let header = BatchHeader { base_offset, ..BatchHeader::parse(batch.shared()).map_err(ReadError::storage)? };
+        let (producer, base) = (header.producer.map_or(0, |it| it.id.get()), base_offset.get());
+        if markers.range((producer, 0)..=(producer, base)).next_back().is_some_and(|(_, marker)| base < *marker) {
+            *batch = Marker::in_place_of(&header).into();
+        }
+    }
+    Ok(read)
+}
+
+async fn read_stored(
+    state: &Shared<LogMachine>,
+    journal: &Journal,
+    kv: &dyn Kv,
+    from: Offset,
+    max_bytes: u64,
+    isolation: Isolation,
+) -> Result<ReadResult, ReadError> {
+    let (range, mut rows) = rows_from(state, kv, from)?;
+    let until = range.end_for(isolation);
+    rows.retain(|row| row.base.max(from) < until);
     let mut chunk = ReadResult { batches: Vec::new(), next: from, range, compaction: None };
     let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Ok(chunk) };
     let indexes = first.entry.index.get()..last.entry.index.next().get();
@@ -73,7 +111,7 @@ pub(super) async fn read(
             if end <= from {
                 continue;
             }
-            if !chunk.batches.is_empty() && bytes + batch.len() as u64 > max_bytes {
+            if base >= until || (!chunk.batches.is_empty() && bytes + batch.len() as u64 > max_bytes) {
                 return Ok(chunk);
             }
             bytes += batch.len() as u64;
@@ -90,17 +128,17 @@ pub(super) fn rows_from(
     state: &Shared<LogMachine>,
     kv: &dyn Kv,
     from: Offset,
-) -> Result<(OffsetRange, Vec<OffsetRow>), ReadError> {
+) -> Result<(LogRange, Vec<OffsetRow>), ReadError> {
     let look = |log: &LogMachine| {
         let recent = log.recent_rows();
-        check_is_kept(log, from).map(|()| (log.range(), recent.from(from, MAX_ROWS), recent.first()))
+        check_is_kept(log, from).map(|()| (log.log_range(), recent.from(from, MAX_ROWS), recent.first()))
     };
     let (range, rows, recent) = state.view(look)?;
     if from == range.end() {
         return Ok((range, Vec::new()));
     }
     if !range.contains(from) {
-        return Err(ReadError::OutOfRange { range });
+        return Err(ReadError::OutOfRange { range: *range });
     }
     let rows = match rows {
         Some(rows) => Ok(rows),

@@ -8,7 +8,7 @@
 //! with later entries if a block's newest record is trimmed already, or if the timestamps of a
 //! batch were not checked and it claims a newer time than its records have.
 
-use quipu_protocol::batch::{self, BatchHeader};
+use quipu_protocol::batch::{self, BatchHeader, BatchKind};
 use quipu_protocol::{Offset, OffsetRange, Timestamp};
 use quipu_storage::Kv;
 use quipu_storage::journal::Journal;
@@ -84,7 +84,7 @@ pub(super) fn first_in(
     max_decompressed_bytes: usize,
 ) -> Option<(Offset, Timestamp)> {
     let header = BatchHeader::parse_sparse(batch).ok()?;
-    if header.max_timestamp < at || base.advance(count) <= from {
+    if header.kind == BatchKind::Control || header.max_timestamp < at || base.advance(count) <= from {
         return None;
     }
     let unreadable = Some((base.max(from), header.max_timestamp));

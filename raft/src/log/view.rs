@@ -19,8 +19,8 @@ use super::checkpoints::LogCheckpoints;
 use super::machine::Due;
 use super::offsets::RowsError;
 use super::{
-    CursorView, Hold, HoldUsage, LogMachine, ReadError, ReadResult, Retained, Retention, SeekResult, WriterStatus,
-    read, seek,
+    CursorView, Hold, HoldUsage, Isolation, LogMachine, LogRange, ProducerState, ReadError, ReadResult, Retained,
+    Retention, SeekResult, WriterStatus, read, seek,
 };
 use crate::clocks::NodeClock;
 use crate::group::Membership;
@@ -85,6 +85,10 @@ impl LogView {
     /// Time until a leader on this node may have to trim, archive or end an upload, unless the log
     /// changes: zero if it has to now, and `None` if it never has to.
     pub(crate) fn until_retention(&self, config: &LogConfig) -> Result<Option<Duration>, ReadError> {
+        // Only a running leader asks about an overdue transaction.
+        if self.state.view(|log| !log.transactions().open().is_empty()) {
+            return Ok(Some(Duration::ZERO));
+        }
         let trim = self.view_rows(|log| log.until_retention(config, &self.clock, &*self.kv, self.key()))?;
         let pass = match self.next_pass(config)? {
             Due::Now(_) => Some(Duration::ZERO),
@@ -148,15 +152,30 @@ impl LogView {
         self.state.view(LogMachine::range)
     }
 
+    /// Like [`range`](Self::range), with the last stable offset.
+    pub fn log_range(&self) -> LogRange {
+        self.state.view(LogMachine::log_range)
+    }
+
+    /// The producers that the log remembers.
+    pub fn producer_states(&self) -> Vec<ProducerState> {
+        self.state.view(LogMachine::producer_states)
+    }
+
     /// Reads applied batches, starting with the one that contains `from`. Returns about
-    /// `max_bytes` and at least one batch, or none at the end of the log.
+    /// `max_bytes` and at least one batch, or none at the last stable offset.
     pub async fn read(&self, from: Offset, max_bytes: u64) -> Result<ReadResult, ReadError> {
+        self.read_as(Isolation::Committed, from, max_bytes).await
+    }
+
+    /// Like [`read`](Self::read), for any reader.
+    pub async fn read_as(&self, isolation: Isolation, from: Offset, max_bytes: u64) -> Result<ReadResult, ReadError> {
         let Self { state, journal, kv, .. } = self;
         loop {
             let archived = self.archived();
             let read = match (archived.range.start()..archived.archive.end()).contains(&from) {
                 true => Box::pin(archived.read(from, max_bytes)).await,
-                false => read::read(state, journal, &**kv, from, max_bytes).await,
+                false => read::read(state, journal, &**kv, from, max_bytes, isolation).await,
             };
             // A pass may have moved the records meanwhile.
             if read.is_ok() || self.archive().pass == archived.archive.pass {
@@ -176,7 +195,7 @@ impl LogView {
             let archived = self.archived();
             let found = match Box::pin(archived.seek(at, max_decompressed_bytes)).await {
                 Ok(None) => seek::seek(state, journal, &**kv, archived.archive.end(), at, max_decompressed_bytes).await,
-                record => record.map(|record| SeekResult { record, range: archived.range }),
+                record => record.map(|record| SeekResult { record, range: *archived.range }),
             };
             if found.is_ok() || self.archive().pass == archived.archive.pass {
                 return found;
@@ -189,7 +208,7 @@ impl LogView {
             access: &self.archives,
             key: self.key(),
             archive: log.archive().clone(),
-            range: log.range(),
+            range: log.log_range(),
         })
     }
 

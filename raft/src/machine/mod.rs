@@ -154,9 +154,9 @@ pub trait Machine: Sized + Send + Sync + 'static {
     ///
     /// # Errors
     /// When this version cannot read `snapshot`.
-    fn compacted(&mut self, snapshot: &Bytes) -> Result<Option<Range<[u8; 8]>>, MachineError> {
+    fn compacted(&mut self, snapshot: &Bytes) -> Result<Vec<Range<[u8; 8]>>, MachineError> {
         let _ = snapshot;
-        Ok(None)
+        Ok(Vec::new())
     }
 }
 

@@ -17,6 +17,7 @@
 //! | `replicas` | starts, heartbeats, sleep and wake-ups |
 //! | `readiness` | replicas that keep the node from being ready |
 //! | `reports` | the status of the node, its logs and its cluster |
+//! | `transactions` | calls between coordinators and participants; markers and timeouts |
 //! | `members` | nodes that join, and replacements of disks and replicas |
 //! | `placement` | drains and removals of nodes, and moves of replicas |
 //! | `repair` | damaged replicas |
@@ -45,6 +46,7 @@ mod repair;
 mod replicas;
 mod reports;
 mod table;
+mod transactions;
 
 pub use crate::gauge::Gauge;
 pub use archives::{ArchiveError, Archives, GrowthCredit, ImportedRecords};
@@ -63,3 +65,4 @@ pub use readiness::{Absences, Readiness};
 pub use recovery::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode, recover};
 pub use replicas::{LogHandle, WakeLane};
 pub use reports::{Broker, CursorLag, Location, Locations, MAX_INSPECTED, ObservedLog, Reports};
+pub use transactions::{TransactionLoad, Transactions};

@@ -17,13 +17,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use quipu_protocol::{DiskHold, LogId, OffsetRange, ReplicaId, Term, Timestamp};
+use quipu_protocol::{DiskHold, LogId, ReplicaId, Term, Timestamp};
 use quipu_storage::KvError;
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::Notify;
 
 use crate::coordinator::CoordinatorReplica;
-use crate::log::{LogReplica, LogView};
+use crate::log::{LogRange, LogReplica, LogView};
 
 /// Number of notifications that all logs share. One for each log would cost memory.
 const SIGNALS: usize = 1024;
@@ -138,7 +138,7 @@ pub(crate) struct Sleeper {
 /// Range of a sleeping replica. With it, readers at the end of a log need no view.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SleepingRange {
-    pub(crate) offsets: OffsetRange,
+    pub(crate) offsets: LogRange,
     /// True if the replica votes, has applied all its entries, and agrees with the catalog on the members.
     pub(crate) is_settled: bool,
 }

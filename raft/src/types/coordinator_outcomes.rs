@@ -1,6 +1,7 @@
 //! Outcomes of commands to a coordinator, as its state machine reports them to the proposer.
 
 use quipu_protocol::access::Quota;
+use quipu_protocol::v1::{self, transaction_refused::Reason};
 use quipu_protocol::{Generation, MemberId};
 
 /// Response of a coordinator to a command.
@@ -21,8 +22,21 @@ pub enum CoordinatorAnswer {
     Opened(u64),
     /// Number of members, logs or sessions that were changed.
     Done(usize),
+    /// A command to a transactional id was applied.
+    Transaction(TransactionAnswer),
     /// Nothing was changed.
     Refused(Refused),
+}
+
+/// Result of a command to a transactional id.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TransactionAnswer {
+    /// Number of the id's last transaction.
+    pub number: u64,
+    /// True if the transaction that the sender has ended is committed.
+    pub is_committed: bool,
+    /// Producer of the sender's next transaction; `None` if it is fenced.
+    pub next: Option<v1::TransactionalProducer>,
 }
 
 /// Reason why a coordinator refused a command. Nothing was changed.
@@ -46,6 +60,15 @@ pub enum Refused {
     /// A rule of Kafka's group protocol forbids it.
     #[error(transparent)]
     Consumer(#[from] ConsumerRefusal),
+    /// A rule of transactions forbids it.
+    #[error("{0}")]
+    Transaction(Reason),
+    /// A participant lacks the marker of the producer's last transaction.
+    #[error("the producer's last transaction waits for one of its logs: see `quipu transaction describe`")]
+    TransactionEnding,
+    /// The command has to be repeated with a spare producer id.
+    #[error("the transactional id needs a new producer id")]
+    NeedsProducerId,
     /// No log matches.
     #[error("no log matches")]
     NoLogs,
@@ -72,6 +95,24 @@ pub enum Refused {
     },
 }
 
+impl From<Reason> for Refused {
+    fn from(reason: Reason) -> Self {
+        Self::Transaction(reason)
+    }
+}
+
+impl From<Refused> for v1::Error {
+    fn from(refused: Refused) -> Self {
+        match refused {
+            Refused::QuotaExceeded { quota, limit } => Self::quota_exceeded(quota.name(), limit),
+            Refused::OtherKind | Refused::Consumer(_) => Self::invalid_argument("group", refused),
+            Refused::TooMany { bound, limit, actual } => Self::too_large(bound, limit, actual),
+            Refused::Transaction(reason) => Self::transaction_refused(reason),
+            _ => Self::unavailable(refused),
+        }
+    }
+}
+
 /// Refusals of Kafka's group protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConsumerRefusal {
@@ -88,8 +129,20 @@ pub enum ConsumerRefusal {
     #[error("the member has no protocol in common with the group")]
     InconsistentProtocol,
     /// The change needs a group without members.
-    #[error("the group has members: stop its consumers first")]
+    #[error("the group has members, or offsets in an open transaction: stop its consumers and producers first")]
     NotEmpty,
+    /// A heartbeat has another epoch than its member.
+    #[error("the member has another epoch: release all partitions, and join again")]
+    FencedEpoch,
+    /// The member has lost partitions since the epoch of a commit.
+    #[error("the member has another epoch: commit again after the next heartbeat")]
+    StaleEpoch,
+    /// A member that has not left has the instance id.
+    #[error("another member has this instance id: stop it, or wait for the end of its session")]
+    UnreleasedInstance,
+    /// The members use the classic protocol.
+    #[error("the group's members use group.protocol=classic: stop all of them first")]
+    ClassicGroup,
 }
 
 outcomes! { CoordinatorAnswer:
@@ -98,6 +151,7 @@ outcomes! { CoordinatorAnswer:
         Refused(refused) => Err(refused)
     }
     Result<i32, Refused> { Admitted(generation) => Ok(generation), Refused(refused) => Err(refused) }
+    Result<TransactionAnswer, Refused> { Transaction(answer) => Ok(answer), Refused(refused) => Err(refused) }
     Result<u64, Refused> { Opened(number) => Ok(number), Refused(refused) => Err(refused) }
     Result<usize, Refused> { Done(count) => Ok(count), Refused(refused) => Err(refused) }
 }

@@ -105,6 +105,10 @@ pub enum BatchOutcome {
         /// Maximum number of producers.
         limit: u64,
     },
+    /// The transaction has ended here, or an earlier one of its producer has not.
+    TransactionNotOpen,
+    /// The log has the maximum number of open transactions.
+    TooManyTransactions,
     /// The batch's header cannot be decoded. Appends are validated before they are proposed, so
     /// that this is a bug in the proposer. Nothing was changed.
     Malformed,

@@ -53,7 +53,7 @@ async fn read_may_start_within_a_batch() {
         cluster.append(batch(&["b", "c", "d"], None)).await;
         let log = cluster.log(1);
         let chunk = log.read(Offset::new(2), 1).await.unwrap();
-        assert_eq!((chunk.batches.len(), chunk.next, chunk.range), (1, Offset::new(4), range(0, 4)));
+        assert_eq!((chunk.batches.len(), chunk.next, *chunk.range), (1, Offset::new(4), range(0, 4)));
         let header = BatchHeader::parse(&chunk.batches[0].clone().into_bytes()).unwrap();
         assert_eq!(header.base_offset, Offset::new(1));
         assert_eq!(u64::from(header.leader_epoch), log.group().status().term.get());

@@ -41,6 +41,7 @@ Actions:
   monitor     see the log's name, configuration and offsets; the actions above include it
   group       use the consumer groups of Kafka's clients whose ids match the pattern; a consumer
               also needs read on its topics
+  transact    use the transactional ids that match the pattern; a producer also needs append
   administer  all other actions, and granting them; on *, also managing users and nodes
 
 Examples:
@@ -72,11 +73,11 @@ struct Change {
     /// The user's name.
     user: UserName,
     /// Actions, separated by commas: append, read, checkpoint, create, alter, delete, monitor,
-    /// group, administer.
+    /// group, transact, administer.
     #[arg(value_name = "ACTION,…")]
     actions: Actions,
     /// A log's name, in which * stands for any characters and ? for one. Quote it for the shell.
-    /// The audit log, _audit, matches only its own name. For the action group: a pattern of group ids.
+    /// The audit log, _audit, matches only its own name. For group and transact: a pattern of ids.
     #[arg(required_unless_present = "topic", conflicts_with = "topic")]
     pattern: Option<LogPattern>,
     /// All partitions of this topic, instead of PATTERN: the same as 'TOPIC/*'. For a plain log, give
@@ -106,9 +107,9 @@ Examples:
 pub(crate) struct CheckArguments {
     /// The user's name.
     user: UserName,
-    /// One of append, read, create, alter, delete, monitor, group and administer.
+    /// One of append, read, create, alter, delete, monitor, group, transact and administer.
     action: Action,
-    /// The log's name, or the group's id.
+    /// The log's name, the group's id, or the transactional id.
     log: LogName,
 }
 
@@ -153,8 +154,10 @@ impl AccessCommand {
 }
 
 async fn grant(change: &Change, access: &Access) -> Result<(), Failure> {
-    if change.topic.is_some() && change.actions.0.contains(&Action::Group) {
-        return Err(Failure::Usage("the action group needs a pattern of group ids instead of --topic".to_owned()));
+    if change.topic.is_some()
+        && let Some(action) = change.actions.0.iter().find(|it| matches!(it, Action::Group | Action::Transact))
+    {
+        return Err(Failure::Usage(format!("the action {action} needs a pattern of ids instead of --topic")));
     }
     let (user, text) = (&change.user, change.text());
     let changed = access.grant(user, &change.permissions()).await?;

@@ -49,6 +49,7 @@ mod stdout;
 mod tail;
 mod top;
 mod topic;
+pub mod transaction;
 mod transfer_bar;
 mod units;
 mod user;
@@ -97,6 +98,8 @@ enum Command {
     Writer(writer::WriterCommand),
     #[command(subcommand)]
     Group(group::GroupCommand),
+    #[command(subcommand)]
+    Transaction(transaction::TransactionCommand),
     #[command(subcommand)]
     Node(node::NodeCommand),
     Rebalance(rebalance::RebalanceArguments),
@@ -158,6 +161,7 @@ impl ClientCommand {
             Command::Certs(command) => command.run(connection, environment).await,
             Command::Backup(arguments) => arguments.run(connection, environment, cloud).await,
             Command::Restore(arguments) => arguments.run(&client()?, environment, cloud).await,
+            Command::Transaction(command) => command.run(&client()?).await,
             Command::Cursor(command) => command.run(&client()?).await,
             Command::Checkpoint(command) => command.run(&client()?).await,
             Command::Resync(arguments) if arguments.follow => {

@@ -146,7 +146,17 @@ pub(crate) async fn run(arguments: ReadArguments, client: &Client, environment: 
     let mut reader = client.reader(&arguments.name.parse::<LogArgument>()?, config.clone())?;
     let mut printed = Printed::default();
     match reader.next().await {
-        Ok(first) => printed.print(&arguments, first, reader, None).await?,
+        Ok(first) => {
+            printed.print(&arguments, first, reader, None).await?;
+            if config.consistency == Consistency::Linearizable
+                && config.max_records.is_none()
+                && !printed.is_full
+                && let Ok(unstable) = client.unstable_offsets(&arguments.name.parse::<LogArgument>()?).await
+                && unstable.count() > 0
+            {
+                report(&format!("offsets {unstable} wait for an open transaction: see `quipu transaction list`"));
+            }
+        }
         Err(error) => {
             let topic = partitions::instead_of_log(&arguments.name, error, client).await?;
             let flags = [

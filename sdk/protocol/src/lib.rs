@@ -25,6 +25,7 @@ mod outcomes;
 mod read_response;
 pub mod refusals;
 mod sessions;
+mod transactions;
 pub mod transport;
 
 pub use checkpoint::Checkpoint;
@@ -40,7 +41,9 @@ pub use log_config::{
     LogUnit, MAX_KEPT_CHECKPOINTS, Writers,
 };
 pub use log_pattern::LogPattern;
-pub use names::{ConsumerGroupId, CursorName, LogName, NameError, ReaderGroupName, SessionName, TopicName, UserName};
+pub use names::{
+    ConsumerGroupId, CursorName, LogName, NameError, ReaderGroupName, SessionName, TopicName, TransactionalId, UserName,
+};
 pub use node_address::NodeAddress;
 pub use offset::{Offset, OffsetRange, Position};
 pub use outcomes::{CursorRefusal, Resolution};

@@ -5,7 +5,7 @@
 //! | [`LogName`] | 1 to 255 | `A-Z a-z 0-9 . _ / -` |
 //! | [`ReaderGroupName`] | 1 to 200 | the same |
 //! | [`TopicName`] | 1 to 249 | `A-Z a-z 0-9 . _ -` |
-//! | [`ConsumerGroupId`] | 1 to 1,024 | any |
+//! | [`ConsumerGroupId`], [`TransactionalId`] | 1 to 1,024 | any |
 //! | [`CursorName`] | 1 to 255 | any but control characters |
 //! | [`SessionName`] | 1 to 255 | the same |
 //! | [`UserName`] | 1 to 64 | `A-Z a-z 0-9 . _ @ -` |
@@ -97,6 +97,18 @@ name! {
 name! {
     /// Name of a consumer group of Kafka's clients.
     ConsumerGroupId: "a consumer group's id", 1024, "", |_| true
+}
+
+name! {
+    /// Name of a producer of transactions. It outlasts the producer's process.
+    TransactionalId: "a transactional id", 1024, "", |_| true
+}
+
+impl TransactionalId {
+    /// See [`ReaderGroupName::stable_hash`].
+    pub fn stable_hash(&self) -> u64 {
+        stable_hash(&self.0)
+    }
 }
 
 impl TopicName {

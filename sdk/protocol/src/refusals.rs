@@ -198,6 +198,11 @@ refusals! {
         status: Aborted, retry: Never, changed: Nothing,
         message: format!("producer {id} is fenced: its epoch is {current} now");
 
+    /// The coordinator of a transactional id has refused a request.
+    transaction_refused(reason: v1::transaction_refused::Reason) => TransactionRefused { reason: reason.into() },
+        status: Aborted, retry: Never, changed: Nothing,
+        message: reason.to_string();
+
     /// The batch does not follow the last one of its producer.
     out_of_sequence(id: ProducerId, expected: Sequence, actual: Sequence) => OutOfSequence {
             producer_id: id.get(),
@@ -459,6 +464,7 @@ pub(crate) fn one_of_each_kind() -> Vec<v1::Error> {
         v1::Error::too_few_nodes(5, 3),
         v1::Error::unknown_producer(producer),
         v1::Error::producer_fenced(producer, ProducerEpoch::new(2)),
+        v1::Error::transaction_refused(v1::transaction_refused::Reason::Fenced),
         v1::Error::out_of_sequence(producer, Sequence::new(3), Sequence::new(5)),
         v1::Error::fenced(WriterEpoch::new(3), "db-2"),
         v1::Error::epoch_ahead(WriterEpoch::new(3)),

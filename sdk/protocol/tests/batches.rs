@@ -213,9 +213,9 @@ fn each_wrong_field_of_a_header_is_refused() {
     );
     refused(|batch| batch[22] = 5, &BatchError::Codec { codec: 5 });
     refused(|batch| batch[22] = 7, &BatchError::Codec { codec: 7 });
-    refused(|batch| batch[22] = 1 << 5, &BatchError::Control);
+    refused(|batch| batch[22] = 3 << 4, &BatchError::Control);
     refused(|batch| batch[22] = 1 << 3, &BatchError::Attributes { attributes: 1 << 3 });
-    refused(|batch| batch[22] = 1 << 4, &BatchError::Attributes { attributes: 1 << 4 });
+    refused(|batch| batch[22] = 1 << 5, &BatchError::Attributes { attributes: 1 << 5 });
     refused(|batch| batch[21] = 1, &BatchError::Attributes { attributes: 1 << 8 });
     refused(|batch| batch[53] = 0x80, &BatchError::Sequence { id: 77, epoch: 3, sequence: i32::MIN + 41 });
     refused(|batch| batch[51] = 0x80, &BatchError::Sequence { id: 77, epoch: i16::MIN + 3, sequence: 41 });

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quipu_protocol::{LogName, NodeId, ReaderGroupName, v1};
+use quipu_protocol::{LogName, NodeId, ReaderGroupName, TransactionalId, v1};
 
 /// Maximum number of cached leaders, of logs and reader groups together.
 const MAX_LEADERS: usize = 10_000;
@@ -28,6 +28,8 @@ pub(crate) enum Target {
     Coordinator(ReaderGroupName),
     /// The coordinator of the writer sessions with this shard.
     Shard(u32),
+    /// The coordinator of this transactional id.
+    Transaction(TransactionalId),
     /// This node.
     Node(NodeId),
 }
@@ -37,6 +39,7 @@ pub(crate) enum Target {
 enum LeaderKey {
     Log(LogName),
     ReaderGroup(ReaderGroupName),
+    Transaction(TransactionalId),
     Shard(u32),
 }
 
@@ -46,6 +49,7 @@ impl Target {
         match self {
             Self::Leader(log) => Some(LeaderKey::Log(log.clone())),
             Self::Coordinator(group) => Some(LeaderKey::ReaderGroup(group.clone())),
+            Self::Transaction(id) => Some(LeaderKey::Transaction(id.clone())),
             Self::Shard(shard) => Some(LeaderKey::Shard(*shard)),
             Self::Any | Self::Follower(_) | Self::Node(_) => None,
         }

@@ -16,6 +16,7 @@ mod refusal;
 mod replica;
 mod request;
 mod topics;
+mod transactions;
 
 pub use access::AccessError;
 pub use append::{AppendError, SendError};
@@ -29,6 +30,7 @@ pub(crate) use refusal::{CallError, Refusal};
 pub use replica::{Lost, ProposeError, ReplicaError};
 pub use request::{ClusterMismatch, Denial, FailedAttempt, RequestError};
 pub use topics::TopicError;
+pub use transactions::TransactionError;
 
 use crate::ConfigError;
 
@@ -101,6 +103,7 @@ client_errors! {
     ResyncError,
     SendError,
     TopicError,
+    TransactionError,
     TrimError,
     WriterError,
 }

@@ -64,6 +64,8 @@ impl LogReader {
             }
         }
         let next = match records.last() {
+            // Beyond the markers of transactions.
+            Some(_) if self.reader.skipped() == skipped => self.reader.next_offset(),
             Some(last) => Some(last.offset.next()),
             None if skipped > self.reported => self.reader.next_offset(),
             None => None,

@@ -38,8 +38,10 @@ use record_decoder::{DecodeError, RecordDecoder};
 use saved_position::Validity;
 
 pub(crate) use opener::read_error;
+pub(crate) use record_decoder::Step;
 
-/// Reads one log, record by record.
+/// Reads one log, record by record. It gets only committed records of transactions, and none after the first one
+/// of an open transaction.
 pub struct Reader {
     cluster: Arc<Cluster>,
     /// Known to the opener too, which is away while it opens a stream.
@@ -58,6 +60,8 @@ pub struct Reader {
     /// The log's end in the first response. Without `follow`, the reader continues at least to this
     /// offset, even on other streams.
     until: Option<Offset>,
+    /// End of its barrier, which may be beyond the last stable offset.
+    at_least: Offset,
     /// Highest end of the log in any response.
     end: Option<Offset>,
     on_trimmed: OnTrimmed,
@@ -100,6 +104,7 @@ impl Reader {
             unchecked: None,
             check: None,
             follow: config.follow,
+            at_least: config.after.map_or(Offset::ZERO, |barrier| barrier.end),
             max_records: config.max_records,
             on_trimmed: config.on_trimmed,
             skipped_from: None,
@@ -171,6 +176,11 @@ impl Reader {
     /// Like [`next`](Self::next), for whole batches.
     pub(crate) async fn next_batch(&mut self) -> Result<Option<(BatchHeader, Bytes)>, ReadError> {
         self.next_by(RecordDecoder::next_batch).await
+    }
+
+    /// Like [`next`](Self::next), and also returns when only the position has moved.
+    pub(crate) async fn step(&mut self) -> Result<Option<Step>, ReadError> {
+        self.next_by(RecordDecoder::step).await
     }
 
     async fn next_by<T>(&mut self, decode: Decode<T>) -> Result<Option<T>, ReadError> {
@@ -389,7 +399,7 @@ impl Reader {
             self.log_id = opener.log_id();
         }
         self.staleness = answer.staleness.map(FromMessage::of);
-        self.until.get_or_insert(Offset::new(answer.end));
+        self.until.get_or_insert(Offset::new(answer.end).max(self.at_least));
         // The replica of a later stream may lag behind.
         self.end = self.end.max(Some(Offset::new(answer.end)));
         let (start, max_records) = (Offset::new(answer.start), self.max_records);

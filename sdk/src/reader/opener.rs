@@ -199,7 +199,7 @@ impl StreamOpener {
         // Replicas may lag behind. The end is at least the highest reported start, and the
         // barrier's end.
         let least = self.config.after.map_or(self.least, |barrier| self.least.max(barrier.end));
-        let end = offsets.range.end().max(least);
+        let end = offsets.stable_end.max(least);
         self.set_place(end);
         Ok(end)
     }

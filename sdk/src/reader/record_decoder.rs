@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quipu_protocol::Offset;
-use quipu_protocol::batch::{self, BatchError, BatchHeader, Records};
+use quipu_protocol::batch::{self, BatchError, BatchHeader, BatchKind, Records};
 
 use super::ReadRecord;
 use crate::ProducerConfig;
@@ -39,6 +39,13 @@ pub(super) struct RecordDecoder {
 struct CurrentBatch {
     records: Records,
     end: Offset,
+}
+
+/// One step through a log.
+pub(crate) enum Step {
+    Record(ReadRecord),
+    /// The position has passed a marker, or aborted records.
+    Skipped,
 }
 
 /// Reason why a received batch cannot be used.
@@ -115,6 +122,15 @@ impl RecordDecoder {
 
     /// Returns the next record, if it has arrived.
     pub(super) fn next(&mut self) -> Result<Option<ReadRecord>, DecodeError> {
+        while let Some(step) = self.step()? {
+            if let Step::Record(record) = step {
+                return Ok(Some(record));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) fn step(&mut self) -> Result<Option<Step>, DecodeError> {
         if self.is_full() {
             return Ok(None);
         }
@@ -128,7 +144,7 @@ impl RecordDecoder {
                         }
                         self.position = offset.next();
                         self.remaining = self.remaining.map(|remaining| remaining - 1);
-                        return Ok(Some(ReadRecord::new(offset, record)));
+                        return Ok(Some(Step::Record(ReadRecord::new(offset, record))));
                     }
                     Some(Err(error)) => return Err(DecodeError::Corrupt(error)),
                     None if self.position < current.end => {
@@ -138,7 +154,12 @@ impl RecordDecoder {
                 }
             }
             let Some(batch) = self.batches.pop_front() else { return Ok(None) };
-            let end = self.begin(&batch)?.end();
+            let header = self.begin(&batch)?;
+            let end = header.end();
+            if header.kind == BatchKind::Control {
+                self.position = end;
+                return Ok(Some(Step::Skipped));
+            }
             let records = batch::records(&batch, MAX_DECOMPRESSED_BYTES).map_err(DecodeError::Corrupt)?;
             self.records = Some(CurrentBatch { records, end });
         }

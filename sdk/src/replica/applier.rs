@@ -42,7 +42,7 @@ pub(super) struct Applier<M: StateMachine> {
 
 /// Result of a series of `apply` calls.
 struct Series<O> {
-    outputs: Vec<(Timestamp, O)>,
+    outputs: Vec<(Offset, Timestamp, O)>,
     /// Size of the keys and values.
     bytes: u64,
     /// Position after it; `None` if it is empty.
@@ -69,21 +69,20 @@ impl<M: StateMachine> Applier<M> {
         self.gaps_end = self.gaps_end.max(end);
     }
 
-    /// Applies `records`, which begin at [`next`](Self::next).
+    /// Applies `records`, which are the next ones.
     pub(super) async fn apply(&mut self, mut records: VecDeque<ReadRecord>) -> Result<(), ReplicaError> {
-        while !records.is_empty() {
+        while let Some(first) = records.front().map(|record| record.offset) {
             let (log, clock) =
                 ((self.shared.cluster_id, self.shared.log_id), Arc::clone(&self.shared.environment().clock));
-            let until =
-                self.comparisons.as_ref().map(|(every, _)| self.next().advance(every - self.next().get() % every));
-            let (gaps_end, is_in_gaps) = (self.gaps_end, self.next() < self.gaps_end);
+            let until = self.comparisons.as_ref().map(|(every, _)| first.advance(every - first.get() % every));
+            let (gaps_end, is_in_gaps) = (self.gaps_end, first < self.gaps_end);
             let until = if is_in_gaps { Some(gaps_end) } else { until };
             let fingerprints =
                 self.comparisons.as_ref().filter(|_| !is_in_gaps).map(|(_, fingerprints)| fingerprints.clone());
             let mut view = self.lock().await?;
             let is_few = records.len() <= FEW_RECORDS;
             let job = move || {
-                let series = view.apply(&mut records, log, until, gaps_end, &*clock)?;
+                let series = view.apply(&mut records, log, until, &*clock)?;
                 view.is_valid &= view.next >= gaps_end;
                 // A replica that hashes too slowly leaves offsets out.
                 if let Some(Ok(place)) =
@@ -113,6 +112,22 @@ impl<M: StateMachine> Applier<M> {
             }
             series.undecodable.map_or(Ok(()), Err)?;
         }
+        Ok(())
+    }
+
+    /// Moves the state over the markers and aborted records before `next`, if there are any.
+    pub(super) async fn skip_to(&mut self, next: Option<Offset>) -> Result<(), ReplicaError> {
+        let Some(next) = next.filter(|next| *next > self.next() && *next >= self.gaps_end) else { return Ok(()) };
+        let position =
+            ResyncPosition { cluster: self.shared.cluster_id, log: self.shared.log_id, next, last_record: None };
+        let mut view = self.lock().await?;
+        let Some(committed) = blocking::in_place(self.shared.environment(), move || view.commit(position)).await else {
+            return Err(self.panicked().await);
+        };
+        committed?;
+        self.position = Some(position);
+        self.shared.waiters.lock().skip_to(next);
+        self.shared.on_applied(next);
         Ok(())
     }
 
@@ -202,17 +217,15 @@ impl<M: StateMachine> View<M> {
         records: &mut VecDeque<ReadRecord>,
         (cluster, log): (ClusterId, LogId),
         until: Option<Offset>,
-        gaps_end: Offset,
         clock: &dyn Clock,
     ) -> Result<Series<M::Output>, ReplicaError> {
         let mut series =
             Series { outputs: Vec::with_capacity(records.len()), bytes: 0, position: None, undecodable: None };
         let (deadline, mut last) = (clock.monotonic() + SERIES_TIME, None);
-        while let Some(record) = records.pop_front() {
-            assert!(
-                (self.next..=self.next.max(gaps_end)).contains(&record.offset),
-                "a record does not follow the state"
-            );
+        while records.front().is_some_and(|it| until.is_none_or(|until| it.offset < until))
+            && let Some(record) = records.pop_front()
+        {
+            assert!(record.offset >= self.next, "a record does not follow the state");
             let command = match M::decode(&record) {
                 Ok(command) => command,
                 Err(source) => {
@@ -222,10 +235,10 @@ impl<M: StateMachine> View<M> {
                 }
             };
             self.is_valid = false;
-            series.outputs.push((record.timestamp, self.machine.apply(command)));
+            series.outputs.push((record.offset, record.timestamp, self.machine.apply(command)));
             series.bytes += size(&record) as u64;
             (self.next, last) = (record.offset.next(), Some(record));
-            if until == Some(self.next) || clock.monotonic() >= deadline {
+            if clock.monotonic() >= deadline {
                 break;
             }
         }

@@ -20,6 +20,7 @@ use quipu_protocol::{Offset, point};
 
 use super::applier::{Applier, size};
 use super::{CheckpointPolicy, Shared, StateMachine};
+use crate::reader::Step;
 use crate::{
     CheckpointError, ReadError, ReadFrom, ReadRecord, Reader, ReaderConfig, ReplicaError, ResyncError, ResyncEvent,
     ResyncSession,
@@ -108,7 +109,9 @@ impl<M: StateMachine> Follower<M> {
             self.applier.apply(records.records).await?;
             match event {
                 None | Some(Ok(Some(ResyncEvent::Record(_)))) => continue,
-                Some(Ok(None | Some(ResyncEvent::CaughtUp))) => return Ok(()),
+                Some(Ok(None | Some(ResyncEvent::CaughtUp))) => {
+                    return self.applier.skip_to(session.position().map(|it| it.next)).await;
+                }
                 Some(Ok(Some(ResyncEvent::Checkpoint(mut download)))) => {
                     match self.applier.restore(&mut download, || self.shared.report_resync(&mut session)).await {
                         Ok(()) => continue,
@@ -168,7 +171,7 @@ impl<M: StateMachine> Follower<M> {
         let Source { reader, check, .. } = source;
         let mut read = tokio::select! {
             biased;
-            read = async { if let Some(reader) = reader { reader.next().await } else { pending().await } } => Some(read),
+            read = async { if let Some(reader) = reader { reader.step().await } else { pending().await } } => Some(read),
             () = self.shared.news.notified() => return Ok(()),
             () = async { if let Some((pause, _)) = check { pause.await } else { pending().await } } => {
                 if check.take().is_some_and(|(_, before)| before == next) {
@@ -179,17 +182,20 @@ impl<M: StateMachine> Follower<M> {
             }
         };
         let mut records = Records::default();
-        while let Some(Ok(Some(record))) = read {
+        while let Some(Ok(Some(step))) = read {
             // Own commands may be applied already.
-            if record.offset >= next {
+            if let Step::Record(record) = step
+                && record.offset >= next
+            {
                 records.push(record);
             }
-            read = reader.as_mut().filter(|_| !records.is_full()).and_then(|reader| reader.next().now_or_never());
+            read = reader.as_mut().filter(|_| !records.is_full()).and_then(|reader| reader.step().now_or_never());
         }
         self.shared.raise_known_end(reader.as_ref().and_then(Reader::end).unwrap_or_default());
         source.patience = FIRST_PATIENCE;
         self.applier.allow_gaps(reader.as_ref().map(Reader::gaps_end).unwrap_or_default());
         self.applier.apply(records.records).await?;
+        self.applier.skip_to(reader.as_ref().and_then(Reader::next_offset)).await?;
         read.transpose().map(drop).map_err(|error| ResyncError::from(error).into())
     }
 

@@ -115,10 +115,9 @@ impl<O> Waiters<O> {
         }
     }
 
-    /// Handles the outputs of the next records, with their timestamps.
-    pub(super) fn on_applied(&mut self, outputs: Vec<(Timestamp, O)>) {
-        for (timestamp, output) in outputs {
-            let offset = self.next;
+    /// Handles the outputs of the next records, with their offsets and timestamps.
+    pub(super) fn on_applied(&mut self, outputs: Vec<(Offset, Timestamp, O)>) {
+        for (offset, timestamp, output) in outputs {
             self.next = offset.next();
             if let Some(own) = self.pop_before(self.next) {
                 let _ = own.proposal.reply.send(Ok(output));
@@ -209,8 +208,12 @@ mod tests {
 
     /// Applies records whose outputs are their offsets.
     fn apply(waiters: &mut Waiters<u64>, count: u64) {
-        waiters
-            .on_applied((waiters.next.get()..).take(count.try_into().unwrap()).map(|offset| (NOW, offset)).collect());
+        waiters.on_applied(
+            (waiters.next.get()..)
+                .take(count.try_into().unwrap())
+                .map(|offset| (Offset::new(offset), NOW, offset))
+                .collect(),
+        );
     }
 
     fn outputs(replies: [Reply; 2]) -> [Option<u64>; 2] {

@@ -54,7 +54,8 @@ pub enum ResyncEvent {
     /// is a checkpoint again: after [`ChunkMissing`](crate::CheckpointError::ChunkMissing) an older one,
     /// which may also be older than the state.
     Checkpoint(Box<CheckpointDownload>),
-    /// Apply this record. It follows the last one, or the checkpoint, without a gap other than those of key compaction.
+    /// Apply this record. It follows the last one, or the checkpoint, without a gap other than those of key compaction
+    /// and transactions.
     Record(ReadRecord),
     /// The state includes everything that was acknowledged before the plan was made.
     CaughtUp,
@@ -182,6 +183,24 @@ impl ResyncSession {
     /// Position of the state after all events so far; `None` while it is empty, or while its checkpoint
     /// was not read to the end. Hashes the last record.
     pub fn position(&self) -> Option<ResyncPosition> {
+        let last = self.after_last_event();
+        match &self.step {
+            // It has passed markers of transactions, which may be trimmed next.
+            Step::Records(reader) | Step::Live(reader) => {
+                let next = reader.next_offset().filter(|next| *next > last.map_or(Offset::ZERO, |it| it.next));
+                next.map(|next| ResyncPosition { next, ..self.first() }).or(last)
+            }
+            _ => last,
+        }
+    }
+
+    /// Remembers the position before the reader is dropped.
+    fn leave_reader(&mut self) {
+        (self.origin, self.last) = (self.position().map_or(self.origin, Origin::At), None);
+        self.step = Step::Plan;
+    }
+
+    fn after_last_event(&self) -> Option<ResyncPosition> {
         match (&self.last, &self.step, self.origin) {
             (Some(record), ..) => Some(ResyncPosition::after(self.plan.cluster, self.plan.log, record)),
             (_, Step::Checkpoint(transfer), _) => transfer.is_complete.load(Ordering::Relaxed).then(|| self.first()),
@@ -223,10 +242,11 @@ impl ResyncSession {
                     }
                     Ok(None) => {
                         let next = reader.next_offset().unwrap_or(self.plan.records.end());
+                        self.leave_reader();
                         self.begin_following(next);
                         return Ok(Some(ResyncEvent::CaughtUp));
                     }
-                    Err(ReadError::BelowStart { .. }) => self.step = Step::Plan,
+                    Err(ReadError::BelowStart { .. }) => self.leave_reader(),
                     Err(error) => return Err(error.into()),
                 },
                 Step::Done => return Ok(None),

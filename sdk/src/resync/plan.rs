@@ -146,6 +146,7 @@ impl Planner<'_> {
         match reader.next().await? {
             Some(record) if record.digest() == expected => Ok(()),
             // Key compaction has removed it.
+            None if is_confirmed && reader.gaps_end() > offset => Ok(()),
             Some(record) if record.offset > offset && is_confirmed => Ok(()),
             _ => Err(ResyncError::Diverged(Divergence::OtherRecord { offset })),
         }

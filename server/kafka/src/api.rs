@@ -81,6 +81,11 @@ apis! {
     DeleteRecords = 21, delete_records, in 0..=2, flexible 2..;
     InitProducerId = 22, init_producer_id, in 0..=5, flexible 2..;
     OffsetForLeaderEpoch = 23, offset_for_leader_epoch, in 2..=4, flexible 4..;
+    // Only brokers send later versions.
+    AddPartitionsToTxn = 24, add_partitions_to_txn, in 0..=3, flexible 3..;
+    AddOffsetsToTxn = 25, add_offsets_to_txn, in 0..=4, flexible 3..;
+    EndTxn = 26, end_txn, in 0..=5, flexible 3..;
+    TxnOffsetCommit = 28, txn_offset_commit, in 0..=5, flexible 3..;
     DescribeConfigs = 32, describe_configs, in 1..=4, flexible 4..;
     AlterConfigs = 33, alter_configs, in 0..=2, flexible 2..;
     DescribeLogDirs = 35, describe_log_dirs, in 1..=4, flexible 2..;
@@ -90,4 +95,9 @@ apis! {
     IncrementalAlterConfigs = 44, incremental_alter_configs, in 0..=1, flexible 1..;
     OffsetDelete = 47, offset_delete, in 0..=0;
     DescribeCluster = 60, describe_cluster, in 0..=2, flexible 0..;
+    DescribeProducers = 61, describe_producers, in 0..=0, flexible 0..;
+    DescribeTransactions = 65, describe_transactions, in 0..=0, flexible 0..;
+    ListTransactions = 66, list_transactions, in 0..=2, flexible 0..;
+    ConsumerGroupHeartbeat = 68, consumer_group_heartbeat, in 0..=1, flexible 0..;
+    ConsumerGroupDescribe = 69, consumer_group_describe, in 0..=1, flexible 0..;
 }

@@ -55,6 +55,10 @@ pub fn decode_request<R: Request>(header: &RequestHeader, body: Bytes, max_eleme
 ///
 /// An unsupported version of ApiVersions gets a response in version 0, which every client can read.
 pub fn encode_response<R: Request>(header: &RequestHeader, response: &R::Response) -> Vec<Bytes> {
+    write_response::<R>(header, response).finish()
+}
+
+fn write_response<R: Request>(header: &RequestHeader, response: &R::Response) -> Writer {
     let falls_back = R::KEY == ApiKey::ApiVersions && !R::KEY.versions().contains(&header.version);
     let mut writer = Writer::new(R::KEY, if falls_back { 0 } else { header.version });
     header.correlation_id.write(&mut writer);
@@ -62,6 +66,27 @@ pub fn encode_response<R: Request>(header: &RequestHeader, response: &R::Respons
         writer.tagged_fields();
     }
     response.write(&mut writer);
+    writer
+}
+
+/// Like [`encode_response`], with the level of each of the broker's `features`: supported, and final (KIP-584).
+pub fn encode_api_versions(
+    header: &RequestHeader,
+    response: &crate::api_versions::Response,
+    features: &[(&str, i16)],
+) -> Vec<Bytes> {
+    let levels = |writer: &mut Writer| {
+        writer.length(Some(features.len()));
+        for (name, level) in features {
+            writer.string(Some(name));
+            // The lowest and the highest one.
+            level.write(writer);
+            level.write(writer);
+            writer.tagged_fields();
+        }
+    };
+    let mut writer = write_response::<crate::api_versions::Request>(header, response);
+    writer.fill_tagged_fields(&[&levels, &|epoch| 1_i64.write(epoch), &levels]);
     writer.finish()
 }
 

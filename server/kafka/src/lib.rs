@@ -2,7 +2,8 @@
 //!
 //! Each API has a module with a `Request` and a `Response`, such as [`produce`]. One struct serves all versions.
 //! A field that a version lacks is omitted by the encoder, and gets its default from the decoder.
-//! Defaults are Kafka's, except that every `Option` defaults to `None`. Tagged fields are skipped and never written.
+//! Defaults are Kafka's, except that every `Option` defaults to `None`. Tagged fields are skipped.
+//! Only [`encode_api_versions`] writes some.
 //!
 //! Input is untrusted. No claimed length sizes an allocation, and each request has a budget of array elements.
 //! Encoding cannot fail. The crate does no I/O and does not parse record batches.
@@ -22,8 +23,8 @@ mod writer;
 
 pub use api::ApiKey;
 pub use error_code::ErrorCode;
-pub use frame::{RequestHeader, decode_request, decode_response, encode_request, encode_response};
-pub use messages::{cluster::*, groups::*, offsets::*, records::*, topics::*};
+pub use frame::{RequestHeader, decode_request, decode_response, encode_api_versions, encode_request, encode_response};
+pub use messages::{cluster::*, groups::*, members::*, offsets::*, records::*, topics::*, transactions::*};
 pub use reader::DecodeError;
 pub use request::Request;
 pub use wire::{Records, Uuid};

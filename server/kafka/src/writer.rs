@@ -86,6 +86,22 @@ impl Writer {
         }
     }
 
+    /// Fills the empty list of tagged fields that was written last. The tags count from 0.
+    pub(crate) fn fill_tagged_fields(&mut self, fields: &[&dyn Fn(&mut Self)]) {
+        if !self.flexible {
+            return;
+        }
+        self.copied.pop();
+        self.varint(fields.len());
+        for (tag, write) in fields.iter().enumerate() {
+            let mut field = Self { copied: Vec::new(), shared: Vec::new(), ..*self };
+            write(&mut field);
+            self.varint(tag);
+            self.varint(field.copied.len());
+            self.copy(&field.copied);
+        }
+    }
+
     fn varint(&mut self, mut value: usize) {
         while value >= 0x80 {
             self.copied.push(value.to_le_bytes()[0] | 0x80);

@@ -199,6 +199,8 @@ settings! {
             "Time for which an empty consumer group waits for further members, before its first rebalance.";
         kafka_min_session_timeout_ms = "kafka.min_session_timeout_ms", Milliseconds, 1_000, 200 => 300_000,
             "Smallest session.timeout.ms that a member of a consumer group may request.";
+        kafka_consumer_session_timeout_ms = "kafka.consumer_session_timeout_ms", Milliseconds, 45_000, 1_000 => 1_800_000,
+            "A member with group.protocol=consumer is removed after this time without a heartbeat. It sends 15 in that time.";
         kafka_idle_timeout_ms = "kafka.idle_timeout_ms", Milliseconds, 600_000, 1_000 => DAY_MS,
             "A connection of Kafka's clients is closed after this time without a request.";
         insecure = "security.insecure", Switch, 0, 0 => 1,
@@ -223,6 +225,8 @@ settings! {
             "Maximum size of the entries in one message to a follower. A single entry always fits.";
         largest_max_batch_bytes = "log.largest_max_batch_bytes", Bytes, LogOptions::MAX_BATCH_BYTES, KIB => 64 * MIB,
             "Largest max_batch_bytes of a log. At least log.max_batch_bytes.";
+        max_transaction_timeout_ms = "log.max_transaction_timeout_ms", Milliseconds, 3_600_000, 1_000 => DAY_MS,
+            "Longest timeout of a transaction. An open one holds up the readers of its logs. Flink asks for an hour by default.";
         floor_step_bytes = "log.floor_step_bytes", Bytes, GROUP.floor_step_bytes, 1 => GIB,
             "Amount of trimmed records of a log after which their entries are purged. Each purge writes the log's state once more.";
         archive_step_bytes = "archive.step_bytes", Bytes, ArchiveOptions::STEP_BYTES, 1 => 64 * MIB,

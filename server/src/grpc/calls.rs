@@ -80,6 +80,15 @@ calls! { v1::topics_server::Topics {
     describe_topic(v1::DescribeTopicRequest) -> v1::DescribeTopicResponse;
 } }
 
+calls! { v1::transactions_server::Transactions {
+    init_transactions(v1::InitTransactionsRequest) -> v1::TransactionalProducer;
+    append_in_transaction(v1::AppendInTransactionRequest) -> v1::AppendResponse;
+    end_transaction(v1::EndTransactionRequest) -> v1::EndTransactionResponse;
+    list_transactions(v1::ListTransactionsRequest) -> v1::ListTransactionsResponse;
+    describe_transaction(v1::DescribeTransactionRequest) -> v1::TransactionDescription;
+    abort_transaction(v1::AbortTransactionRequest) -> v1::TransactionDescription;
+} }
+
 calls! { v1::consumer_groups_server::ConsumerGroups {
     list_consumer_groups(v1::ListConsumerGroupsRequest) -> v1::ListConsumerGroupsResponse;
     describe_consumer_group(v1::DescribeConsumerGroupRequest) -> v1::DescribeConsumerGroupResponse;

@@ -4,16 +4,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, ready};
 use quipu_kafka::{ErrorCode, RequestHeader, Uuid};
 use quipu_protocol::access::Action;
 use quipu_protocol::environment::{BoxFuture, Clock};
 use quipu_protocol::{ClusterId, LogId, v1};
-use quipu_raft::Topic;
+use quipu_raft::{Isolation, Topic};
 
 use super::failure::{Close, Failure};
 use crate::config::Settings;
-use crate::services::{Directory, GroupHandle, Partition, Sender, Services};
+use crate::services::{Directory, GroupHandle, Partition, Sender, Services, TransactionHandle};
 
 /// Number of partitions of one request that are handled at a time.
 const CONCURRENT_PARTITIONS: usize = 4_096;
@@ -31,6 +31,8 @@ pub(super) struct Call {
     pub(super) directory: Directory,
     pub(super) header: RequestHeader,
     pub(super) from: SocketAddr,
+    /// Higher for each later connection to this process, from 1.
+    pub(super) connection: u64,
 }
 
 /// A topic in a request: its id, or its name if that is 0.
@@ -55,8 +57,9 @@ impl Call {
         sender: Sender,
         header: RequestHeader,
         from: SocketAddr,
+        connection: u64,
     ) -> Result<Self, v1::Error> {
-        Ok(Self { directory: services.directory(sender.clone()).await?, services, sender, header, from })
+        Ok(Self { directory: services.directory(sender.clone()).await?, services, sender, header, from, connection })
     }
 
     pub(super) fn settings(&self) -> &Settings {
@@ -76,6 +79,11 @@ impl Call {
         Uuid(u128::from(self.cluster().get()) << 64 | u128::from(log.get()))
     }
 
+    /// The reverse of [`topic_id`](Self::topic_id). That of another cluster becomes the id of no log.
+    pub(super) fn first_log(&self, topic: Uuid) -> LogId {
+        LogId::new(u64::try_from(topic.0 ^ self.topic_id(LogId::new(0)).0).unwrap_or(u64::MAX))
+    }
+
     /// Finds a topic that the sender may see.
     pub(super) async fn topic(&self, key: &TopicKey) -> Result<Arc<Topic>, Failure> {
         self.topic_for(Action::Monitor, key).await
@@ -86,9 +94,8 @@ impl Call {
         if key.id == 0 {
             return Ok(self.directory.topic(action, &key.name).await?);
         }
-        // That of another cluster does not fit, and becomes the id of no log.
-        let log = u64::try_from(key.id ^ self.topic_id(LogId::new(0)).0).unwrap_or(u64::MAX);
-        self.directory.topic_with_id(LogId::new(log)).await.map_err(|error| match Failure::from(error) {
+
+        self.directory.topic_with_id(self.first_log(Uuid(key.id))).await.map_err(|error| match Failure::from(error) {
             Failure { code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message } => {
                 Failure { code: ErrorCode::UNKNOWN_TOPIC_ID, message }
             }
@@ -136,6 +143,22 @@ impl Call {
         numbers.into_iter().map(|(key, numbers)| (key, numbers.into_iter().zip(&mut outcomes).collect())).collect()
     }
 
+    /// Opens a transactional id that the sender may see.
+    pub(super) async fn transaction(&self, id: &str) -> Result<TransactionHandle, Failure> {
+        TransactionHandle::open(&self.directory, id).await.map_err(Failure::of_transaction)
+    }
+
+    /// The log of each of these partitions, by topic and numbers.
+    pub(super) async fn logs_of(
+        &self,
+        actions: &'static [Action],
+        asked: Vec<(TopicKey, Vec<i32>)>,
+    ) -> ByPartition<Result<LogId, Failure>> {
+        let asked =
+            asked.into_iter().map(|(key, numbers)| (key, numbers.into_iter().map(|it| (it, ())).collect())).collect();
+        self.for_partitions(actions, asked, |partition, ()| Box::pin(ready(Ok(partition.id())))).await
+    }
+
     /// Opens a consumer group that the sender may see.
     pub(super) async fn group(&self, id: &str) -> Result<GroupHandle, Failure> {
         GroupHandle::open(&self.directory, id).await.map_err(Failure::of_group)
@@ -164,4 +187,12 @@ pub(super) fn check_count(resources: usize) -> Result<(), Close> {
 /// Converts a number for the wire, which has signed ones only.
 pub(super) fn int(number: impl TryInto<i32>) -> i32 {
     number.try_into().unwrap_or(i32::MAX)
+}
+
+pub(super) fn successes<T: Clone>(outcomes: &ByPartition<Result<T, Failure>>) -> Vec<T> {
+    outcomes.iter().flat_map(|(_, partitions)| partitions).flat_map(|(_, outcome)| outcome).cloned().collect()
+}
+
+pub(super) const fn isolation(level: i8) -> Isolation {
+    if level == 0 { Isolation::Uncommitted } else { Isolation::Committed }
 }

@@ -3,88 +3,138 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::FutureExt as _;
 use futures_util::future::ready;
 use quipu_formats::stored::consumer_group_command::{Action as GroupAction, DeleteOffsets};
 use quipu_formats::stored::{CommittedOffset, ConsumerId};
-use quipu_kafka::{ErrorCode, offset_commit as commit, offset_delete as delete, offset_fetch as fetch};
+use quipu_kafka::{
+    ErrorCode, offset_commit as commit, offset_delete as delete, offset_fetch as fetch, txn_offset_commit as txn,
+};
 use quipu_protocol::LogId;
 use quipu_protocol::access::Action;
+use quipu_protocol::v1::TransactionalProducer;
 use quipu_raft::ConsumerGroup;
 
-use super::call::{ByPartition, Call, TopicKey, check_count, int, respond};
+use super::call::{ByPartition, Call, TopicKey, check_count, int, respond, successes};
 use super::failure::{Close, Failure};
+use crate::services::GroupHandle;
 
 /// Maximum size of the metadata of an offset, in bytes: that of Kafka.
 const MAX_METADATA_BYTES: usize = 4_096;
 
 pub(super) async fn offset_commit(call: &Call, request: commit::Request) -> Result<commit::Response, Close> {
+    let offset = |it: commit::RequestPartition| (it.partition_index, (it.committed_offset, it.committed_metadata));
     let asked = request
         .topics
         .into_iter()
-        .map(|it| (it.name.into(), it.partitions.into_iter().map(|it| (it.partition_index, it)).collect()));
-    let outcomes = call.for_partitions(&[Action::Read], asked.collect(), |partition, it: commit::RequestPartition| {
-        Box::pin(ready(match it.committed_metadata.unwrap_or_default() {
-            metadata if metadata.len() > MAX_METADATA_BYTES => {
-                Err(Failure::new(ErrorCode::OFFSET_METADATA_TOO_LARGE, ""))
-            }
-            metadata => Ok(CommittedOffset { log: partition.id().get(), offset: it.committed_offset, metadata }),
-        }))
-    });
-    let outcomes = outcomes.await;
+        .map(|it| (it.name.into(), it.partitions.into_iter().map(offset).collect()))
+        .collect();
     let sender = ConsumerId {
         member: request.member_id,
         instance: request.group_instance_id,
         generation: request.generation_id_or_member_epoch,
     };
     let sender = Some(sender).filter(|it| it.generation >= 0);
+    let store = |offsets| async { Ok(call.group(&request.group_id).await?.commit(sender, offsets, None).await?) };
+    Ok(commit::Response { topics: commit_with(call, asked, store).await, throttle_time_ms: 0 })
+}
+
+pub(super) async fn txn_offset_commit(call: &Call, request: txn::Request) -> Result<txn::Response, Close> {
+    let offset = |it: txn::RequestPartition| (it.partition_index, (it.committed_offset, it.committed_metadata));
+    let asked = request
+        .topics
+        .into_iter()
+        .map(|it| (it.name.into(), it.partitions.into_iter().map(offset).collect()))
+        .collect();
+    let sender = ConsumerId {
+        member: request.member_id,
+        instance: request.group_instance_id,
+        generation: request.generation_id,
+    };
+    let sender = Some(sender).filter(|it| it.generation >= 0 || !it.member.is_empty());
+    let producer = TransactionalProducer { id: request.producer_id, epoch: request.producer_epoch.into() };
+    let store = |offsets| async {
+        let (transaction, group) =
+            (call.transaction(&request.transactional_id).await?, call.group(&request.group_id).await?);
+        let coordinator =
+            GroupHandle::coordinator(&call.directory, &request.group_id).await.map_err(Failure::of_group)?;
+        let key = transaction
+            .enlist(producer, &[coordinator], call.header.version >= 5)
+            .await
+            .map_err(Failure::of_transaction)?;
+        let stored = group.commit(sender, offsets, Some(key)).await;
+        stored.map_err(|error| {
+            Failure::from(error).replacing(ErrorCode::STALE_MEMBER_EPOCH, ErrorCode::ILLEGAL_GENERATION)
+        })
+    };
+    Ok(txn::Response { topics: commit_with(call, asked, store).await, throttle_time_ms: 0 })
+}
+
+/// Checks each offset with its metadata, and passes the valid ones to `store`.
+async fn commit_with<F: Future<Output = Result<usize, Failure>>>(
+    call: &Call,
+    asked: ByPartition<(i64, Option<String>)>,
+    store: impl FnOnce(Vec<CommittedOffset>) -> F,
+) -> Vec<commit::ResponseTopic> {
+    let outcomes = call.for_partitions(&[Action::Read], asked, |partition, (offset, metadata)| {
+        Box::pin(ready(match metadata.unwrap_or_default() {
+            metadata if metadata.len() > MAX_METADATA_BYTES => {
+                Err(Failure::new(ErrorCode::OFFSET_METADATA_TOO_LARGE, ""))
+            }
+            metadata => Ok(CommittedOffset { log: partition.id().get(), offset, metadata }),
+        }))
+    });
+    let outcomes = outcomes.await;
     let offsets = successes(&outcomes);
-    let committed = match offsets.is_empty() {
-        true => Ok(0),
-        false => async { Ok(call.group(&request.group_id).await?.commit(sender, offsets).await?) }.await,
+    let committed = if offsets.is_empty() { Ok(0) } else { store(offsets).await };
+    let committed =
+        committed.map_err(|it| it.replacing(ErrorCode::GROUP_MAX_SIZE_REACHED, ErrorCode::INVALID_COMMIT_OFFSET_SIZE));
+    let partition = |partition_index, outcome: Result<_, Failure>| commit::ResponsePartition {
+        partition_index,
+        error_code: code_of(&outcome.and(committed.clone())),
     };
-    let partition = |partition_index, outcome: Result<_, Failure>| {
-        let error_code = match code_of(&outcome.and(committed.clone())) {
-            ErrorCode::GROUP_MAX_SIZE_REACHED => ErrorCode::INVALID_COMMIT_OFFSET_SIZE,
-            code => code,
-        };
-        commit::ResponsePartition { partition_index, error_code }
-    };
-    let topics = respond(outcomes, partition, |key, partitions| commit::ResponseTopic { name: key.name, partitions });
-    Ok(commit::Response { topics, throttle_time_ms: 0 })
+    respond(outcomes, partition, |key, partitions| commit::ResponseTopic { name: key.name, partitions })
 }
 
 pub(super) async fn offset_fetch(call: &Call, request: fetch::Request) -> Result<fetch::Response, Close> {
     if call.header.version < 8 {
-        let fetch::ResponseGroup { topics, error_code, .. } = offsets_of(call, request.group_id, request.topics).await;
+        let fetch::ResponseGroup { topics, error_code, .. } =
+            offsets_of(call, request.group_id, request.topics, request.require_stable).await;
         return Ok(fetch::Response { topics, error_code, ..Default::default() });
     }
     check_count(request.groups.len())?;
     let (mut groups, mut seen) = (Vec::new(), BTreeSet::new());
     for group in request.groups {
         if seen.insert(group.group_id.clone()) {
-            groups.push(offsets_of(call, group.group_id, group.topics).await);
+            groups.push(offsets_of(call, group.group_id, group.topics, request.require_stable).await);
         }
     }
     Ok(fetch::Response { groups, ..Default::default() })
 }
 
-async fn offsets_of(call: &Call, group_id: String, asked: Option<Vec<fetch::RequestTopic>>) -> fetch::ResponseGroup {
+async fn offsets_of(
+    call: &Call,
+    group_id: String,
+    asked: Option<Vec<fetch::RequestTopic>>,
+    requires_stable: bool,
+) -> fetch::ResponseGroup {
+    let read = |group: &ConsumerGroup| {
+        let unstable: BTreeSet<LogId> = group.pending.keys().filter(|_| requires_stable).map(|(_, log)| *log).collect();
+        (group.offsets.clone(), unstable)
+    };
     let offsets = async {
         // With an older catalog, a name could stand for a deleted log, and its offset for that of the successor.
         call.directory.refresh().await?;
-        Ok(call.group(&group_id).await?.look(|group| group.map(|it| it.offsets.clone()).unwrap_or_default()).await?)
+        Ok(call.group(&group_id).await?.look(|group| group.map(read).unwrap_or_default()).await?)
     };
     let offsets = offsets.await;
-    let (error_code, offsets) = (code_of(&offsets), offsets.unwrap_or_default());
+    let (error_code, (offsets, unstable)) = (code_of(&offsets), offsets.unwrap_or_default());
     let logs = match asked {
         Some(asked) => {
             let mut distinct = BTreeMap::<_, BTreeSet<i32>>::new();
             asked.into_iter().for_each(|it| distinct.entry(it.name).or_default().extend(it.partition_indexes));
-            logs_of(
-                call,
+            call.logs_of(
                 &[Action::Monitor],
-                distinct.into_iter().map(|(name, it)| (name, it.into_iter().collect())).collect(),
+                distinct.into_iter().map(|(name, it)| (name.into(), it.into_iter().collect())).collect(),
             )
             .await
         }
@@ -97,12 +147,14 @@ async fn offsets_of(call: &Call, group_id: String, asked: Option<Vec<fetch::Requ
         }
     };
     let partition = |partition_index, log: Result<LogId, Failure>| {
-        let committed = log.as_ref().ok().and_then(|log| offsets.get(log));
+        let is_unstable = log.as_ref().is_ok_and(|log| unstable.contains(log));
+        let committed = log.as_ref().ok().and_then(|log| offsets.get(log)).filter(|_| !is_unstable);
         fetch::ResponsePartition {
             partition_index,
             committed_offset: committed.map_or(-1, |it| it.offset),
             metadata: Some(committed.map(|it| it.metadata.clone()).unwrap_or_default()),
             error_code: match code_of(&log) {
+                _ if is_unstable => ErrorCode::UNSTABLE_OFFSET_COMMIT,
                 ErrorCode::NONE | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => error_code,
                 code => code,
             },
@@ -117,12 +169,12 @@ pub(super) async fn offset_delete(call: &Call, request: delete::Request) -> Resu
     let asked = request
         .topics
         .into_iter()
-        .map(|it| (it.name, it.partitions.iter().map(|it| it.partition_index).collect()))
+        .map(|it| (it.name.into(), it.partitions.iter().map(|it| it.partition_index).collect()))
         .collect();
     let deleted = async {
         let group = call.group(&request.group_id).await?;
         let subscribed = group.look(subscriptions).await??;
-        let mut logs = logs_of(call, &[Action::Read], asked).await;
+        let mut logs = call.logs_of(&[Action::Read], asked).await;
         for (_, log) in logs.iter_mut().filter(|(key, _)| subscribed.contains(&key.name)).flat_map(|(_, logs)| logs) {
             *log = Err(Failure::new(ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC, "a member reads the topic"));
         }
@@ -151,22 +203,6 @@ fn subscriptions(group: Option<&ConsumerGroup>) -> Result<BTreeSet<String>, Fail
         }
         Some(group) => Ok(group.members.values().flat_map(|member| &member.topics).cloned().collect()),
     }
-}
-
-async fn logs_of(
-    call: &Call,
-    actions: &'static [Action],
-    asked: Vec<(String, Vec<i32>)>,
-) -> ByPartition<Result<LogId, Failure>> {
-    let asked = asked
-        .into_iter()
-        .map(|(name, numbers)| (name.into(), numbers.into_iter().map(|it| (it, ())).collect()))
-        .collect();
-    call.for_partitions(actions, asked, |partition, ()| ready(Ok(partition.id())).boxed()).await
-}
-
-fn successes<T: Clone>(outcomes: &ByPartition<Result<T, Failure>>) -> Vec<T> {
-    outcomes.iter().flat_map(|(_, partitions)| partitions).flat_map(|(_, outcome)| outcome).cloned().collect()
 }
 
 fn code_of<T>(outcome: &Result<T, Failure>) -> ErrorCode {

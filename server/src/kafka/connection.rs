@@ -28,7 +28,7 @@ use super::failure::Close;
 use super::frames::{self, FrameReader};
 use super::sasl::Login;
 use super::unconfirmed::Unconfirmed;
-use super::{committed, configs, fetch, groups, metadata, offsets, produce, topics};
+use super::{committed, configs, fetch, groups, members, metadata, offsets, produce, topics, transactions};
 use crate::security::{Accepted, Traffic};
 use crate::services::read_buffers::{SendQueue, Unsent};
 use crate::services::windows::Window;
@@ -46,6 +46,10 @@ const OUTCOME_BYTES: usize = 1 << 10;
 
 /// Longest pause after which a quota is read again.
 const QUOTA_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Idle time after `AddOffsetsToTxn` that closes the connection. librdkafka waits for ever for a group's coordinator that
+/// has left the metadata, unless the state of a connection changes after more than a second (its issue 5511).
+const IDLE_AFTER_OFFSETS: Duration = Duration::from_secs(2);
 
 /// An encoded response, and the memory of its records.
 #[derive(Default)]
@@ -70,14 +74,17 @@ struct Link {
 struct Requests<'a> {
     link: &'a Link,
     from: SocketAddr,
+    /// See [`Call::connection`].
+    number: u64,
     frames: FrameReader,
     login: Login,
     fetches: fetch::Session,
     unconfirmed: Arc<Unconfirmed>,
+    last_key: Option<ApiKey>,
 }
 
 /// Serves a connection until it ends, and its batches are committed.
-pub(super) async fn serve(services: Services, incoming: Incoming) -> Result<(), Close> {
+pub(super) async fn serve(services: Services, incoming: Incoming, number: u64) -> Result<(), Close> {
     let (shared, from) = (Arc::clone(&services.0), incoming.peer_address());
     let accepted = Accepted::of_kafka(shared.security.as_ref(), incoming);
     let login = Login::new(shared.security.clone().zip(accepted.client()));
@@ -90,11 +97,13 @@ pub(super) async fn serve(services: Services, incoming: Incoming) -> Result<(), 
     let (reading, writing) = tokio::io::split(accepted);
     let requests = Requests {
         link: &link,
+        number,
         from,
         frames: FrameReader::new(reading),
         login,
         fetches: fetch::Session::default(),
         unconfirmed: Arc::default(),
+        last_key: None,
     };
     // The window bounds it.
     let (responses, pending) = mpsc::unbounded_channel();
@@ -107,14 +116,10 @@ impl Link {
         &self.services.0
     }
 
-    /// Runs `step`, unless the client lets it wait for too long.
-    async fn unless_idle<T>(&self, step: impl Future<Output = T>) -> Option<T> {
-        self.shared()
-            .environment
-            .clock
-            .timeout(Duration::from_millis(self.shared().settings.kafka_idle_timeout_ms), step)
-            .await
-            .ok()
+    /// Runs `step`, unless the client lets it wait beyond `limit`, by default the configured one.
+    async fn unless_idle<T>(&self, limit: Option<Duration>, step: impl Future<Output = T>) -> Option<T> {
+        let limit = limit.unwrap_or(Duration::from_millis(self.shared().settings.kafka_idle_timeout_ms));
+        self.shared().environment.clock.timeout(limit, step).await.ok()
     }
 
     async fn wait_for_window(&self, is_ready: impl FnMut(&Window) -> bool) {
@@ -132,7 +137,7 @@ impl Link {
             let is_written = match (response.await, &mut connection) {
                 (Ok(response), Some(connection)) => {
                     let written = frames::write(connection, &response.pieces, || self.send_queue.on_progress());
-                    response.pieces.is_empty() || matches!(self.unless_idle(written).await, Some(Ok(())))
+                    response.pieces.is_empty() || matches!(self.unless_idle(None, written).await, Some(Ok(())))
                 }
                 (response, _) => {
                     outcome = outcome.and(response.map(drop));
@@ -163,7 +168,10 @@ impl Requests<'_> {
                 true => MAX_REQUEST_BYTES,
                 false => ANONYMOUS_BYTES,
             });
-            let Some(Some(frame)) = link.ended.run_until_cancelled(link.unless_idle(next)).await else { return Ok(()) };
+            let limit = (self.last_key == Some(ApiKey::AddOffsetsToTxn)).then_some(IDLE_AFTER_OFFSETS);
+            let Some(Some(frame)) = link.ended.run_until_cancelled(link.unless_idle(limit, next)).await else {
+                return Ok(());
+            };
             let Some(frame) = frame? else { return Ok(()) };
             let mut bytes = frame.len();
             let Some(response) = self.handle(frame, &mut bytes).await? else { return Ok(()) };
@@ -183,6 +191,7 @@ impl Requests<'_> {
         let unknown =
             || Close(format!("client {:.100} has sent the unsupported request {}", header.client_id, header.key));
         let key = ApiKey::from_code(header.key).ok_or_else(unknown)?;
+        self.last_key = Some(key);
         tracing::trace!(from = %self.from, ?key, header.version, header.client_id, "Kafka request");
         if key != ApiKey::Produce {
             self.link.wait_for_window(|window| window.appends == 0).await;
@@ -194,7 +203,8 @@ impl Requests<'_> {
             }
             _ => {}
         }
-        let call = Call::new(self.link.services.clone(), self.login.sender(key).await?, header, self.from).await?;
+        let call = Call::new(self.link.services.clone(), self.login.sender(key).await?, header, self.from, self.number)
+            .await?;
         if !self.pay(&call, key, body.len()).await {
             return Ok(None);
         }
@@ -221,8 +231,15 @@ impl Requests<'_> {
     /// Delays a request until the user's earlier ones are paid for. Returns false if the connection ends first.
     async fn pay(&mut self, call: &Call, key: ApiKey, bytes: usize) -> bool {
         let (traffic, bytes) = match key {
-            ApiKey::Produce | ApiKey::OffsetCommit => (Traffic::Append, bytes as u64),
-            ApiKey::Fetch | ApiKey::DescribeGroups | ApiKey::DescribeLogDirs | ApiKey::ListGroups => (Traffic::Read, 0),
+            ApiKey::Produce | ApiKey::OffsetCommit | ApiKey::TxnOffsetCommit => (Traffic::Append, bytes as u64),
+            ApiKey::Fetch
+            | ApiKey::DescribeGroups
+            | ApiKey::DescribeLogDirs
+            | ApiKey::ListGroups
+            | ApiKey::ConsumerGroupDescribe
+            | ApiKey::DescribeProducers
+            | ApiKey::DescribeTransactions
+            | ApiKey::ListTransactions => (Traffic::Read, 0),
             _ => return true,
         };
         loop {
@@ -275,6 +292,15 @@ fn dispatch<'a>(
         ApiKey::OffsetCommit => run(call, body, committed::offset_commit),
         ApiKey::OffsetFetch => run(call, body, committed::offset_fetch),
         ApiKey::OffsetDelete => run(call, body, committed::offset_delete),
+        ApiKey::TxnOffsetCommit => run(call, body, committed::txn_offset_commit),
+        ApiKey::ConsumerGroupHeartbeat => run(call, body, members::consumer_group_heartbeat),
+        ApiKey::ConsumerGroupDescribe => run(call, body, members::consumer_group_describe),
+        ApiKey::AddPartitionsToTxn => run(call, body, transactions::add_partitions_to_txn),
+        ApiKey::AddOffsetsToTxn => run(call, body, transactions::add_offsets_to_txn),
+        ApiKey::EndTxn => run(call, body, transactions::end_txn),
+        ApiKey::DescribeProducers => run(call, body, transactions::describe_producers),
+        ApiKey::DescribeTransactions => run(call, body, transactions::describe_transactions),
+        ApiKey::ListTransactions => run(call, body, transactions::list_transactions),
         ApiKey::CreateTopics => run(call, body, topics::create_topics),
         ApiKey::DeleteTopics => run(call, body, topics::delete_topics),
         ApiKey::CreatePartitions => run(call, body, topics::create_partitions),

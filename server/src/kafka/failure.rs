@@ -2,6 +2,7 @@
 
 use quipu_kafka::{DecodeError, ErrorCode};
 use quipu_protocol::v1::bad_batch::Reason;
+use quipu_protocol::v1::transaction_refused::Reason as TransactionReason;
 use quipu_protocol::v1::{self, error::Kind};
 use quipu_raft::{ConsumerRefusal, CoordinatorError, Refused};
 
@@ -33,6 +34,33 @@ impl Failure {
             ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::NOT_ENOUGH_REPLICAS => Self { code, ..self },
             _ => self,
         }
+    }
+
+    pub(super) fn replacing(self, old: ErrorCode, code: ErrorCode) -> Self {
+        if self.code == old { Self { code, ..self } } else { self }
+    }
+
+    /// Converts the error of a request about a transactional id.
+    pub(super) fn of_transaction(error: v1::Error) -> Self {
+        let code = match &error.kind {
+            Some(Kind::TransactionRefused(refused)) => match refused.reason() {
+                TransactionReason::UnknownId => ErrorCode::INVALID_PRODUCER_ID_MAPPING,
+                TransactionReason::Fenced => ErrorCode::INVALID_PRODUCER_EPOCH,
+                TransactionReason::NotOpen => ErrorCode::INVALID_TXN_STATE,
+                TransactionReason::Delayed => ErrorCode::NETWORK_EXCEPTION,
+            },
+            Some(Kind::PermissionDenied(_) | Kind::Unauthenticated(_)) => {
+                ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+            }
+            Some(Kind::InvalidArgument(invalid)) if invalid.field == "timeout_ms" => {
+                ErrorCode::INVALID_TRANSACTION_TIMEOUT
+            }
+            Some(Kind::InvalidArgument(_)) => ErrorCode::INVALID_REQUEST,
+            Some(Kind::QuotaExceeded(_) | Kind::TooLarge(_)) => ErrorCode::POLICY_VIOLATION,
+            Some(Kind::NotLeader(_)) => ErrorCode::NOT_COORDINATOR,
+            _ => ErrorCode::COORDINATOR_NOT_AVAILABLE,
+        };
+        Self::new(code, error.message)
     }
 
     /// Converts the error of a change of a topic.
@@ -79,7 +107,9 @@ impl From<v1::Error> for Failure {
             Kind::BadBatch(_) | Kind::OffsetMismatch(_) => ErrorCode::INVALID_RECORD,
             Kind::Fenced(_) | Kind::EpochAhead(_) | Kind::WriterRequired(_) => ErrorCode::INVALID_RECORD,
             Kind::NotAccepted(refused) if refused.setting == "codecs" => ErrorCode::UNSUPPORTED_COMPRESSION_TYPE,
-            Kind::NotAccepted(refused) if refused.setting == "cleanup_policy" => ErrorCode::INVALID_RECORD,
+            Kind::NotAccepted(refused) if matches!(&*refused.setting, "cleanup_policy" | "transactions") => {
+                ErrorCode::INVALID_RECORD
+            }
             Kind::NotAccepted(_) => ErrorCode::INVALID_TIMESTAMP,
             Kind::InvalidArgument(invalid) => match invalid.field.as_str() {
                 "name" => ErrorCode::INVALID_TOPIC_EXCEPTION,
@@ -119,6 +149,13 @@ impl From<Refused> for Failure {
             Refused::Consumer(ConsumerRefusal::FencedInstance) => ErrorCode::FENCED_INSTANCE_ID,
             Refused::Consumer(ConsumerRefusal::InconsistentProtocol) | Refused::OtherKind => {
                 ErrorCode::INCONSISTENT_GROUP_PROTOCOL
+            }
+            Refused::Consumer(ConsumerRefusal::FencedEpoch) => ErrorCode::FENCED_MEMBER_EPOCH,
+            Refused::Consumer(ConsumerRefusal::StaleEpoch) => ErrorCode::STALE_MEMBER_EPOCH,
+            Refused::Consumer(ConsumerRefusal::UnreleasedInstance) => ErrorCode::UNRELEASED_INSTANCE_ID,
+            Refused::Consumer(ConsumerRefusal::ClassicGroup) => ErrorCode::GROUP_ID_NOT_FOUND,
+            Refused::Transaction(_) | Refused::TransactionEnding | Refused::NeedsProducerId => {
+                return Self::of_transaction(refused.into());
             }
             Refused::TooMany { .. } | Refused::QuotaExceeded { .. } => ErrorCode::GROUP_MAX_SIZE_REACHED,
             Refused::OtherPattern { .. } | Refused::NoLogs | Refused::WrongFenceKey => ErrorCode::UNKNOWN_SERVER_ERROR,

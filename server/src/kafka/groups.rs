@@ -19,7 +19,7 @@ use crate::services::GroupHandle;
 const MAX_SESSION_MS: u64 = 1_800_000;
 /// Limits of a member's protocols: their number, the length of a name, and the size of all metadata.
 const MAX_PROTOCOLS: usize = 16;
-const MAX_NAME_BYTES: usize = 255;
+pub(super) const MAX_NAME_BYTES: usize = 255;
 const MAX_METADATA_BYTES: usize = 1 << 20;
 
 pub(super) async fn join_group(call: &Call, request: join_group::Request) -> Result<join_group::Response, Close> {
@@ -180,7 +180,14 @@ pub(super) async fn describe_groups(
         if !seen.insert(group_id.clone()) {
             continue;
         }
-        let described = match async { Ok(call.group(&group_id).await?.look(|group| group.map(describe)).await?) }.await
+        let described = match async {
+            Ok(call
+                .group(&group_id)
+                .await?
+                .look(|group| group.filter(|it| !it.is_server_assigned).map(describe))
+                .await?)
+        }
+        .await
         {
             Ok(None) if call.header.version >= 6 => {
                 Err(Failure::new(ErrorCode::GROUP_ID_NOT_FOUND, format!("there is no group {group_id}")))
@@ -211,7 +218,7 @@ fn describe(group: &ConsumerGroup) -> describe_groups::ResponseGroup {
         member_assignment: stable.map(|_| member.assignment.clone()).unwrap_or_default(),
     };
     describe_groups::ResponseGroup {
-        group_state: name_of(group.state).to_owned(),
+        group_state: name_of(group.state, false).to_owned(),
         protocol_type: group.protocol_type.clone(),
         protocol_data: stable.map(|group| group.protocol.clone()).unwrap_or_default(),
         members: group.members.values().map(member).collect(),
@@ -219,10 +226,11 @@ fn describe(group: &ConsumerGroup) -> describe_groups::ResponseGroup {
     }
 }
 
-const fn name_of(state: State) -> &'static str {
+pub(super) const fn name_of(state: State, is_server_assigned: bool) -> &'static str {
     match state {
         State::Empty => "Empty",
         State::PreparingRebalance => "PreparingRebalance",
+        State::CompletingRebalance if is_server_assigned => "Reconciling",
         State::CompletingRebalance => "CompletingRebalance",
         State::Stable => "Stable",
     }
@@ -237,8 +245,8 @@ pub(super) async fn list_groups(call: &Call, request: list_groups::Request) -> R
         [request.states_filter, request.types_filter].map(|it| it.iter().map(|it| it.to_lowercase()).collect());
     let passes = |filter: &BTreeSet<String>, value: &str| filter.is_empty() || filter.contains(&value.to_lowercase());
     let group = |it: v1::ConsumerGroupSummary| list_groups::ResponseGroup {
-        group_state: name_of(it.state()).to_owned(),
-        group_type: "classic".to_owned(),
+        group_state: name_of(it.state(), it.is_server_assigned).to_owned(),
+        group_type: if it.is_server_assigned { "consumer" } else { "classic" }.to_owned(),
         group_id: it.group,
         protocol_type: it.protocol_type,
     };

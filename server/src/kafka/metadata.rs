@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quipu_kafka::{
-    ApiKey, ErrorCode, RequestHeader, Uuid, api_versions, describe_cluster, describe_log_dirs as dirs, encode_response,
-    find_coordinator, metadata,
+    ApiKey, ErrorCode, RequestHeader, Uuid, api_versions, describe_cluster, describe_log_dirs as dirs,
+    encode_api_versions, find_coordinator, metadata,
 };
 use quipu_protocol::access::Action;
 use quipu_protocol::{LogId, NodeId};
@@ -15,9 +15,11 @@ use quipu_raft::{Broker, Locations, Topic};
 use super::call::{Call, REFRESH_WAIT, TopicKey, int};
 use super::configs::Defaults;
 use super::failure::{Close, Failure};
-use super::produce::NO_TRANSACTIONS;
 use super::topics;
 use crate::services::GroupHandle;
+
+/// Kafka's own topics. Here they exist only if a client creates them, and others expect to skip them all the same.
+const INTERNAL_TOPICS: [&str; 2] = ["__consumer_offsets", "__transaction_state"];
 
 /// Kafka's operations on a topic, each as the number of its bit, and the action that allows it.
 const OPERATIONS: [(u8, Action); 8] = [
@@ -43,7 +45,7 @@ pub(super) fn api_versions(header: &RequestHeader) -> Vec<Bytes> {
     let error_code = if is_known { ErrorCode::NONE } else { ErrorCode::UNSUPPORTED_VERSION };
     let response =
         api_versions::Response { error_code, api_keys: ApiKey::ALL.map(version).into(), throttle_time_ms: 0 };
-    encode_response::<api_versions::Request>(header, &response)
+    encode_api_versions(header, &response, &[("group.version", 1), ("transaction.version", 2)])
 }
 
 pub(super) async fn metadata(call: &Call, request: metadata::Request) -> Result<metadata::Response, Close> {
@@ -70,7 +72,7 @@ pub(super) async fn metadata(call: &Call, request: metadata::Request) -> Result<
             error_code: ErrorCode::NONE,
             name: Some(topic.name.to_string()),
             topic_id: call.topic_id(topic.id()),
-            is_internal: topic.name.as_log().is_audit(),
+            is_internal: topic.name.as_log().is_audit() || INTERNAL_TOPICS.contains(&topic.name.as_str()),
             partitions: (0..).zip(&topic.partitions).map(|(number, log)| partition(number, *log, &locations)).collect(),
             topic_authorized_operations: match request.include_topic_authorized_operations {
                 true => {
@@ -223,14 +225,10 @@ pub(super) async fn find_coordinator(
 ) -> Result<find_coordinator::Response, Close> {
     let mut found = Vec::new();
     for key in if call.header.version < 4 { vec![request.key] } else { request.coordinator_keys } {
-        let coordinator = match (request.key_type, call.header.version) {
-            (0, _) => GroupHandle::coordinator(&call.directory, &key).await.map_err(Failure::of_group),
-            // librdkafka, which sends these versions, retries any other error. Java hides the message of this one.
-            (1, ..3) => Err(Failure::new(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS)),
-            (1, _) => Err(Failure::new(ErrorCode::UNSUPPORTED_VERSION, NO_TRANSACTIONS)),
-            (other, _) => {
-                Err(Failure::new(ErrorCode::INVALID_REQUEST, format!("unsupported type of coordinator {other}")))
-            }
+        let coordinator = match request.key_type {
+            0 => GroupHandle::coordinator(&call.directory, &key).await.map_err(Failure::of_group),
+            1 => async { call.transaction(&key).await?.coordinator().await.map_err(Failure::of_transaction) }.await,
+            other => Err(Failure::new(ErrorCode::INVALID_REQUEST, format!("unsupported type of coordinator {other}"))),
         };
         found.push((key, coordinator));
     }

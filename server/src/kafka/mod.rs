@@ -2,14 +2,15 @@
 //!
 //! ```text
 //!   frames ─▶ connection ─▶ sasl ─▶ call ─┬─ produce, fetch, offsets       partitions
-//!             (order, limits)             ├─ groups, committed             consumer groups
+//!             (order, limits)             ├─ groups, members, committed    consumer groups
+//!                                         ├─ transactions                  transactional ids
 //!                                         └─ metadata, topics, configs     the catalog
 //! ```
 //!
 //! # Invariants
 //! - Responses have the order of their requests. No batch is proposed before one of an earlier request.
 //! - Every `acks` means `all`. An unknown outcome is never reported as a refusal.
-//! - The leader epoch is −1 everywhere: each wake-up raises the term, and clients read only committed records.
+//! - The leader epoch is −1 everywhere: each wake-up raises the term, and clients read only what a majority has.
 //! - Only Produce and DeleteRecords wake a log whose replicas agree.
 
 mod call;
@@ -20,11 +21,14 @@ mod failure;
 mod fetch;
 mod frames;
 mod groups;
+mod members;
 mod metadata;
 mod offsets;
 mod produce;
+mod regex;
 mod sasl;
 mod topics;
+mod transactions;
 mod unconfirmed;
 
 use std::sync::Arc;
@@ -43,13 +47,15 @@ pub(crate) async fn serve(listener: Box<dyn Listener>, services: Services, sever
     let arriving = listener::connections(listener, &shared.environment, shared.connections.clone(), severed.clone());
     let mut arriving = std::pin::pin!(arriving);
     let warnings = Arc::new(Mutex::new(Warnings::new(Arc::clone(&shared.environment.clock))));
+    let mut accepted = 0;
     while let Some(Some(Ok(incoming))) = shared.shutdown.run_until_cancelled(arriving.next()).await {
         // The client tries another node.
         if !matches!(tokio::task::unconstrained(shared.node.ready()).now_or_never(), Some(Ok(()))) {
             continue;
         }
         let (from, warnings) = (incoming.peer_address(), Arc::clone(&warnings));
-        let served = severed.clone().run_until_cancelled_owned(connection::serve(services.clone(), incoming));
+        accepted += 1;
+        let served = severed.clone().run_until_cancelled_owned(connection::serve(services.clone(), incoming, accepted));
         let served = served.map(move |ended| {
             if let Some(Err(failure::Close(reason))) = ended {
                 warnings.lock().warn(|| tracing::warn!(%from, reason, "closing the connection of a Kafka client"));

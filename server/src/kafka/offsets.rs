@@ -5,8 +5,9 @@ use futures_util::FutureExt as _;
 use quipu_kafka::{ErrorCode, delete_records, list_offsets, offset_for_leader_epoch as epoch};
 use quipu_protocol::access::Action;
 use quipu_protocol::{Offset, Timestamp, v1};
+use quipu_raft::Isolation;
 
-use super::call::{Call, respond};
+use super::call::{Call, isolation, respond};
 use super::failure::{Close, Failure};
 use crate::services::Partition;
 
@@ -22,7 +23,9 @@ pub(super) async fn list_offsets(call: &Call, request: list_offsets::Request) ->
         .into_iter()
         .map(|it| (it.name.into(), it.partitions.iter().map(|it| (it.partition_index, it.timestamp)).collect()));
     let outcomes = call
-        .for_partitions(&[Action::Monitor], asked.collect(), |partition, at| offset_at(partition, at).boxed())
+        .for_partitions(&[Action::Monitor], asked.collect(), |partition, at| {
+            offset_at(partition, at, isolation(request.isolation_level)).boxed()
+        })
         .await;
     let partition = |partition_index, outcome: Result<Option<(Offset, Timestamp)>, _>| {
         let error_code = Failure::of(&outcome).or_retry_with(ErrorCode::NOT_LEADER_OR_FOLLOWER).code;
@@ -35,14 +38,19 @@ pub(super) async fn list_offsets(call: &Call, request: list_offsets::Request) ->
     Ok(list_offsets::Response { topics, ..Default::default() })
 }
 
-async fn offset_at(partition: Partition, at: i64) -> Result<Option<(Offset, Timestamp)>, Failure> {
+async fn offset_at(
+    partition: Partition,
+    at: i64,
+    isolation: Isolation,
+) -> Result<Option<(Offset, Timestamp)>, Failure> {
     let range = partition.confirmed_range().await?;
+    let end = range.end_for(isolation);
     Ok(match at {
-        LATEST => Some((range.end(), Timestamp::new(-1))),
+        LATEST => Some((end, Timestamp::new(-1))),
         EARLIEST | EARLIEST_LOCAL => Some((range.start(), Timestamp::new(-1))),
         _ if range.count() == 0 => None,
-        NEWEST_RECORD => newest_record(&partition).await?,
-        0.. => partition.seek(Timestamp::new(at)).await?,
+        NEWEST_RECORD => newest_record(&partition).await?.filter(|(offset, _)| *offset < end),
+        0.. => partition.seek(Timestamp::new(at)).await?.filter(|(offset, _)| *offset < end),
         // Offsets in tiered storage.
         _ => None,
     })

@@ -14,12 +14,9 @@ use quipu_raft::Appended;
 
 use super::call::{Call, TopicKey};
 use super::failure::{Close, Failure};
+use super::transactions;
 use super::unconfirmed::{BatchId, Unconfirmed};
 use crate::services::{PendingAppend, Position};
-
-/// The answer to every request of a transactional producer.
-pub(super) const NO_TRANSACTIONS: &str =
-    "Quipu does not support transactions yet: remove transactional.id, and use enable.idempotence=true";
 
 /// Bounds of a request's timeout, in ms.
 const TIMEOUT_MS: (i32, i32) = (1_000, 300_000);
@@ -30,13 +27,13 @@ pub(super) async fn produce(
     request: produce::Request,
     unconfirmed: &Arc<Unconfirmed>,
 ) -> BoxFuture<'static, Result<Vec<Bytes>, Close>> {
-    let refusal = match (request.acks, &request.transactional_id) {
-        (_, Some(id)) if !id.is_empty() => Some(Failure::new(ErrorCode::UNSUPPORTED_VERSION, NO_TRANSACTIONS)),
-        (-1..=1, _) => None,
-        (acks, _) => Some(Failure::new(ErrorCode::INVALID_REQUIRED_ACKS, format!("acks={acks}: expected 0, 1 or all"))),
+    let transaction = match (request.acks, &request.transactional_id) {
+        (-1..=1, Some(id)) if !id.is_empty() => transactions::enlist(&call, id, &request.topic_data).boxed().await,
+        (-1..=1, _) => Ok(None),
+        (acks, _) => Err(Failure::new(ErrorCode::INVALID_REQUIRED_ACKS, format!("acks={acks}: expected 0, 1 or all"))),
     };
     let timeout = Duration::from_millis(request.timeout_ms.clamp(TIMEOUT_MS.0, TIMEOUT_MS.1).unsigned_abs().into());
-    let (refusal, now) = (&refusal, call.clock().monotonic());
+    let (transaction, now) = (&transaction, call.clock().monotonic());
     let batches = request.topic_data.into_iter().map(|topic| {
         let key = TopicKey { name: topic.name, id: topic.topic_id.0 };
         let receive = |produce::RequestPartition { index, records: Records(mut batch) }| {
@@ -49,8 +46,13 @@ pub(super) async fn produce(
     });
     let proposed = call.for_partitions(&[Action::Append], batches.collect(), |partition, (batch, id, position)| {
         Box::pin(async move {
-            refusal.clone().map_or(Ok(()), Err)?;
-            let (start, pending) = partition.append(batch, position, now + timeout).await?;
+            let key = transaction
+                .as_ref()
+                .map_err(Failure::clone)?
+                .as_ref()
+                .map(|it| it.key_for(partition.id()))
+                .transpose()?;
+            let (start, pending) = partition.append(batch, position, key, now + timeout).await?;
             Ok((start, confirm(pending, id, position, Arc::clone(unconfirmed))))
         })
     });
@@ -108,14 +110,14 @@ async fn outcome_of(
     produce::ResponsePartition { index, error_code, error_message, base_offset, log_start_offset, ..Default::default() }
 }
 
-/// Each request gets a new id, as in Kafka.
+/// Each request without a transactional id gets a new id, as in Kafka.
 pub(super) async fn init_producer_id(
     call: &Call,
     request: init_producer_id::Request,
 ) -> Result<init_producer_id::Response, Close> {
     let refused = |error_code| init_producer_id::Response { error_code, producer_epoch: -1, ..Default::default() };
-    if request.transactional_id.is_some_and(|id| !id.is_empty()) {
-        return Ok(refused(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED));
+    if let Some(id) = request.transactional_id.as_ref().filter(|id| !id.is_empty()) {
+        return Ok(transactions::init(call, id, &request).await.unwrap_or_else(refused));
     }
     Ok(match call.services.allocate_producer(call.sender.clone(), v1::AllocateProducerRequest::default()).await {
         Ok(allocated) => init_producer_id::Response { producer_id: allocated.producer_id, ..Default::default() },

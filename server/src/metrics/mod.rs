@@ -59,6 +59,7 @@ pub struct MetricsSnapshot {
     /// Group, topic and lag.
     groups: Vec<(String, String, u64)>,
     groups_left_out: usize,
+    transactions: quipu_raft::TransactionLoad,
     /// Holds of the logs that are shown and led here.
     holds: Vec<(String, Vec<HoldUsage>)>,
     chunks: ChunkCounters,
@@ -98,6 +99,7 @@ impl MetricsSnapshot {
             age_retention_held,
             groups,
             groups_left_out,
+            transactions: node.transactions().load(),
             journal: node.journal().counters(),
             space_low: node.journal().low_space().is_some(),
             bounded: shared.footprint(),
@@ -155,6 +157,7 @@ impl Collector for MetricsSnapshot {
         self.replicas(&mut page)?;
         self.each_log(&mut page)?;
         self.each_cursor(&mut page)?;
+        self.transactions(&mut page)?;
         self.resyncs(&mut page)?;
         self.security.write(&mut page)
     }
@@ -356,6 +359,30 @@ impl MetricsSnapshot {
             "quipu_resync_lag_records",
             "Records from a session's next one to the log's end",
             of(|session, _| session.end - session.next),
+        )
+    }
+
+    fn transactions(&self, page: &mut Page<'_>) -> fmt::Result {
+        let it = self.transactions;
+        page.gauge(
+            "quipu_transactions_unfinished",
+            "Transactions coordinated here that are open, or lack a marker",
+            it.unfinished as u64,
+        )?;
+        page.gauge(
+            "quipu_transaction_oldest_seconds",
+            "Age of the oldest of these; 0 for none",
+            it.oldest.as_secs_f64(),
+        )?;
+        page.gauge(
+            "quipu_transaction_unstable_records",
+            "Offsets behind open transactions, in logs led here",
+            it.unstable_records,
+        )?;
+        page.gauge(
+            "quipu_transaction_held_up_readers",
+            "Readers that wait here for such offsets",
+            it.held_up_readers as u64,
         )
     }
 

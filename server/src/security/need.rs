@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quipu_protocol::access::{Action, Permission};
-use quipu_protocol::{ConsumerGroupId, LogName, LogPattern, ReaderGroupName, TopicName, v1};
+use quipu_protocol::{ConsumerGroupId, LogName, LogPattern, ReaderGroupName, TopicName, TransactionalId, v1};
 
 /// The permission that a call needs.
 ///
@@ -30,6 +30,10 @@ pub(crate) enum Need {
     ConsumerGroup(ConsumerGroupId),
     /// The same, or `monitor` on `*`.
     SeeConsumerGroup(ConsumerGroupId),
+    /// `transact` on the id.
+    Transaction(TransactionalId),
+    /// The same, or `monitor` on `*`.
+    SeeTransaction(TransactionalId),
     /// Being this user, or `administer` on `*`. Anybody meets it if the name is empty.
     Owner(Arc<str>),
     /// `monitor` on `*`.
@@ -61,6 +65,10 @@ impl Need {
             Self::SeeConsumerGroup(group) => {
                 permissions.any(|it| it.allows_group(group) || it.allows_all(Action::Monitor, &LogPattern::all()))
             }
+            Self::Transaction(id) => permissions.any(|it| it.allows_transactions(id)),
+            Self::SeeTransaction(id) => {
+                permissions.any(|it| it.allows_transactions(id) || it.allows_all(Action::Monitor, &LogPattern::all()))
+            }
             Self::Metrics => permissions.any(|it| it.allows_all(Action::Monitor, &LogPattern::all())),
             Self::Operate | Self::Manage | Self::Oneself(_) | Self::Owner(_) => {
                 permissions.any(|it| it.allows_all(Action::Administer, &LogPattern::all()))
@@ -79,6 +87,7 @@ impl Need {
             Self::Oneself(user) => user.clone(),
             Self::Topic(_, topic) => topic.to_string(),
             Self::ConsumerGroup(group) | Self::SeeConsumerGroup(group) => group.to_string(),
+            Self::Transaction(id) | Self::SeeTransaction(id) => id.to_string(),
             _ => String::new(),
         }
     }
@@ -117,6 +126,7 @@ impl Need {
             ),
             Self::Topic(action, topic) => lacks(*action, LogPattern::partitions_of(topic).as_str()),
             Self::ConsumerGroup(group) | Self::SeeConsumerGroup(group) => lacks(Action::Group, group.as_str()),
+            Self::Transaction(id) | Self::SeeTransaction(id) => lacks(Action::Transact, id.as_str()),
             Self::Metrics => lacks(Action::Monitor, "*"),
             Self::Owner(_) => {
                 denied(Action::Administer.name(), "*", format!("the writer session does not belong to user {user}"))

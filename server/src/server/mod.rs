@@ -41,6 +41,7 @@ use quipu_protocol::v1::reader_groups_server::ReaderGroupsServer;
 use quipu_protocol::v1::records_server::RecordsServer;
 use quipu_protocol::v1::resync_server::ResyncServer;
 use quipu_protocol::v1::topics_server::TopicsServer;
+use quipu_protocol::v1::transactions_server::TransactionsServer;
 use quipu_protocol::v1::writer_sessions_server::WriterSessionsServer;
 use quipu_raft::{
     Fatal, Gauge, NodeConfig, NodeStartError, ProcessInfo, RaftNode, Recovered, RecoveryError, RecoveryMode,
@@ -266,6 +267,7 @@ impl Server {
             .add_service(WriterSessionsServer::new(grpc.clone()))
             .add_service(TopicsServer::new(grpc.clone()))
             .add_service(ConsumerGroupsServer::new(grpc.clone()))
+            .add_service(TransactionsServer::new(grpc.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES))
             .add_service(CursorsServer::new(grpc.clone()))
             .add_service(CheckpointsServer::new(grpc.clone()))
             .add_service(BackupsServer::new(grpc.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES))

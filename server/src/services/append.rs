@@ -68,7 +68,7 @@ fn conditions(request: &v1::AppendRequest) -> Result<AppendConditions, v1::Error
 }
 
 /// Answer to an append to `log`.
-fn response(request: u64, log: LogId, outcome: Result<Appended, v1::Error>) -> v1::AppendResponse {
+pub(super) fn response(request: u64, log: LogId, outcome: Result<Appended, v1::Error>) -> v1::AppendResponse {
     use v1::append_response::Outcome;
     let outcome = match outcome {
         Ok(appended) => Outcome::Appended(v1::Appended {

@@ -115,7 +115,7 @@ impl Directory {
 
     /// Checks that the access rules are new enough to filter an answer.
     pub(super) async fn confirm_rules(&self) -> Result<(), v1::Error> {
-        let need = Need::AnyLog(&[Action::Monitor, Action::Group]);
+        let need = Need::AnyLog(&[Action::Monitor, Action::Group, Action::Transact]);
         if self.permit.caller().may(&need) { self.permit.for_need(need).await.map(drop) } else { Ok(()) }
     }
 

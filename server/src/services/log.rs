@@ -5,13 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use quipu_formats::stored;
-use quipu_protocol::batch::{self, BatchLimits, Inspected, KafkaBatch};
+use quipu_protocol::batch::{self, BatchKind, BatchLimits, Inspected, KafkaBatch};
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::trace::TraceContext;
-use quipu_protocol::{CursorName, LogId, LogName, OffsetRange, v1};
+use quipu_protocol::{CursorName, LogId, LogName, OffsetRange, Writers, v1};
 use quipu_raft::{
     AppendConditions, Appended, BarrierError, BatchRefusal, CommandError, CursorAction, CursorAnswer, LogHandle,
-    LogReplica, Newcomers, WeakReplica, check_batch, limits_timestamps,
+    LogReplica, WeakReplica, check_batch, limits_timestamps,
 };
 
 use super::permit::{LogRef, Permit};
@@ -92,14 +92,13 @@ impl Log {
     }
 
     /// Like [`append`](Self::append), for one of Kafka's clients, whose conditions are in the records.
-    pub(super) fn append_for_kafka(self, batch: KafkaBatch, newcomers: Newcomers) -> Result<PendingAppend, v1::Error> {
+    pub(super) fn append_for_kafka(
+        self,
+        batch: KafkaBatch,
+        conditions: AppendConditions,
+    ) -> Result<PendingAppend, v1::Error> {
         let KafkaBatch { bytes, inspected, expected_end, writer_epoch } = batch;
-        self.propose(
-            bytes,
-            &inspected,
-            AppendConditions { writer_epoch, expected_end, cursors: Vec::new(), newcomers },
-            None,
-        )
+        self.propose(bytes, &inspected, AppendConditions { writer_epoch, expected_end, ..conditions }, None)
     }
 
     fn propose(
@@ -120,6 +119,18 @@ impl Log {
             return Err(v1::Error::not_accepted(BatchRefusal::NoKey.setting(), BatchRefusal::NoKey));
         }
         let producer = inspected.header.producer;
+        match (inspected.header.kind, &conditions.transaction) {
+            (BatchKind::Plain, None) => {}
+            (BatchKind::Transactional, Some(key)) if key.producer == producer.map(Into::into) => {
+                self.check_accepts_transactions()?;
+            }
+            _ => {
+                return Err(v1::Error::invalid_argument(
+                    "batch",
+                    "its transactional attribute or its producer contradicts its request",
+                ));
+            }
+        }
         for carried in &mut conditions.cursors {
             carried.commit = carried.commit.take().map(|commit| self.check_commit(commit)).transpose()?;
         }
@@ -136,6 +147,20 @@ impl Log {
             outcome
         }
         .boxed())
+    }
+
+    pub(super) fn check_accepts_transactions(&self) -> Result<(), v1::Error> {
+        let (settings, name) = (self.replica.settings(), &self.name);
+        let reason = if settings.writers == Writers::Exclusive {
+            format!("{name} has an exclusive writer, and so accepts no transactions")
+        } else if settings.transactions
+            || self.shared.node.topic_of(self.id()).is_some_and(|(topic, _)| !topic.is_plain_log)
+        {
+            return Ok(());
+        } else {
+            format!("{name} accepts no transactions: run `quipu log alter {name} --transactions on`")
+        };
+        Err(v1::Error::not_accepted("transactions", reason))
     }
 
     fn limits(&self) -> BatchLimits {

@@ -43,6 +43,7 @@ mod staleness;
 pub(crate) mod topic_properties;
 mod topics;
 mod traced_append;
+mod transactions;
 pub(crate) mod windows;
 mod writer_sessions;
 mod writers;
@@ -75,6 +76,7 @@ pub(crate) use partition::{Partition, Position};
 pub use permit::Sender;
 pub use read::Reader;
 pub use read_buffers::Buffered;
+pub(crate) use transactions::TransactionHandle;
 
 /// Maximum of `max_batch_bytes` for every log.
 pub(crate) const MAX_BATCH_BYTES: usize = 64 << 20;

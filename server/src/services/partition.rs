@@ -11,7 +11,7 @@ use quipu_protocol::batch::{BatchError, BatchHeader, BatchLimits, Compression, K
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{LogId, LogName, Offset, OffsetRange, ProducerId, Timestamp, v1};
-use quipu_raft::{LogHandle, Newcomers, ReadResult};
+use quipu_raft::{AppendConditions, Isolation, LogHandle, LogRange, Newcomers, ProducerState, ReadResult};
 
 use super::log::{Log, PendingAppend, in_memory, open_local};
 use super::permit::Permit;
@@ -33,6 +33,7 @@ pub(crate) struct Partition {
     permit: Permit,
     id: LogId,
     resumes_below: ProducerId,
+    isolation: Isolation,
     turn: Arc<tokio::sync::Mutex<()>>,
     /// Offset after the last read, and the batches from there on.
     ahead: Mutex<Option<Box<(Offset, ReadAhead)>>>,
@@ -48,7 +49,12 @@ pub(crate) enum Position {
 
 impl Partition {
     pub(super) fn new(permit: Permit, id: LogId, resumes_below: ProducerId, turn: Arc<tokio::sync::Mutex<()>>) -> Self {
-        Self { permit, id, resumes_below, turn, ahead: Mutex::default() }
+        Self { permit, id, resumes_below, turn, isolation: Isolation::Committed, ahead: Mutex::default() }
+    }
+
+    /// Sets the records that reads return. Default: committed ones.
+    pub(crate) fn with_isolation(self, isolation: Isolation) -> Self {
+        Self { isolation, ..self }
     }
 
     pub(crate) fn id(&self) -> LogId {
@@ -65,18 +71,20 @@ impl Partition {
         &self,
         batch: Bytes,
         position: Position,
+        transaction: Option<v1::TransactionKey>,
         deadline: Duration,
     ) -> Result<(Offset, PendingAppend), v1::Error> {
         let (shared, id, bytes) = (Arc::clone(self.permit.shared()), self.id, batch.len());
         let began = shared.environment.clock.monotonic();
-        let proposed = self.propose(batch, position, deadline).await;
+        let proposed = self.propose(batch, position, transaction, deadline).await;
         let (start, outcome) = proposed.inspect_err(|error| shared.metrics.append_errors.add(error))?;
         let busy = shared.active_requests.token();
         let outcome = async move {
             let clock = &shared.environment.clock;
             let is_hopeless = async {
                 clock.sleep(LEADER_CHECK_AFTER).await;
-                let is_cut_off = Box::pin(shared.node.wait_for_record(id, Offset::new(u64::MAX)));
+                let is_cut_off =
+                    Box::pin(shared.node.wait_for_record(id, Offset::new(u64::MAX), Isolation::Uncommitted));
                 clock.timeout(deadline.saturating_sub(clock.monotonic()), is_cut_off).await
             };
             let outcome = tokio::select! {
@@ -95,6 +103,7 @@ impl Partition {
         &self,
         batch: Bytes,
         position: Position,
+        transaction: Option<v1::TransactionKey>,
         deadline: Duration,
     ) -> Result<(Offset, PendingAppend), v1::Error> {
         let permit = self.permit.for_need(Need::Log(&[Action::Append], self.name().clone())).await?;
@@ -114,7 +123,13 @@ impl Partition {
             Position::Oldest => Newcomers::Resuming { below: self.resumes_below },
             Position::Later => Newcomers::Strict,
         };
-        Ok((start, log.append_for_kafka(batch, newcomers)?))
+        Ok((
+            start,
+            log.append_for_kafka(
+                batch,
+                AppendConditions { newcomers, transaction: transaction.map(Box::new), ..AppendConditions::default() },
+            )?,
+        ))
     }
 
     /// Checks a batch. Its log checks its size.
@@ -150,28 +165,31 @@ impl Partition {
     }
 
     /// Range that includes everything that was acknowledged before the call. The future may be paused.
-    pub(crate) fn confirmed_range(&self) -> BoxFuture<'static, Result<OffsetRange, v1::Error>> {
+    pub(crate) fn confirmed_range(&self) -> BoxFuture<'static, Result<LogRange, v1::Error>> {
         let (shared, id) = (Arc::clone(self.permit.shared()), self.id);
         async move { shared.node.confirmed_range(id).await.ok_or_else(|| error_mapping::not_leader(None, Vec::new())) }
             .boxed()
     }
 
     /// Range of the local replica, unless another node is known to lead.
-    pub(crate) async fn served_range(&self) -> Option<OffsetRange> {
+    pub(crate) async fn served_range(&self) -> Option<LogRange> {
         self.permit.node().served_range(self.id).await
     }
 
     /// Returns true once the record at `offset` can be read, and false if the range has to be confirmed again.
     /// The future may be paused.
     pub(crate) fn wait_for_record(&self, offset: Offset) -> BoxFuture<'static, bool> {
-        let (shared, id) = (Arc::clone(self.permit.shared()), self.id);
-        async move { shared.node.wait_for_record(id, offset).await }.boxed()
+        let (shared, id, isolation) = (Arc::clone(self.permit.shared()), self.id, self.isolation);
+        async move { shared.node.wait_for_record(id, offset, isolation).await }.boxed()
     }
 
     /// Size of the batches from `offset` on; `None` if it is unknown.
     pub(crate) async fn bytes_from(&self, offset: Offset) -> Option<u64> {
         let replica = self.open().await.ok()?;
-        replica.view().bytes_of(OffsetRange::new(offset, replica.view().range().end().max(offset))).ok()
+        replica
+            .view()
+            .bytes_of(OffsetRange::new(offset, replica.view().log_range().end_for(self.isolation).max(offset)))
+            .ok()
     }
 
     /// Reads about `max_bytes` from `offset` on, and at least one batch. `None` if that has more than `limit` bytes.
@@ -189,6 +207,7 @@ impl Partition {
         let read = unless_disk_hangs(shared, async {
             self.permit.for_need(Need::Log(&[Action::Read], self.name().clone())).await?;
             let mut replica = self.open().await?;
+            replica.isolation = self.isolation;
             let read = match &mut ahead {
                 Some(ahead) => ahead.read(&mut replica, offset, max_bytes).await,
                 None => replica.read(offset, max_bytes).await,
@@ -217,6 +236,10 @@ impl Partition {
         let most = in_memory(shared.settings.max_decompressed_bytes);
         let sought = Box::pin(replica.seek(at, most)).await;
         sought.map(|it| it.record).map_err(|error| read::refusal(shared, self.name(), &replica, Offset::ZERO, error))
+    }
+
+    pub(crate) async fn producers(&self) -> Result<Vec<ProducerState>, v1::Error> {
+        Ok(self.open().await?.view().producer_states())
     }
 
     async fn open(&self) -> Result<LogHandle, v1::Error> {

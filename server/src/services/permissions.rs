@@ -139,6 +139,21 @@ permissions! {
     consumer_groups::delete_consumer_group(v1::DeleteConsumerGroupRequest) -> v1::ConsumerGroupChanged = |it|
         Rule::from(Need::ConsumerGroup(parse("group", &it.group)?)).urgent(it.group.clone());
 
+    transactions::init_transactions(v1::InitTransactionsRequest) -> v1::TransactionalProducer =
+        |it| transaction(&it.transactional_id)?.costs(Cost::Request);
+    // Also needs `transact` on the id.
+    transactions::append_in_transaction(v1::AppendInTransactionRequest) -> v1::AppendResponse =
+        |it| log(&[Append], &it.log)?.costs(Cost::Data).in_lane();
+    transactions::end_transaction(v1::EndTransactionRequest) -> v1::EndTransactionResponse =
+        |it| transaction(&it.transactional_id)?.changes();
+    // These three show only the ids and the logs that the caller may see.
+    transactions::list_transactions(v1::ListTransactionsRequest) -> v1::ListTransactionsResponse =
+        |_| any_log(&[Monitor, Action::Transact]).costs(Cost::Answer);
+    transactions::describe_transaction(v1::DescribeTransactionRequest) -> v1::TransactionDescription =
+        |it| Rule::from(Need::SeeTransaction(parse("transactional_id", &it.transactional_id)?)).costs(Cost::Answer);
+    transactions::abort_transaction(v1::AbortTransactionRequest) -> v1::TransactionDescription =
+        |it| transaction(&it.transactional_id)?.urgent(it.transactional_id.clone());
+
     cursors::commit_cursor(v1::CommitCursorRequest) -> v1::CommitCursorResponse =
         |it| log(CURSORS, &it.log)?.costs(Cost::Request).in_lane();
     cursors::claim_cursor(v1::ClaimCursorRequest) -> v1::ClaimCursorResponse =
@@ -265,6 +280,10 @@ fn named(actions: &'static [Action], name: &str) -> Result<Rule, v1::Error> {
 
 fn topic(action: Action, name: &str) -> Result<Rule, v1::Error> {
     Ok(Need::Topic(action, parse("name", name)?).into())
+}
+
+fn transaction(id: &str) -> Result<Rule, v1::Error> {
+    Ok(Need::Transaction(parse("transactional_id", id)?).into())
 }
 
 /// Describes a change of a topic. Shortens only properties that are refused later.

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_protocol::access::Action;
-use quipu_protocol::batch::{BatchHeader, PlacedBatch};
+use quipu_protocol::batch::{BatchHeader, BatchKind, PlacedBatch};
 use quipu_protocol::v1::read_request::From as Start;
 use quipu_protocol::v1::session::Phase;
 use quipu_protocol::{LogName, Offset, OffsetRange, Timestamp, v1};
@@ -36,6 +36,9 @@ use crate::security::{Caller, Need, Traffic};
 /// newest records. At a replica that was cut off, it would wait for ever.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Interval of empty answers while a read without `follow` waits. Its client takes silence for a failure.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(250);
+
 /// An answer has at most the bytes of a read quota per second divided by this, or one batch.
 const ANSWERS_PER_SECOND: u64 = 8;
 
@@ -50,7 +53,8 @@ pub(super) async fn offsets(permit: &Permit, request: v1::OffsetsRequest) -> Res
         range = replica.view().range();
     }
     let log_id = replica.view().key().group.get();
-    Ok(v1::OffsetsResponse { start: range.start().get(), end: range.end().get(), log_id, staleness })
+    let stable_end = replica.view().log_range().stable_end.min(range.end()).get();
+    Ok(v1::OffsetsResponse { stable_end, start: range.start().get(), end: range.end().get(), log_id, staleness })
 }
 
 /// Finds the first record at or after a time.
@@ -165,20 +169,21 @@ impl Stop {
         self.before().is_some_and(|before| next >= before)
     }
 
-    /// Extends the read by the gaps in `read`, which was made from `next` on.
+    /// Extends the read by the offsets without records in `read`, which was made from `next` on.
     fn skip_gaps(&mut self, mut next: Offset, read: &ReadResult) {
-        let Some(gaps_end) = read.compaction.map(|it| Offset::new(it.gaps_end)).filter(|end| next < *end) else {
-            return;
-        };
-        // The records that replace the removed ones may be newer than the read.
-        self.end = self.end.map(|end| end.max(gaps_end));
-        for header in read.batches.iter().filter_map(|batch| BatchHeader::parse_sparse(batch.shared()).ok()) {
-            if self.reached(next) {
+        if let Some(gaps_end) = read.compaction.map(|it| Offset::new(it.gaps_end)).filter(|end| next < *end) {
+            // The records that replace the removed ones may be newer than the read.
+            self.end = self.end.map(|end| end.max(gaps_end));
+        }
+        for batch in &read.batches {
+            let Some(counted) = self.counted.filter(|_| !self.reached(next)) else { break };
+            let (Ok(base), Ok(header)) = (batch.base_offset(), BatchHeader::parse_sparse(batch.shared())) else {
                 break;
-            }
-            let gaps = header.base_offset.get().saturating_sub(next.get()) + u64::from(header.span - header.count);
-            self.counted = self.counted.and_then(|counted| counted.get().checked_add(gaps)).map(Offset::new);
-            next = header.end();
+            };
+            let records = if header.kind == BatchKind::Control { 0 } else { header.count };
+            let gaps = base.get().saturating_sub(next.get()) + u64::from(header.span - records);
+            self.counted = counted.get().checked_add(gaps).map(Offset::new);
+            next = base.advance(header.span.into());
         }
     }
 }
@@ -207,15 +212,17 @@ impl Reader {
         let (mut replica, _) = settled_range(permit, log_id, consistency).await?;
         conditions.wait_until_applied(shared, name, &mut replica).await?;
         conditions.check_age(shared, &mut replica).await?;
-        let range = replica.view().range();
+        let range = replica.view().log_range();
         let next = match start {
             Start::Offset(offset) => Offset::new(offset),
             Start::Start(_) => range.start(),
-            Start::End(_) => range.end(),
+            Start::End(_) => range.stable_end,
         };
         if next < range.start() || next > range.end() {
-            return Err(v1::Error::out_of_range(next, range));
+            return Err(v1::Error::out_of_range(next, *range));
         }
+        // A read waits for the transactions that are open before its barrier.
+        let end = range.end().min(Offset::new(request.at_least)).max(range.stable_end).max(next);
         let bound = shared.settings.read_response_bytes;
         let phase = if follow { Phase::Live } else { Phase::Records };
         Ok(Self {
@@ -228,7 +235,7 @@ impl Reader {
             name: name.clone(),
             replica,
             next,
-            stop: Stop::of((max_records != 0).then_some(max_records), next, follow, range.end()),
+            stop: Stop::of((max_records != 0).then_some(max_records), next, follow, end),
             max_bytes: if max_bytes == 0 { bound } else { bound.min(max_bytes.into()) },
             last_bytes: 0,
             consistency,
@@ -292,6 +299,8 @@ impl Reader {
     }
 
     async fn read_or_wait(&mut self) -> Result<Records, v1::Error> {
+        // The first answer contains the reader's position, even at the end.
+        let mut is_due = self.progress == Progress::NotStarted;
         loop {
             if self.shared.shutdown.is_cancelled() {
                 return Err(shutting_down());
@@ -312,18 +321,18 @@ impl Reader {
                 self.ahead = ReadAhead::new(self.shared.read_ahead.clone());
                 continue;
             };
-            // The first answer contains the reader's position, even at the end.
-            if !read.batches.is_empty() || self.progress == Progress::NotStarted || self.stop.reached(self.next) {
+            if !read.batches.is_empty() || is_due || self.stop.reached(self.next) {
                 let local = self.consistency == Consistency::Local;
                 let staleness = local.then(|| staleness::of(&self.shared, before));
                 let ReadResult { batches, next, range, compaction } = self.take(read);
                 let start = range.start().get();
-                let end = range.end().get();
+                let end = range.stable_end.get();
                 let log_id = self.replica.view().key().group.get();
                 let message = v1::ReadResponse { batches, start, end, next: next.get(), log_id, staleness, compaction };
                 return Ok(Buffered { message, buffer });
             }
             self.wait_for_more().await?;
+            is_due = self.stop.end.is_some();
         }
     }
 
@@ -348,6 +357,7 @@ impl Reader {
         let Self { shared, name, replica, .. } = self;
         let is_local = self.consistency == Consistency::Local;
         let is_succeeded = replica.is_succeeded();
+        let interval = if self.stop.end.is_some() { KEEP_ALIVE_INTERVAL } else { LEADER_CHECK_INTERVAL };
         tokio::select! {
             biased;
             grown = shared.shutdown.run_until_cancelled(replica.wait_past(self.next)) => {
@@ -355,7 +365,7 @@ impl Reader {
                 return grown.map_err(|reason| error_mapping::of_stopped(&shared.node, name, &reason));
             }
             () = is_succeeded, if !is_local => {}
-            () = shared.environment.clock.sleep(LEADER_CHECK_INTERVAL) => {}
+            () = shared.environment.clock.sleep(interval) => {}
         }
         if is_local {
             return Ok(());

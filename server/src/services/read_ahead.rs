@@ -105,10 +105,10 @@ impl ReadAhead {
             // The handle follows a replica that has fallen asleep or woken up, and reports other errors.
             None => log.read(from, bytes).await?,
         };
-        if portion.next < portion.range.end() {
+        if portion.next < portion.range.end_for(log.isolation) {
             let view = log.view().clone();
-            let next = portion.next;
-            let mut read = maybe_done(async move { view.read(next, bytes).await.ok() }.boxed());
+            let (next, isolation) = (portion.next, log.isolation);
+            let mut read = maybe_done(async move { view.read_as(isolation, next, bytes).await.ok() }.boxed());
             // The first poll submits it to the disk.
             (&mut read).now_or_never();
             self.next = Some(read);

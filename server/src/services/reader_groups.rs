@@ -238,16 +238,8 @@ pub(super) fn of_coordinator(node: &RaftNode, replica: &CoordinatorReplica, erro
     match error {
         CoordinatorError::NotLeader { leader } => elsewhere(leader),
         CoordinatorError::Stopped(_) => elsewhere(None),
-        CoordinatorError::Refused(Refused::QuotaExceeded { quota, limit }) => {
-            v1::Error::quota_exceeded(quota.name(), limit)
-        }
-        CoordinatorError::Refused(refused @ (Refused::OtherKind | Refused::Consumer(_))) => {
-            v1::Error::invalid_argument("group", refused)
-        }
-        CoordinatorError::Refused(Refused::TooMany { bound, limit, actual }) => {
-            v1::Error::too_large(bound, limit, actual)
-        }
+        CoordinatorError::Refused(refused) => refused.into(),
         error @ CoordinatorError::OutcomeUnknown => v1::Error::outcome_unknown(error),
-        error @ (CoordinatorError::Unavailable { .. } | CoordinatorError::Refused(_)) => v1::Error::unavailable(error),
+        error @ CoordinatorError::Unavailable { .. } => v1::Error::unavailable(error),
     }
 }

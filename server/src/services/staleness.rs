@@ -77,7 +77,9 @@ impl ReadConditions {
         };
         let waited = shared.environment.clock.timeout(self.wait, there).await;
         waited.unwrap_or_else(|_| {
-            Err(v1::Error::not_yet_applied(shared.node_id, self.at_least, replica.view().range().end()))
+            // Behind an open transaction, applied records wake nobody.
+            let end = replica.view().range().end();
+            if end > last { Ok(()) } else { Err(v1::Error::not_yet_applied(shared.node_id, self.at_least, end)) }
         })
     }
 

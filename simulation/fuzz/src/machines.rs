@@ -381,7 +381,7 @@ fn consumer_commands(now: i64) -> Vec<Bytes> {
         command(join("b", Some("static".to_owned()))),
         command(Action::TimeOut(1)),
         command(Action::Assign(Assign { assignments: named("b") })),
-        command(Action::Commit(Commit { offsets, retention_ms: 1_000 })),
+        command(Action::Commit(Commit { offsets, retention_ms: 1_000, transaction: None })),
         command(join("c", Some("static".to_owned()))),
         command(Action::Leave(Leave { members: vec!["a".to_owned(), "c".to_owned()] })),
         command(Action::DeleteOffsets(DeleteOffsets { logs: vec![1] })),
@@ -418,5 +418,6 @@ fn owner() -> Option<stored::Owner> {
         group_members: 4,
         group_logs: 8,
         writer_sessions: 3,
+        transactional_ids: 2,
     })
 }

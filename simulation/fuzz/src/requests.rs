@@ -37,7 +37,7 @@ const APPEND_ONE: usize = 0;
 const APPEND: &str = "/quipu.v1.Records/Append";
 const READ: &str = "/quipu.v1.Records/Read";
 /// Later calls, so that the ones above keep their numbers.
-const MORE: [&str; 62] = [
+const MORE: [&str; 68] = [
     "/quipu.v1.Records/OffsetAt",
     "/quipu.v1.Cluster/AlterLog",
     "/quipu.v1.Cluster/DeleteLog",
@@ -100,6 +100,12 @@ const MORE: [&str; 62] = [
     "/quipu.v1.Inspection/InspectLogs",
     "/quipu.v1.Inspection/InspectNode",
     "/quipu.v1.Inspection/ReportBackup",
+    "/quipu.v1.Transactions/InitTransactions",
+    "/quipu.v1.Transactions/AppendInTransaction",
+    "/quipu.v1.Transactions/EndTransaction",
+    "/quipu.v1.Transactions/ListTransactions",
+    "/quipu.v1.Transactions/DescribeTransaction",
+    "/quipu.v1.Transactions/AbortTransaction",
 ];
 const IMPORT_RECORDS: &str = "/quipu.v1.Backups/ImportRecords";
 const CREATE_TOPIC: &str = "/quipu.v1.Topics/CreateTopic";
@@ -411,6 +417,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     seeds.extend((28..).zip(checkpoint_seeds()));
     seeds.extend(leadership_seeds());
     seeds.extend(backup_seeds());
+    seeds.extend(transaction_seeds());
     seeds.extend((52..).zip(topic_seeds()));
     seeds.into_iter().map(|(how, message)| [&[how], &message[..]].concat()).collect()
 }
@@ -434,6 +441,29 @@ fn topic_seeds() -> [Vec<u8>; 11] {
         v1::DeleteConsumerGroupRequest { group: group() }.encode_to_vec(),
         peer::LocateRequest { groups: vec![0, 1, 2, 99], with_ranges: true, ..Default::default() }.encode_to_vec(),
         peer::CompareRequest { replicas, ..Default::default() }.encode_to_vec(),
+    ]
+}
+
+/// The calls of a transaction.
+fn transaction_seeds() -> [(u8, Vec<u8>); 6] {
+    let (id, producer) = (|| "teller".to_owned(), v1::TransactionalProducer { id: 1, epoch: 0 });
+    let batch =
+        quipu_protocol::batch::Marker { producer: (1, 0), commits: true, timestamp: Timestamp::new(7) }.encode();
+    [
+        (71, v1::InitTransactionsRequest { transactional_id: id(), timeout_ms: 100, request_id: 1 }.encode_to_vec()),
+        (
+            72,
+            v1::AppendInTransactionRequest { transactional_id: id(), log: LOG.to_owned(), log_id: 0, batch }
+                .encode_to_vec(),
+        ),
+        (
+            73,
+            v1::EndTransactionRequest { transactional_id: id(), producer: Some(producer), commit: true }
+                .encode_to_vec(),
+        ),
+        (74, v1::ListTransactionsRequest { coordinator: 1, after: "a".to_owned(), all: true }.encode_to_vec()),
+        (75, v1::DescribeTransactionRequest { transactional_id: id() }.encode_to_vec()),
+        (76, v1::AbortTransactionRequest { transactional_id: id(), number: 1 }.encode_to_vec()),
     ]
 }
 

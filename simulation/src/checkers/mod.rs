@@ -25,6 +25,7 @@ mod order;
 mod reference;
 pub(crate) mod replicas;
 pub(crate) mod rules;
+pub(crate) mod transactions;
 pub(crate) mod wal;
 
 #[cfg(test)]

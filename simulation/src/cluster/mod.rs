@@ -346,7 +346,7 @@ impl Cluster<'_> {
         // For nodes only. Connections of clients stay unanswered, which is harder for them.
         let closed: Arc<ClosedPorts> = Arc::default();
         let certificates: Option<Arc<Certificates>> = scenario.secured.then(Arc::default);
-        let rules = Arc::new(Mutex::new(Rules::new(tick, scenario.kafka_jobs() > 0)));
+        let rules = Arc::new(Mutex::new(Rules::new(tick, scenario.uses_kafka())));
         let mut nodes = BTreeMap::new();
         for number in 1..=scenario.nodes {
             let message_faults =
@@ -595,7 +595,7 @@ pub(crate) fn node_config(scenario: &Scenario, node: u64) -> Result<ServerConfig
     let peers = (1..=scenario.nodes).map(|number| (NodeId::new(number), address(number))).collect();
     let zone = node.checked_rem(scenario.zones).map(|zone| format!("zone-{zone}"));
     let draft = zone.into_iter().fold(Draft::new().node(node).peers(peers), Draft::zone);
-    with_settings(if scenario.kafka_jobs() > 0 { draft.kafka(kafka_address(node)) } else { draft }, scenario)
+    with_settings(if scenario.uses_kafka() { draft.kafka(kafka_address(node)) } else { draft }, scenario)
 }
 
 fn with_settings(draft: Draft, scenario: &Scenario) -> Result<ServerConfig, ConfigError> {

@@ -203,6 +203,7 @@ impl<'a> Run<'a> {
             finished: Arc::default(),
             trimmed: Arc::default(),
             recreated: Arc::default(),
+            ledger: Arc::default(),
             steps: Arc::default(),
             groups: Arc::default(),
             checkpoints: Arc::default(),

@@ -42,6 +42,10 @@ pub(super) const STORAGE_POINTS: &[&str] = &[
 /// Points of a pass.
 pub(super) const ARCHIVE_POINTS: &[&str] = &["pass-begun", "archive-written", "archive-committed", "snapshot-kept"];
 
+/// Points of a transaction.
+pub(super) const TRANSACTION_POINTS: &[&str] =
+    &["transaction-decided", "transaction-decided", "journal-written", "commit-advanced"];
+
 /// One step of a chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {

@@ -263,6 +263,11 @@ pub enum Job {
         /// Time until it begins, in milliseconds.
         after_ms: u64,
     },
+    /// Runs and reads transactions of both protocols on a topic, and deletes it at the end.
+    Transactions {
+        /// False for key compaction; `None` without an archive.
+        is_tiered: Option<bool>,
+    },
     /// Uses Kafka's protocol.
     Kafka {
         /// Its work.

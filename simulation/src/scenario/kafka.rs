@@ -56,7 +56,15 @@ impl Scenario {
         self.with_a_recovered_copy().with_kafka_clients(&mut chance)
     }
 
-    /// Number of jobs that use Kafka's protocol.
+    /// Returns true if the nodes need an address for Kafka's clients.
+    pub(crate) fn uses_kafka(&self) -> bool {
+        self.clients
+            .iter()
+            .flat_map(|client| &client.jobs)
+            .any(|job| matches!(job, Job::Kafka { .. } | Job::Transactions { .. }))
+    }
+
+    /// Number of jobs with a [`KafkaRole`].
     pub(crate) fn kafka_jobs(&self) -> u64 {
         let jobs = self.clients.iter().flat_map(|client| &client.jobs);
         jobs.filter(|job| matches!(job, Job::Kafka { .. })).count() as u64

@@ -273,7 +273,10 @@ impl Scenario {
 
     /// Returns true if a log has an archive, and the nodes have an object store.
     pub(crate) fn has_archive(&self) -> bool {
-        self.clients.iter().flat_map(|client| &client.jobs).any(|job| matches!(job, Job::Archive { .. }))
+        self.clients
+            .iter()
+            .flat_map(|client| &client.jobs)
+            .any(|job| matches!(job, Job::Archive { .. } | Job::Transactions { is_tiered: Some(true) }))
     }
 
     /// Returns true if logs never sleep.

@@ -6,7 +6,7 @@
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::chain::{self, ARCHIVE_POINTS, RAFT_POINTS, STORAGE_POINTS};
+use super::chain::{self, ARCHIVE_POINTS, RAFT_POINTS, STORAGE_POINTS, TRANSACTION_POINTS};
 use super::{
     Breaks, ClientPlan, Component, FaultPlan, Job, Judgement, LogPlan, Scenario, Timing, faults_of_messages, pick, plan,
 };
@@ -140,14 +140,16 @@ pub(super) const FOCUSES: &[Focus] = &[
     }),
     focus("stability", 1, 300, |it, _| it.patient()),
     focus("archives", 0, 7_000, |it, chance| it.calm().archiving(chance)),
+    focus("transactions", 0, 3_000, Scenario::transacting),
 ];
 
-/// From this seed on, one in so many has the last focus. A weight would give the seeds of the seeded bugs other scenarios.
-const ARCHIVE_SEEDS: (u64, u64) = (1_000_000, 25);
+/// From this seed on, one in so many has each focus without a weight. A weight would give the seeds of the seeded bugs other scenarios.
+const LATER_SEEDS: (u64, u64) = (1_000_000, 25);
 
 pub(super) fn focus_of(seed: u64) -> &'static Focus {
-    if seed >= ARCHIVE_SEEDS.0 && seed % ARCHIVE_SEEDS.1 == 1 {
-        return &FOCUSES[FOCUSES.len() - 1];
+    let mut later = (1..).zip(FOCUSES.iter().filter(|focus| focus.weight == 0));
+    if let Some((_, focus)) = later.find(|(rest, _)| seed >= LATER_SEEDS.0 && seed % LATER_SEEDS.1 == *rest) {
+        return focus;
     }
     let mut lots = FOCUSES.iter().flat_map(|focus| std::iter::repeat_n(focus, focus.weight));
     let lot = StdRng::seed_from_u64(seed ^ OF_FOCUS).random_range(0..lots.clone().count());
@@ -258,6 +260,40 @@ impl Scenario {
             _ => self.often(chance, &[first]).often(chance, &[second]),
         };
         if chance.random_ratio(1, 3) { self.drowsy() } else { self }
+    }
+
+    /// Transactions of both protocols, while coordinators and participants fail between their steps.
+    fn transacting(mut self, chance: &mut StdRng) -> Self {
+        use Kind::{
+            DeposedLeader, EmptyDisk, FailingMetadata, Hold, Kill, LeaderTransferAll, LostReplies, Partition,
+            PowerLossMany, SlowDisk,
+        };
+        let settings = [("archive.step_bytes", 300), ("log.floor_step_bytes", 1), ("raft.save_state_bytes", 1 << 10)];
+        self.settings.extend(settings.map(|(key, value)| (key.to_owned(), value)));
+        self.timing = Timing { latency_ms: pick(chance, &[2, 5]), disk_us: (50, 1_000), ..self.timing };
+        let is_tiered = pick(chance, &[None, None, None, Some(false), Some(true)]);
+        self.clients = vec![ClientPlan { jobs: vec![Job::Transactions { is_tiered }] }];
+        let kind = pick(
+            chance,
+            &[
+                DeposedLeader,
+                EmptyDisk,
+                FailingMetadata,
+                Hold,
+                Kill,
+                LeaderTransferAll,
+                LostReplies,
+                Partition,
+                PowerLossMany,
+                SlowDisk,
+            ],
+        );
+        self = if chance.random_ratio(1, 3) {
+            self.chained(chance, TRANSACTION_POINTS)
+        } else {
+            self.often(chance, &[kind])
+        };
+        if chance.random_ratio(1, 4) { self.drowsy() } else { self }
     }
 
     /// Adds about four faults of these kinds.

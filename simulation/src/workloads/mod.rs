@@ -45,6 +45,7 @@ use tokio::sync::watch;
 use crate::checkers::access::AccessHistory;
 use crate::checkers::groups::Groups;
 use crate::checkers::replicas::Replicas;
+use crate::checkers::transactions::Ledger;
 use crate::environment::Host;
 use crate::environment::clock::{Suspensions, now};
 use crate::event::EventKind;
@@ -88,6 +89,8 @@ pub(crate) struct Shared {
     pub(crate) finished: Arc<Mutex<BTreeSet<(u64, usize)>>>,
     /// Records that were trimmed, by log.
     pub(crate) trimmed: Arc<Mutex<BTreeMap<String, Trimmed>>>,
+    /// Transactions, also those from before a crash of their client.
+    pub(crate) ledger: Arc<Mutex<Ledger>>,
     /// Logs that are deleted and created again.
     pub(crate) recreated: Arc<Mutex<RecreatedLogs>>,
     /// Appends of pipelines.
@@ -315,6 +318,7 @@ async fn do_job(context: Context, job: Job) {
         Job::Access { log, pause_ms } => Box::pin(access::run(context, log, pause_ms)).await,
         Job::Operate { pause_ms, until_ms } => Box::pin(placement::run(context, pause_ms, until_ms)).await,
         Job::Kafka { role, pause_ms } => Box::pin(kafka::run(context, role, pause_ms)).await,
+        Job::Transactions { is_tiered } => Box::pin(kafka::transactions::run(&context, is_tiered)).await,
         Job::RevokeKeys => Box::pin(access::revoke_keys(context)).await,
         Job::Receive { log, plan } => Box::pin(wal::run(context, log, plan)).await,
         Job::Promote { log, after_ms } => Box::pin(wal::promote(context, log, after_ms)).await,

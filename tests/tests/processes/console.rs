@@ -42,6 +42,19 @@ async fn operator_finds_a_record_follows_a_tail_and_sees_a_node_go_and_return() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn operator_aborts_the_oldest_transaction() {
+    use crate::transactions::{accounts, teller, transfer};
+    let Some((cluster, browser)) = open().await else { return };
+    let mut producer = teller(&cluster, "teller", std::time::Duration::from_secs(600)).await;
+    let transaction = transfer(&mut producer, &accounts(&cluster).await, 5).await;
+    browser.follows("Transactions").await;
+    browser.shows("Held up by teller").await;
+    follow(&browser, &["Abort", "Abort the transaction"]).await;
+    browser.shows("No transaction is open").await;
+    assert!(transaction.commit().await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn changes_do_exactly_what_their_review_has_shown() {
     let Some((cluster, browser)) = open().await else { return };
     follow(&browser, &["Logs", "Create a log"]).await;

@@ -48,6 +48,7 @@ mod shutdown;
 mod space;
 mod sqlite;
 mod topics;
+mod transactions;
 mod trimming;
 mod unresponsive;
 mod up;

@@ -16,7 +16,7 @@ async fn recover_with(node: &Node, flags: &[&str]) -> Finished {
 }
 
 /// Recovers the cluster from the directory of `node`, and starts that node.
-async fn recover(node: &Node) {
+pub(crate) async fn recover(node: &Node) {
     let _ = recover_with(node, &["--accept-data-loss"]).await.exits_with(0);
     node.start().serves().await;
 }

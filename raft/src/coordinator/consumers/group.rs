@@ -17,8 +17,11 @@ const UNUSED_MS: u64 = 10 * 60 * 1_000;
 /// Size that each name of a member counts with, in addition to its length.
 const NAME_BYTES: usize = 32;
 
+/// Size that each partition of a server-assigned group counts with.
+pub(super) const PARTITION_BYTES: usize = 32;
+
 /// Checks the size that the group would have.
-type Fits<'a> = &'a dyn Fn(Usage) -> Result<(), Refused>;
+pub(super) type Fits<'a> = &'a dyn Fn(Usage) -> Result<(), Refused>;
 
 /// A consumer group. Its members have at least one protocol in common.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -37,6 +40,10 @@ pub struct ConsumerGroup {
     pub members: BTreeMap<String, Consumer>,
     /// Its committed offsets.
     pub offsets: BTreeMap<LogId, CommittedOffset>,
+    /// Offsets of open transactions, by producer id.
+    pub pending: BTreeMap<(i64, LogId), CommittedOffset>,
+    /// True if its last member has joined under `group.protocol=consumer`.
+    pub is_server_assigned: bool,
     /// The user that has created it.
     pub owner: Owner,
     /// Number of changes of `state`.
@@ -46,7 +53,7 @@ pub struct ConsumerGroup {
     pub(super) used_at: Timestamp,
     retention_ms: u64,
     /// See [`Usage::bytes`]. Derived from the other fields, and from the id.
-    bytes: usize,
+    pub(super) bytes: usize,
 }
 
 /// No field is a floating-point number.
@@ -89,11 +96,20 @@ impl ConsumerGroup {
 
     pub(in crate::coordinator) fn has_expired(&self, now: Timestamp) -> bool {
         let keep_ms = if self.offsets.is_empty() { UNUSED_MS } else { self.retention_ms };
-        self.members.is_empty() && now.get() > self.used_at.get().saturating_add_unsigned(keep_ms)
+        self.members.is_empty()
+            && self.pending.is_empty()
+            && now.get() > self.used_at.get().saturating_add_unsigned(keep_ms)
     }
 
     pub(super) fn usage(&self) -> Usage {
-        Usage { groups: 1, members: self.members.len(), offsets: self.offsets.len(), bytes: self.bytes }
+        let partitions: usize =
+            self.members.values().map_while(|it| it.progress.as_ref()).map(|it| it.target.len()).sum();
+        Usage {
+            groups: 1,
+            members: self.members.len(),
+            offsets: self.offsets.len() + self.pending.len(),
+            bytes: self.bytes + partitions * PARTITION_BYTES,
+        }
     }
 
     /// Adds a member, or lets it join again. Returns the first generation that answers it.
@@ -105,7 +121,8 @@ impl ConsumerGroup {
         };
         let others = || self.members.values().filter(|other| before.as_ref().is_none_or(|it| it.id != other.id));
         let is_common = |protocol: &NamedBytes| others().all(|other| supports(other, &protocol.name));
-        let has_other_type = !self.members.is_empty() && join.protocol_type != self.protocol_type;
+        let has_other_type =
+            !self.members.is_empty() && (self.is_server_assigned || join.protocol_type != self.protocol_type);
         if join.protocol_type.is_empty() || has_other_type || !member.protocols.iter().any(is_common) {
             return Err(ConsumerRefusal::InconsistentProtocol.into());
         }
@@ -117,6 +134,7 @@ impl ConsumerGroup {
         let continues = before.as_ref().is_some_and(|before| self.continues_with(before, &member));
         if self.members.is_empty() {
             (self.protocol_type, self.delay_ms) = (join.protocol_type, join.delay_ms);
+            self.is_server_assigned = false;
         }
         if before.and_then(|before| self.members.remove(&before.id)).is_some_and(|before| before.id == self.leader) {
             self.leader.clone_from(&member.id);
@@ -165,33 +183,69 @@ impl ConsumerGroup {
         Ok(self.members.len())
     }
 
-    /// Stores offsets of a member, or of anybody while the group has none.
+    /// Stores offsets of a member, or of anybody while the group has none. A transaction needs no member: its producer
+    /// is fenced instead.
     pub(super) fn commit(
         &mut self,
         sender: Option<&ConsumerId>,
         commit: Commit,
         fits: Fits<'_>,
     ) -> Result<usize, Refused> {
-        match sender.map(|sender| self.current(sender)).transpose().inspect_err(|_| point!("consumer-commit-fenced"))? {
-            None if !self.members.is_empty() => return Err(ConsumerRefusal::NotEmpty.into()),
-            Some(_) if self.state == CompletingRebalance => return Err(ConsumerRefusal::Rebalancing.into()),
-            _ => {}
+        let producer = commit.transaction.map(|key| key.producer_id());
+        match sender {
+            Some(sender) => {
+                self.check_committer(sender, producer.is_some()).inspect_err(|_| point!("consumer-commit-fenced"))?;
+            }
+            None if !self.members.is_empty() && producer.is_none() => return Err(ConsumerRefusal::NotEmpty.into()),
+            None => {}
         }
         let offsets: BTreeMap<_, _> = commit.offsets.into_iter().map(|it| (LogId::new(it.log), it)).collect();
-        let mut usage = self.usage();
+        let (mut usage, mut bytes, count) = (self.usage(), self.bytes, offsets.len());
         for (log, offset) in &offsets {
-            let before = self.offsets.get(log);
+            let before = producer.map_or(self.offsets.get(log), |producer| self.pending.get(&(producer, *log)));
             usage.offsets += usize::from(before.is_none());
-            usage.bytes = usage.bytes + offset.metadata.len() - before.map_or(0, |it| it.metadata.len());
+            bytes = bytes + offset.metadata.len() - before.map_or(0, |it| it.metadata.len());
         }
-        fits(usage)?;
-        (self.bytes, self.retention_ms) = (usage.bytes, commit.retention_ms);
-        let count = offsets.len();
-        self.offsets.extend(offsets);
+        fits(Usage { bytes: usage.bytes + bytes - self.bytes, ..usage })?;
+        (self.bytes, self.retention_ms) = (bytes, commit.retention_ms);
+        if let Some(producer) = producer {
+            self.pending.extend(offsets.into_iter().map(|(log, offset)| ((producer, log), offset)));
+        } else {
+            // The later commit wins, as in Kafka.
+            self.take_pending(|(_, log)| offsets.contains_key(log));
+            self.offsets.extend(offsets);
+        }
         Ok(count)
     }
 
+    fn check_committer(&self, sender: &ConsumerId, is_transactional: bool) -> Result<(), Refused> {
+        if let Some(progress) = &self.member(&sender.member, sender.instance.as_deref())?.progress {
+            let is_valid = (progress.commits_from..=progress.epoch).contains(&sender.generation);
+            return if is_valid { Ok(()) } else { Err(ConsumerRefusal::StaleEpoch.into()) };
+        }
+        self.current(sender)?;
+        if self.state == CompletingRebalance && !is_transactional {
+            Err(ConsumerRefusal::Rebalancing.into())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Commits or drops the pending offsets of a producer.
+    pub(super) fn settle(&mut self, producer: i64, commits: bool) {
+        for offset in self.take_pending(|(of, _)| *of == producer).into_iter().filter(|_| commits) {
+            self.bytes += offset.metadata.len();
+            self.bytes -= self.offsets.insert(LogId::new(offset.log), offset).map_or(0, |it| it.metadata.len());
+        }
+    }
+
+    fn take_pending(&mut self, is_meant: impl Fn(&(i64, LogId)) -> bool) -> Vec<CommittedOffset> {
+        let keys: Vec<_> = self.pending.keys().copied().filter(is_meant).collect();
+        keys.iter().filter_map(|key| self.pending.remove(key)).inspect(|it| self.bytes -= it.metadata.len()).collect()
+    }
+
     pub(super) fn delete_offsets(&mut self, logs: &BTreeSet<u64>) -> usize {
+        self.take_pending(|(_, log)| logs.contains(&log.get()));
         let before = self.offsets.len();
         self.bytes -=
             self.offsets.values().filter(|it| logs.contains(&it.log)).map(|it| it.metadata.len()).sum::<usize>();
@@ -203,7 +257,9 @@ impl ConsumerGroup {
     pub(super) fn remove(&mut self, members: &[String]) -> usize {
         let removed: Vec<Consumer> = members.iter().filter_map(|id| self.members.remove(id)).collect();
         self.bytes -= removed.iter().map(bytes_of).sum::<usize>();
-        if !removed.is_empty() {
+        if !removed.is_empty() && self.is_server_assigned {
+            self.assign_targets();
+        } else if !removed.is_empty() {
             self.prepare_rebalance();
             self.complete_if_all_joined();
         }
@@ -213,6 +269,7 @@ impl ConsumerGroup {
     /// Continues without the members that `step` waits for. Static members stay until their sessions end.
     pub(super) fn time_out(&mut self, step: u64) -> usize {
         match self.state {
+            _ if self.is_server_assigned => 0,
             CompletingRebalance if step == self.step => {
                 let leader = std::mem::take(&mut self.leader);
                 self.remove(&[leader])
@@ -264,7 +321,7 @@ impl ConsumerGroup {
         common.into_iter().rev().max_by_key(count).cloned().unwrap_or_default()
     }
 
-    fn enter(&mut self, state: State) {
+    pub(super) fn enter(&mut self, state: State) {
         (self.state, self.step) = (state, self.step.wrapping_add(1));
     }
 
@@ -281,6 +338,12 @@ impl ConsumerGroup {
             members: self.members.values().cloned().collect(),
             offsets: self.offsets.values().cloned().collect(),
             used_at: self.used_at.get(),
+            is_server_assigned: self.is_server_assigned,
+            pending: self
+                .pending
+                .iter()
+                .map(|((producer, _), it)| stored::PendingOffset { producer: *producer, offset: Some(it.clone()) })
+                .collect(),
             retention_ms: self.retention_ms,
             owner: self.owner.to_stored(),
         }
@@ -297,6 +360,12 @@ impl ConsumerGroup {
             offsets: stored.offsets.into_iter().map(|it| (LogId::new(it.log), it)).collect(),
             owner: Owner::from_stored(stored.owner),
             step: stored.step,
+            is_server_assigned: stored.is_server_assigned,
+            pending: stored
+                .pending
+                .into_iter()
+                .filter_map(|it| it.offset.map(|offset| ((it.producer, LogId::new(offset.log)), offset)))
+                .collect(),
             delay_ms: stored.delay_ms,
             used_at: Timestamp::new(stored.used_at),
             retention_ms: stored.retention_ms,
@@ -306,7 +375,7 @@ impl ConsumerGroup {
             .members
             .values()
             .map(bytes_of)
-            .chain(group.offsets.values().map(|it| it.metadata.len()))
+            .chain(group.offsets.values().chain(group.pending.values()).map(|it| it.metadata.len()))
             .sum::<usize>();
         group
     }
@@ -316,10 +385,12 @@ fn supports(member: &Consumer, protocol: &str) -> bool {
     member.protocols.iter().any(|it| it.name == protocol)
 }
 
-fn bytes_of(member: &Consumer) -> usize {
+pub(super) fn bytes_of(member: &Consumer) -> usize {
     let names = [&member.id, &member.client, &member.host].into_iter().chain(&member.instance).chain(&member.topics);
     let protocols = member.protocols.iter().map(|it| it.name.len() + it.bytes.len());
-    names.map(String::len).chain(protocols).map(|bytes| bytes + NAME_BYTES).sum::<usize>() + member.assignment.len()
+    let subscription = member.subscription.as_ref().map(|it| it.regex.len() + size_of_val(&it.last_partitions[..]));
+    names.map(String::len).chain(protocols).chain(subscription).map(|bytes| bytes + NAME_BYTES).sum::<usize>()
+        + member.assignment.len()
 }
 
 /// Copies a slice of a command, which would keep the whole buffer of its entry in memory.

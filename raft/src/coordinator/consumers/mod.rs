@@ -1,4 +1,5 @@
-//! Consumer groups of Kafka's clients, with their committed offsets: the classic protocol.
+//! Consumer groups of Kafka's clients, with their committed offsets. `reconciliation` has the protocol of
+//! Kafka 4. This is the classic one:
 //!
 //! ```text
 //!            a join               all have joined,             the leading member
@@ -14,7 +15,9 @@
 //! - The member and the generation of a commit are checked when it is applied.
 //! - A generation has one set of assignments, which members get only after its entry is committed.
 
+mod assignors;
 mod group;
+mod reconciliation;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -25,8 +28,10 @@ use quipu_formats::stored::{self, consumer_group_command::Action};
 use quipu_protocol::{LogId, Offset, Timestamp};
 
 use super::{ConsumerRefusal, CoordinatorAnswer, Owner, Refused};
+use crate::participant::Participant;
 use usage::Accounts;
 
+pub use assignors::ASSIGNORS;
 pub use group::ConsumerGroup;
 pub(crate) use usage::Usage;
 
@@ -36,6 +41,8 @@ pub(super) struct ConsumerGroups {
     groups: BTreeMap<String, ConsumerGroup>,
     /// Derived from `groups`.
     accounts: Accounts,
+    /// Those with pending offsets.
+    pub(super) transactions: Participant,
 }
 
 impl ConsumerGroups {
@@ -56,8 +63,12 @@ impl ConsumerGroups {
         let stored::ConsumerGroupCommand { group: id, sender, owner, action } = command;
         let (action, owner) = (action.ok_or(Refused::UnknownGroup)?, Owner::from_stored(owner));
         let (exists, deletes) = (self.groups.contains_key(&id), matches!(action, Action::Delete(_)));
-        if !exists && !matches!(action, Action::Join(_) | Action::Commit(_)) {
+        if !exists && !matches!(action, Action::Join(_) | Action::Commit(_) | Action::Reconcile(_)) {
             return Err(Refused::UnknownGroup);
+        }
+        let transaction = if let Action::Commit(commit) = &action { commit.transaction.clone() } else { None };
+        if transaction.as_ref().is_some_and(|key| !self.transactions.admits(key)) {
+            return Err(Refused::TransactionEnding);
         }
         let mut group = self.take(&id).unwrap_or_else(|| ConsumerGroup::new(&id, owner.clone()));
         // A command of the group's owner has its present quotas.
@@ -70,16 +81,24 @@ impl ConsumerGroups {
                 group.assign(&sender.unwrap_or_default(), it.assignments, &fits).map(CoordinatorAnswer::Done)
             }
             Action::Commit(commit) => group.commit(sender.as_ref(), commit, &fits).map(CoordinatorAnswer::Done),
+            Action::Reconcile(it) => {
+                group.reconcile(&sender.unwrap_or_default(), &it, &fits).map(|()| CoordinatorAnswer::Done(1))
+            }
             Action::Leave(leave) => Ok(CoordinatorAnswer::Done(group.remove(&leave.members))),
             Action::TimeOut(step) => Ok(CoordinatorAnswer::Done(group.time_out(step))),
             Action::DeleteOffsets(it) => {
                 Ok(CoordinatorAnswer::Done(group.delete_offsets(&it.logs.into_iter().collect())))
             }
-            Action::Delete(_) if group.members.is_empty() => Ok(CoordinatorAnswer::Done(1)),
+            Action::Delete(_) if group.members.is_empty() && group.pending.is_empty() => Ok(CoordinatorAnswer::Done(1)),
             Action::Delete(_) => Err(ConsumerRefusal::NotEmpty.into()),
         };
         if answer.is_ok() {
             (group.used_at, group.owner) = (now, owner);
+            if let Some(open) = transaction.map(|key| self.transactions.on_write(key, 0))
+                && !open.groups.contains(&id)
+            {
+                open.groups.push(id.clone());
+            }
         }
         if if answer.is_ok() { !deletes } else { exists } {
             self.put(id, group);
@@ -87,10 +106,24 @@ impl ConsumerGroups {
         answer
     }
 
+    /// Commits or drops the pending offsets of a transaction.
+    pub(super) fn end_transaction(&mut self, marker: stored::Marker, now: Timestamp) -> CoordinatorAnswer {
+        let key = marker.transaction.unwrap_or_default();
+        let groups = self.transactions.end(&key).unwrap_or_default().groups;
+        for id in &groups {
+            let Some(mut group) = self.take(id) else { continue };
+            group.settle(key.producer_id(), marker.commits);
+            group.used_at = now;
+            self.put(id.clone(), group);
+        }
+        CoordinatorAnswer::Done(groups.len())
+    }
+
     /// Removes the groups that have expired by `now`, and the offsets of deleted logs.
     pub(super) fn sweep(&mut self, deleted_logs: &[u64], now: Timestamp) -> CoordinatorAnswer {
         let (deleted, before): (BTreeSet<u64>, _) = (deleted_logs.iter().copied().collect(), self.groups.len());
-        for (id, mut group) in std::mem::take(self).groups {
+        self.accounts = Accounts::default();
+        for (id, mut group) in std::mem::take(&mut self.groups) {
             group.delete_offsets(&deleted);
             if !group.has_expired(now) {
                 self.put(id, group);
@@ -107,9 +140,10 @@ impl ConsumerGroups {
             group
                 .offsets
                 .iter_mut()
+                .chain(group.pending.iter_mut().flat_map(|it| &mut it.offset))
                 .for_each(|it| it.offset = it.offset.min(end(LogId::new(it.log)).get().cast_signed()));
         }
-        Self::from_stored(groups)
+        Self::from_stored(groups, self.transactions)
     }
 
     fn take(&mut self, id: &str) -> Option<ConsumerGroup> {
@@ -125,8 +159,8 @@ impl ConsumerGroups {
         self.groups.iter().map(|(id, group)| group.to_stored(id)).collect()
     }
 
-    pub(super) fn from_stored(stored: Vec<stored::ConsumerGroup>) -> Self {
-        let mut groups = Self::default();
+    pub(super) fn from_stored(stored: Vec<stored::ConsumerGroup>, transactions: Participant) -> Self {
+        let mut groups = Self { transactions, ..Self::default() };
         for group in stored {
             groups.take(&group.id);
             groups.put(group.id.clone(), ConsumerGroup::from_stored(group));

@@ -1,8 +1,8 @@
 //! The steps of a consumer group.
 
 use bytes::Bytes;
-use quipu_formats::stored::consumer_group_command::{Assign, Commit, Join, Leave};
-use quipu_formats::stored::{CommittedOffset, Consumer, ConsumerId, NamedBytes};
+use quipu_formats::stored::consumer_group_command::{Assign, Commit, Join, Leave, Reconcile};
+use quipu_formats::stored::{CommittedOffset, Consumer, ConsumerId, NamedBytes, TopicPartition};
 use quipu_protocol::v1::ConsumerGroupState::{CompletingRebalance, Empty, PreparingRebalance, Stable};
 
 use super::*;
@@ -34,7 +34,7 @@ impl Story {
         let before = self.0.clone();
         let answer = self.0.apply(command, Timestamp::new(0));
         assert!(answer.is_ok() || self.0 == before);
-        assert_eq!(ConsumerGroups::from_stored(self.0.to_stored()), self.0);
+        assert_eq!(ConsumerGroups::from_stored(self.0.to_stored(), self.0.transactions.clone()), self.0);
         answer
     }
 
@@ -49,7 +49,7 @@ impl Story {
 
     fn commit(&mut self, sender: Option<(&str, i32)>, logs: u64) -> Answer {
         let offsets = (0..logs).map(|log| CommittedOffset { log, offset: 9, metadata: "m".into() }).collect();
-        self.run(sender, Action::Commit(Commit { offsets, retention_ms: 1_000 }))
+        self.run(sender, Action::Commit(Commit { transaction: None, offsets, retention_ms: 1_000 }))
     }
 
     fn time_out(&mut self) {
@@ -133,11 +133,106 @@ fn quota_stops_only_the_growth_of_its_user() {
     let mut commit = |user: &str, group: &str, logs, group_logs| {
         let offsets = (0..logs).map(|log| CommittedOffset { log, ..Default::default() }).collect();
         let owner = Some(stored::Owner { user: user.into(), group_logs, ..Default::default() });
-        let action = Some(Action::Commit(Commit { offsets, retention_ms: 1 }));
+        let action = Some(Action::Commit(Commit { transaction: None, offsets, retention_ms: 1 }));
         groups
             .apply(stored::ConsumerGroupCommand { group: group.into(), sender: None, owner, action }, Timestamp::new(0))
             .is_ok()
     };
     assert_eq!([commit("ann", "a", 2, 3), commit("ann", "b", 2, 3), commit("bob", "b", 3, 3)], [true, false, true]);
     assert!(commit("ann", "a", 2, 1), "a lowered quota stops no running consumer");
+}
+
+impl Story {
+    /// Sends a heartbeat for topics with so many partitions. `None` if it is refused.
+    fn heartbeat(
+        &mut self,
+        sender: (&str, i32),
+        assignor: &str,
+        sizes: &[u32],
+        owned: &[TopicPartition],
+    ) -> Option<stored::MemberProgress> {
+        let last_partitions =
+            (1..).zip(sizes).map(|(topic, size)| TopicPartition { topic, number: size - 1 }).collect();
+        let subscription =
+            Some(stored::Subscription { last_partitions, assignor: assignor.into(), regex: String::new() });
+        let member = Some(Consumer { id: sender.0.into(), subscription, ..Consumer::default() });
+        self.run(Some(sender), Action::Reconcile(Reconcile { member, reports_owned: true, owned: owned.into() }))
+            .ok()?;
+        self.group().members.get(sender.0)?.progress.clone()
+    }
+
+    fn targets(&self) -> Vec<BTreeSet<TopicPartition>> {
+        self.group()
+            .members
+            .values()
+            .flat_map(|it| &it.progress)
+            .map(|it| it.target.iter().copied().collect())
+            .collect()
+    }
+}
+
+#[test]
+fn no_two_members_read_a_partition_while_they_come_go_and_miss_answers() {
+    for mut chance in 1..200_u64 {
+        let (assignor, mut story, mut sizes) = (ASSIGNORS[usize::from(chance % 2 == 0)], Story::default(), [3, 4]);
+        let mut below = |bound: u64| {
+            chance = chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            usize::try_from((chance >> 33) % bound).unwrap()
+        };
+        let mut clients: [(i32, Vec<TopicPartition>); 4] = Default::default();
+        for step in 0..120 {
+            let (at, event) = if step < 100 { (below(4), below(12)) } else { (step % 4, 11) };
+            sizes[1] += u32::from(event == 0);
+            let (epoch, owned) = &clients[at];
+            let answer =
+                story.heartbeat((&at.to_string(), if event == 1 { -1 } else { *epoch }), assignor, &sizes, owned);
+            if event != 2 {
+                clients[at] = answer.map(|it| (it.epoch, it.assigned)).unwrap_or_default();
+            }
+            let all: Vec<_> = clients.iter().flat_map(|it| &it.1).collect();
+            assert_eq!(all.len(), BTreeSet::from_iter(&all).len(), "{clients:?}");
+        }
+        assert_eq!((story.group().state, clients.iter().map(|it| it.1.len()).sum()), (Stable, (3 + sizes[1]) as usize));
+    }
+}
+
+#[test]
+fn uniform_is_even_and_moves_partitions_only_to_a_new_member() {
+    let mut story = Story::default();
+    story.heartbeat(("a", 0), "", &[12], &[]).unwrap();
+    for (member, share) in [("b", 6), ("c", 4), ("d", 3)] {
+        let before = story.targets();
+        story.heartbeat((member, 0), "", &[12], &[]).unwrap();
+        assert!(story.targets().iter().all(|it| it.len() == share));
+        assert!(story.targets().iter().zip(before).all(|(now, before)| now.is_subset(&before)));
+    }
+}
+
+#[test]
+fn a_member_commits_under_an_old_epoch_only_until_it_has_released_a_partition() {
+    let mut story = Story::default();
+    let all = story.heartbeat(("a", 0), "range", &[2, 2], &[]).unwrap().assigned;
+    assert_eq!(story.heartbeat(("b", 0), "range", &[2, 2], &[]).unwrap().assigned, []);
+    let kept = story.heartbeat(("a", 1), "range", &[2, 2], &all).unwrap().assigned;
+    assert_eq!(kept, [all[0], all[2]]);
+    story.commit(Some(("a", 1)), 1).unwrap();
+    assert_eq!(story.heartbeat(("a", 1), "range", &[2, 2], &kept).unwrap().epoch, 2);
+    assert_eq!(story.commit(Some(("a", 1)), 1), Err(ConsumerRefusal::StaleEpoch.into()));
+    assert_eq!(story.join("classic", None, &["range"]), Err(ConsumerRefusal::InconsistentProtocol.into()));
+}
+
+#[test]
+fn pending_offsets_outlast_the_retention_and_count_only_after_their_commit() {
+    for commits in [true, false] {
+        let (mut story, transaction) =
+            (Story::default(), Some(quipu_protocol::v1::TransactionKey { number: 1, ..Default::default() }));
+        let offsets = vec![CommittedOffset { log: 1, offset: 7, metadata: "note".into() }];
+        let commit = Action::Commit(Commit { offsets, retention_ms: 1, transaction: transaction.clone() });
+        story.run(None, commit.clone()).unwrap();
+        story.0.sweep(&[], Timestamp::new(i64::MAX));
+        assert!(story.group().offsets.is_empty());
+        story.0.end_transaction(stored::Marker { transaction, commits }, Timestamp::new(0));
+        assert_eq!((story.group().offsets.len(), story.group().pending.len()), (commits.into(), 0));
+        assert_eq!(story.run(None, commit), Err(Refused::TransactionEnding));
+    }
 }

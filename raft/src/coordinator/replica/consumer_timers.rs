@@ -26,6 +26,8 @@ struct GroupTimers {
     /// Time at which the newest member was first seen.
     grown_at: Duration,
     heartbeats: BTreeMap<String, Duration>,
+    /// Time since which a member has had to release partitions, by its id and its epoch.
+    revocations: BTreeMap<(String, i32), Duration>,
 }
 
 impl ConsumerTimers {
@@ -70,6 +72,19 @@ impl ConsumerTimers {
 }
 
 impl GroupTimers {
+    fn check_revocations(&mut self, group: &ConsumerGroup, now: Duration) -> Option<Action> {
+        let (known, mut members) = (std::mem::take(&mut self.revocations), Vec::new());
+        for member in group.members.values() {
+            let Some(progress) = member.progress.as_ref().filter(|it| !it.revoked.is_empty()) else { continue };
+            let key = (member.id.clone(), progress.epoch);
+            let since = known.get(&key).copied().unwrap_or(now);
+            members
+                .extend((now > since + Duration::from_millis(member.rebalance_ms.into())).then(|| member.id.clone()));
+            self.revocations.insert(key, since);
+        }
+        (!members.is_empty()).then_some(Action::Leave(Leave { members }))
+    }
+
     fn check(&mut self, group: &ConsumerGroup, now: Duration) -> Option<Action> {
         let ms = |ms: u32| Duration::from_millis(ms.into());
         if !self.heartbeats.keys().eq(group.members.keys()) {
@@ -83,6 +98,9 @@ impl GroupTimers {
             sessions.filter(|(it, last)| now > **last + ms(it.session_ms)).map(|(it, _)| it.id.clone()).collect();
         if !members.is_empty() {
             return Some(Action::Leave(Leave { members }));
+        }
+        if group.is_server_assigned {
+            return self.check_revocations(group, now);
         }
         self.step.take_if(|(step, _)| *step != group.step);
         let (step, since) = *self.step.get_or_insert((group.step, now));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use quipu_formats::stored::consumer_group_command::{Action, Assign, Join};
+use quipu_formats::stored::consumer_group_command::{Action, Assign, Join, Reconcile};
 use quipu_formats::stored::coordinator_command::Command;
 use quipu_formats::stored::{self, Consumer, ConsumerId, NamedBytes};
 use quipu_protocol::v1::ConsumerGroupState as State;
@@ -120,6 +120,40 @@ impl CoordinatorReplica {
         }
     }
 
+    /// Renews the session of a member under `group.protocol=consumer`, and returns it.
+    ///
+    /// # Errors
+    /// If the member has to join again.
+    pub async fn renew_member(&self, id: &str, sender: &ConsumerId) -> Result<Consumer, CoordinatorError> {
+        self.inner.shared.wait_for_group(id, sender, |_, member| Ok(Some(member.clone()))).await
+    }
+
+    /// Applies a heartbeat of such a member, with an entry only if it changes something. Returns the member's
+    /// progress, and the state of its group.
+    ///
+    /// # Errors
+    /// If the member has to join again.
+    pub async fn reconcile_member(
+        &self,
+        id: &str,
+        owner: &Owner,
+        sender: &ConsumerId,
+        heartbeat: Reconcile,
+    ) -> Result<(stored::MemberProgress, State), CoordinatorError> {
+        if !self
+            .group()
+            .view(|it| it.consumers.all().get(id).is_some_and(|group| group.is_unchanged_by(sender, &heartbeat)))
+        {
+            self.change_consumers(id, owner, Some(sender.clone()), Action::Reconcile(heartbeat)).await?;
+        }
+        self.inner
+            .shared
+            .wait_for_group(id, sender, |group, member| {
+                Ok(Some((member.progress.clone().unwrap_or_default(), group.state)))
+            })
+            .await
+    }
+
     /// Applies an action other than a join. Returns the number of things that it has changed.
     ///
     /// # Errors
@@ -143,9 +177,7 @@ impl CoordinatorReplica {
         &self,
         look: impl FnOnce(&BTreeMap<String, ConsumerGroup>) -> T,
     ) -> Result<T, CoordinatorError> {
-        self.group().wait_for_leader().await;
-        Box::pin(self.inner.shared.barrier()).await?;
-        Ok(self.group().view(|coordinator| look(coordinator.consumers.all())))
+        self.confirmed(|coordinator| look(coordinator.consumers.all())).await
     }
 
     /// Returns true if this replica knows of any consumer group.
@@ -155,7 +187,7 @@ impl CoordinatorReplica {
 }
 
 impl Shared {
-    async fn in_time<T>(
+    pub(super) async fn in_time<T>(
         &self,
         proposal: impl Future<Output = Result<T, CoordinatorError>>,
     ) -> Result<T, CoordinatorError> {

@@ -4,6 +4,7 @@ mod consumer_timers;
 mod consumers;
 mod maintenance;
 mod sessions;
+mod transactions;
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -140,6 +141,7 @@ impl CoordinatorReplica {
             logs: coordinator.groups().values().map(|group| group.logs.len()).sum(),
             writer_sessions: coordinator.sessions.count(),
             consumers: coordinator.consumers.usage(),
+            transactional_ids: coordinator.transactions.all().len(),
         })
     }
 
@@ -298,6 +300,13 @@ impl CoordinatorReplica {
         }))
     }
 
+    /// Calls `look` with a state that includes everything that was acknowledged before the call.
+    async fn confirmed<T>(&self, look: impl FnOnce(&GroupCoordinator) -> T) -> Result<T, CoordinatorError> {
+        self.group().wait_for_leader().await;
+        Box::pin(self.inner.shared.barrier()).await?;
+        Ok(self.group().view(look))
+    }
+
     /// Stops the replica and saves its state.
     pub async fn shutdown(&self) {
         self.inner.shared.group.shutdown().await;
@@ -311,6 +320,7 @@ pub(crate) struct CoordinatorFootprint {
     pub(crate) members: usize,
     pub(crate) logs: usize,
     pub(crate) writer_sessions: usize,
+    pub(crate) transactional_ids: usize,
     pub(crate) consumers: super::consumers::Usage,
 }
 

@@ -4,7 +4,7 @@
 //!
 //! 1. Its producer is remembered or new, and its producer epoch has not ended.
 //! 2. A batch that repeats an applied one gets the first answer, even if the writer epoch has changed.
-//! 3. The writer epoch is current.
+//! 3. Its transaction is open, and the writer epoch is current.
 //! 4. The log ends at the expected offset.
 //! 5. The cursors accept the commits that the batch carries. They are applied with the batch.
 //! 6. The batch follows its producer's last one.
@@ -24,6 +24,7 @@ mod passes;
 mod restore;
 mod retained;
 pub(super) mod retention;
+mod transactions;
 
 pub(crate) use passes::{Due, Work};
 pub use retained::{HoldUsage, Retained};
@@ -34,11 +35,12 @@ use std::ops::Range;
 use bytes::Bytes;
 use prost::Message;
 use quipu_formats::{peer, stored};
-use quipu_protocol::batch::{BatchHeader, Producer};
+use quipu_protocol::batch::{BatchHeader, BatchKind, Producer};
 use quipu_protocol::{Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence, Timestamp, WriterEpoch};
 use quipu_storage::Kv;
 use quipu_storage::journal::{EntryId, ReplicaKey};
 
+use super::aborted::{self, Aborted};
 use super::archive::Archive;
 use super::checkpoints::LogCheckpoints;
 use super::cursors::Cursors;
@@ -48,6 +50,7 @@ use super::times::TimeIndex;
 use super::writer::{Writer, WriterStatus};
 use crate::clocks::Stamp;
 use crate::machine::{CompactionPoint, GroupTime, Machine, MachineError, Purgeable, Row, check_rules};
+use crate::participant::Participant;
 use crate::types::{self, BatchOutcome, CommandOutcome, Hold, HoldState, LogReply, Trimmed};
 
 /// The state of one log.
@@ -57,6 +60,8 @@ pub struct LogMachine {
     end: Offset,
     time: GroupTime,
     producers: Producers,
+    transactions: Participant,
+    aborted: Aborted,
     writer: Writer,
     cursors: Cursors,
     checkpoints: LogCheckpoints,
@@ -86,6 +91,8 @@ impl PartialEq for LogMachine {
             end,
             time,
             producers,
+            transactions,
+            aborted,
             writer,
             cursors,
             checkpoints,
@@ -100,6 +107,7 @@ impl PartialEq for LogMachine {
         } = self;
         (start, end, time, bytes, times) == (&other.start, &other.end, &other.time, &other.bytes, &other.times)
             && *restored_by == other.restored_by
+            && (transactions, aborted.last) == (&other.transactions, other.aborted.last)
             && (producers, writer, cursors) == (&other.producers, &other.writer, &other.cursors)
             && (checkpoints, numbered_after, exclusive) == (&other.checkpoints, &other.numbered_after, &other.exclusive)
     }
@@ -183,7 +191,7 @@ impl LogMachine {
     /// Moves the log's start forward. If cursors hold records before `trim.to`, the command
     /// decides: nothing is trimmed, or only the records before the first hold are, or these holds end.
     fn trim(&mut self, trim: &stored::Trim) -> LogReply {
-        let (mut to, past_before) = (Offset::new(trim.to).min(self.end), Offset::new(trim.past_before));
+        let (mut to, past_before) = (Offset::new(trim.to).min(self.stable_end()), Offset::new(trim.past_before));
         let mut holds = self.holds();
         let is_in_the_way = |hold: &&Hold| hold.offset < to && (hold.is_checkpoint || hold.offset >= past_before);
         let in_the_way: Vec<Hold> = holds.iter().filter(is_in_the_way).cloned().collect();
@@ -283,6 +291,7 @@ impl LogMachine {
         self.time.advance(Stamp { at: Timestamp::new(command.stamp), steady_ms: command.steady_ms });
         let unissued = (command.unissued_producer > 0).then_some(ProducerId::new(command.unissued_producer));
         self.producers.begin_entry(ProducerId::new(command.next_producer), unissued);
+        self.keep_open_producers();
         self.producers.expire(self.time.now());
         self.cursors.expire_holds(self.time.now());
         self.checkpoints.expire(self.time.now());
@@ -324,8 +333,13 @@ impl LogMachine {
         for (ordinal, batch) in (0..).zip(batches) {
             let header = BatchHeader::parse(batch);
             let conditions = conditions.next_if(|conditions| conditions.ordinal == ordinal).unwrap_or_default();
-            let outcome =
-                header.as_ref().map_or(BatchOutcome::Malformed, |header| self.append_batch(header, conditions));
+            let outcome = match &header {
+                Ok(header) if header.kind == BatchKind::Control => {
+                    self.append_marker(id.index, header, batch, conditions.transaction.as_ref())
+                }
+                Ok(header) => self.append_batch(header, conditions),
+                Err(_) => BatchOutcome::Malformed,
+            };
             if let (BatchOutcome::Appended(range), Ok(header)) = (&outcome, header) {
                 assert_eq!(range.start(), self.end, "a batch starts at the end");
                 assert_eq!(range.count(), u64::from(header.count), "each record gets one offset");
@@ -355,6 +369,8 @@ impl LogMachine {
     fn append_batch(&mut self, header: &BatchHeader, conditions: stored::AppendConditions) -> BatchOutcome {
         // Without conditions, the check of the sequence finds repetitions.
         let has_conditions = self.exclusive
+            || header.kind != BatchKind::Plain
+            || conditions.transaction.is_some()
             || conditions.writer_epoch.is_some()
             || conditions.expected_end.is_some()
             || !conditions.cursors.is_empty();
@@ -365,6 +381,7 @@ impl LogMachine {
         if self.end.get() > MAX_OFFSET - u64::from(header.count) {
             return BatchOutcome::Malformed;
         }
+        self.keep_open_producers();
         let outcome = match header.producer {
             Some(producer) => {
                 self.producers.append(producer, header.count, self.end, self.time.now(), newcomers(&conditions))
@@ -373,6 +390,9 @@ impl LogMachine {
         };
         if matches!(outcome, BatchOutcome::Appended(_)) {
             self.cursors.commit_carried(conditions.cursors, self.time.now());
+            if let Some(key) = conditions.transaction {
+                self.transactions.on_write(key, self.end.get());
+            }
         }
         outcome
     }
@@ -392,6 +412,9 @@ impl LogMachine {
             if let Some(range) = self.producers.find_repeated(producer, header.count) {
                 return Some(BatchOutcome::Duplicate(range));
             }
+        }
+        if let Some(refusal) = self.refuses_transaction(header, conditions.transaction.as_ref()) {
+            return Some(refusal);
         }
         let claimed = conditions.writer_epoch.map(WriterEpoch::new);
         let is_elsewhere = conditions.expected_end.is_some_and(|expected| expected != self.end.get());
@@ -508,6 +531,8 @@ impl Machine for LogMachine {
             checkpoints: self.checkpoints.snapshot(),
             numbered_after: self.numbered_after,
             restored_by: self.restored_by,
+            transactions: self.transactions.snapshot(),
+            last_abort: self.aborted.last,
             ..stored::LogState::default()
         };
         snapshot.next_producer = self.producers.next().get();
@@ -527,6 +552,12 @@ impl Machine for LogMachine {
         if state.bytes > MAX_APPENDED_BYTES {
             return Err(refuse(format!("{} bytes are more than there can be", state.bytes)));
         }
+        let transactions = Participant::from_snapshot(state.transactions.take());
+        if state.last_abort > state.end
+            || transactions.open().values().any(|it| !(state.start..state.end).contains(&it.first_offset))
+        {
+            return Err(refuse("a transaction is outside of the log".to_owned()));
+        }
         let cursors = Cursors::from_snapshot(&mut state)?;
         let checkpoints = LogCheckpoints::from_snapshot(&mut state)?;
         *self = Self {
@@ -539,6 +570,8 @@ impl Machine for LogMachine {
             checkpoints,
             numbered_after: check_number(state.numbered_after)?,
             restored_by: state.restored_by,
+            transactions,
+            aborted: Aborted::ending_at(state.last_abort),
             exclusive: self.exclusive,
             bytes: state.bytes,
             times: TimeIndex::from_snapshot(state.times, Offset::new(state.end))?,
@@ -551,11 +584,12 @@ impl Machine for LogMachine {
     }
 
     fn rows(&self) -> Vec<Row> {
-        self.rows.unsaved()
+        self.rows.unsaved().into_iter().chain(self.aborted.unsaved()).collect()
     }
 
     fn saved(&mut self, applied: EntryId) {
         self.rows.saved(applied.index);
+        self.aborted.saved(applied.index);
     }
 
     fn appended_bytes(&self) -> Option<u64> {
@@ -573,7 +607,9 @@ impl Machine for LogMachine {
 
     fn has_records(command: &Bytes) -> bool {
         let command = stored::LogCommand::decode(command.clone()).ok().and_then(|command| command.command);
-        matches!(command, Some(stored::log_command::Command::Append(_)))
+        let Some(stored::log_command::Command::Append(append)) = command else { return false };
+        // A marker lets trims continue.
+        !matches!(&append.batches[..], [batch] if BatchKind::of(batch) == BatchKind::Control)
     }
 
     fn still_needed(&self) -> Option<peer::Retained> {
@@ -598,17 +634,18 @@ impl Machine for LogMachine {
         Ok(Some(Purgeable { first_needed: Some(row.entry.index), bytes }))
     }
 
-    fn compacted(&mut self, snapshot: &Bytes) -> Result<Option<Range<[u8; 8]>>, MachineError> {
+    fn compacted(&mut self, snapshot: &Bytes) -> Result<Vec<Range<[u8; 8]>>, MachineError> {
         let state = stored::LogState::decode(snapshot.clone())
             .map_err(|error| MachineError::new("a log's snapshot", error.to_string()))?;
         let compacted = LocalStart { offset: Offset::new(state.end), bytes: state.bytes };
         // A newer snapshot may have been installed meanwhile.
         if compacted.offset < self.local_start.offset {
-            return Ok(None);
+            return Ok(Vec::new());
         }
         self.local_start = compacted;
         self.since_compaction = 0;
-        Ok(Some(0_u64.to_be_bytes()..state.end.to_be_bytes()))
+        let aborted = (state.last_abort > 0).then(|| aborted::key_of(0)..aborted::key_of(state.end));
+        Ok(std::iter::once(0_u64.to_be_bytes()..state.end.to_be_bytes()).chain(aborted).collect())
     }
 }
 

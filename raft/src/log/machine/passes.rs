@@ -80,7 +80,7 @@ impl LogMachine {
                 let is_unused = self.restored_by == 0 && self.archive().end() == self.end && self.holds().is_empty();
                 is_unused && start <= end
             }
-            None => end <= self.end.get(),
+            None => end <= self.stable_end().get(),
         };
         let passes_hold = commit.compacts && self.holds().iter().any(|hold| hold.offset.get() < compacted_end);
         if passes_hold {
@@ -130,7 +130,7 @@ impl Planner<'_> {
         let Self { log, config, now, .. } = *self;
         let from = log.start.max(Offset::new(log.archive().compaction().compacted_end));
         let hold = log.holds().into_iter().filter(|hold| hold.until > now.log).min_by_key(|hold| hold.offset);
-        let limit = hold.as_ref().map_or(log.end, |hold| hold.offset);
+        let limit = hold.as_ref().map_or(log.end, |hold| hold.offset).min(log.stable_end());
         let hold_ends = hold
             .filter(|hold| hold.until.get() < i64::MAX)
             .map(|hold| milliseconds(hold.until.get().saturating_sub(now.log.get())));
@@ -175,7 +175,7 @@ impl Planner<'_> {
             bytes: config.local_retention_bytes,
             age: config.local_retention_ms.map(Duration::from_millis),
         };
-        let local = log.start.max(Offset::new(log.archive().stored_end))..log.end;
+        let local = log.start.max(Offset::new(log.archive().stored_end))..log.stable_end();
         let offsets = local.start
             ..self.end_of(local.clone(), |row| limits.is_exceeded_by(row, row.end() == log.end, log.bytes, now))?;
         let bytes = self.bytes(offsets.clone())?;

@@ -25,7 +25,7 @@ impl LogMachine {
 
     /// The state that a backup keeps beside records of so many `bytes`.
     pub(in crate::log) fn export(&self, bytes: u64) -> v1::ExportLogResponse {
-        let (start, end) = (self.start.get(), self.end.get());
+        let (start, end) = (self.start.get(), self.stable_end().get());
         // The ids of requests would let a reader release a lease.
         let writer = self.writer.snapshot().map(|writer| stored::Writer { recent: Vec::new(), lease: None, ..writer });
         let mut state = stored::LogState { writer, ..Default::default() };

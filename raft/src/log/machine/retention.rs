@@ -112,9 +112,9 @@ impl LogMachine {
         key: ReplicaKey,
     ) -> Result<Option<Offset>, MachineError> {
         let range = self.local_range();
-        let mut start = range.start();
+        let (mut start, stable_end) = (range.start(), self.stable_end());
         for _ in 0..MAX_ROWS {
-            if start >= range.end() {
+            if start >= stable_end {
                 break;
             }
             let row = self.row(start, kv, key)?;

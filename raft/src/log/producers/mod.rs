@@ -85,6 +85,21 @@ pub enum Newcomers {
     },
 }
 
+/// A producer that a log remembers.
+#[derive(Clone, Copy, Debug)]
+pub struct ProducerState {
+    /// Its id.
+    pub id: ProducerId,
+    /// Its newest epoch.
+    pub epoch: ProducerEpoch,
+    /// Sequence of its last record under that epoch.
+    pub last_sequence: Option<Sequence>,
+    /// Time of its last append.
+    pub last_append: Timestamp,
+    /// First offset of its open transaction.
+    pub transaction_start: Option<Offset>,
+}
+
 /// The producers of one log.
 #[derive(Debug, Default)]
 pub(crate) struct Producers {
@@ -164,6 +179,28 @@ impl Producers {
         {
             self.forget(last_append, id);
         }
+    }
+
+    /// Counts the oldest producers as active, for as long as `is_kept` accepts them.
+    pub(crate) fn renew_oldest(&mut self, is_kept: impl Fn(ProducerId) -> bool, now: Timestamp) {
+        while let Some((last_append, id)) = self.by_time.first().copied()
+            && now.get().saturating_sub(last_append.get()) > PRODUCER_ACTIVE_MS
+            && let Some(known) = self.known.get_mut(&id).filter(|_| is_kept(id))
+        {
+            known.last_append = now;
+            self.by_time.pop_first();
+            self.by_time.insert((now, id));
+        }
+    }
+
+    pub(crate) fn states(&self) -> impl Iterator<Item = ProducerState> {
+        self.known.iter().map(|(id, known)| ProducerState {
+            id: *id,
+            epoch: known.epoch,
+            last_sequence: known.appends.back().map(|it| it.last),
+            last_append: known.last_append,
+            transaction_start: None,
+        })
     }
 
     fn forget(&mut self, last_append: Timestamp, id: ProducerId) {

@@ -29,6 +29,7 @@ use prost::Message as _;
 use quipu_formats::stored;
 use quipu_protocol::environment::Clock;
 use quipu_protocol::trace::TraceContext;
+use quipu_protocol::v1::TransactionKey;
 use quipu_protocol::{LogConfig, Offset, WriterEpoch};
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -133,6 +134,8 @@ pub struct AppendConditions {
     pub cursors: Vec<stored::CarriedCommit>,
     /// Rule for a producer that the log does not know.
     pub newcomers: Newcomers,
+    /// Transaction of a transactional batch, or of a marker.
+    pub transaction: Option<Box<TransactionKey>>,
 }
 
 /// Sends the answer to one append.
@@ -153,9 +156,10 @@ impl QueuedAppend {
     }
 }
 
-/// Size of the commits that an append carries, in bytes.
+/// Size of the commits and the transaction that an append carries, in bytes.
 fn carried_bytes(conditions: &AppendConditions) -> u64 {
-    conditions.cursors.iter().map(|one| one.encoded_len() as u64).sum()
+    let transaction = conditions.transaction.as_ref().map(|key| key.encoded_len() as u64);
+    conditions.cursors.iter().map(|one| one.encoded_len() as u64).chain(transaction).sum()
 }
 
 #[derive(Default)]

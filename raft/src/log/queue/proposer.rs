@@ -18,6 +18,7 @@ use crate::group::{Group, ProposeError, Role};
 use crate::log::commands::Commands;
 use crate::log::producers::Newcomers;
 use crate::log::{AppendError, Appended, CommandError, LogMachine};
+use crate::participant::MAX_OPEN_TRANSACTIONS;
 use crate::rounds::Round;
 use crate::traces::{Proposal, Traces};
 use crate::types::{BatchOutcome, CommandOutcome, LogReply, Outcome as _};
@@ -146,6 +147,7 @@ pub(super) fn conditions_of(taken: &[QueuedAppend]) -> Vec<stored::AppendConditi
         writer_epoch: waiting.conditions.writer_epoch.map(WriterEpoch::get),
         expected_end: waiting.conditions.expected_end.map(Offset::get),
         cursors: waiting.conditions.cursors.clone(),
+        transaction: waiting.conditions.transaction.as_deref().cloned(),
         resumes_below: match waiting.conditions.newcomers {
             Newcomers::Strict => None,
             Newcomers::Resuming { below } => Some(below.get()),
@@ -225,6 +227,10 @@ fn outcome(outcome: BatchOutcome) -> Result<Appended, AppendError> {
         BatchOutcome::OutOfSequence { expected } => Err(AppendError::OutOfSequence { expected }),
         BatchOutcome::UnknownProducer => Err(AppendError::UnknownProducer),
         BatchOutcome::TooManyProducers { limit } => Err(AppendError::TooManyProducers { limit }),
+        BatchOutcome::TransactionNotOpen => Err(AppendError::TransactionNotOpen),
+        BatchOutcome::TooManyTransactions => {
+            Err(CommandError::Overloaded { bound: "open_transactions", limit: MAX_OPEN_TRANSACTIONS as u64 }.into())
+        }
         BatchOutcome::Malformed => Err(AppendError::Malformed),
     }
 }

@@ -328,10 +328,14 @@ impl<M: Machine> Shared<M> {
     /// Reports the compaction to the machine, and deletes rows that are obsolete.
     fn remove_obsolete_rows(&self, snapshot: &Bytes) -> io::Result<()> {
         let rows = self.state.write().machine.compacted(snapshot).map_err(io::Error::other)?;
-        let Some(rows) = rows else { return Ok(()) };
+        if rows.is_empty() {
+            return Ok(());
+        }
         let mut batch = Batch::new();
-        let (start, end) = (row_key(self.key, rows.start), row_key(self.key, rows.end));
-        batch.delete_range(Space::Offsets, start.to_vec(), end.to_vec());
+        for rows in rows {
+            let (start, end) = (row_key(self.key, rows.start), row_key(self.key, rows.end));
+            batch.delete_range(Space::Offsets, start.to_vec(), end.to_vec());
+        }
         if let Err(error) = self.kv.write(batch) {
             // The next compaction deletes them.
             tracing::warn!(key = %self.key, %error, "rows of purged entries stay in the metadata");

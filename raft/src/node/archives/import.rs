@@ -65,7 +65,7 @@ fn check(records: ImportedRecords) -> Result<Vec<Bytes>, ArchiveError> {
         BatchHeader::parse_intact(&batch)?;
         let (base, next) = (header.base_offset.get(), end.max(records.start));
         let mut expected = next;
-        let mut follows = base >= end && header.end().get() > next;
+        let mut follows = base >= end && header.end().get() > next && base <= next.max(records.gaps_end);
         batch::retain(&batch, |record| {
             follows &= record.offset.get() <= expected.max(records.gaps_end);
             expected = expected.max(record.offset.next().get());

@@ -2,14 +2,14 @@
 //!
 //! Invariants:
 //! - A record is removed only for a newer one of its key before [`KeyMap::end`], or as an expired tombstone.
-//! - The last record stays. Otherwise a reader would never reach the log's end.
+//! - The last record or marker stays. Otherwise a reader would never reach the log's end.
 
 use std::collections::HashMap;
 use std::ops::Range;
 
 use bytes::Bytes;
 use quipu_formats::stored::{self, TombstoneMark};
-use quipu_protocol::batch::{self, RecordSummary};
+use quipu_protocol::batch::{self, BatchHeader, BatchKind, RecordSummary};
 use quipu_protocol::{Digest, Offset, Timestamp, point};
 
 /// Maximum number of marks of an archive. With more, some tombstones stay longer.
@@ -87,6 +87,9 @@ impl KeyMap {
 
     /// The records of `batch` that stay. A batch that cannot be read stays whole.
     pub(super) fn filter(&mut self, batch: &Bytes) -> Option<Bytes> {
+        if BatchHeader::parse_sparse(batch).is_ok_and(|it| it.kind == BatchKind::Control && it.end() < self.new.end) {
+            return None;
+        }
         batch::retain(batch, |record| self.keeps(record)).unwrap_or_else(|_| Some(batch.clone()))
     }
 

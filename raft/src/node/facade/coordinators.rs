@@ -5,7 +5,7 @@ use quipu_protocol::{LogId, NodeAddress, ReaderGroupName};
 
 use super::RaftNode;
 use crate::catalog::{self, Catalog};
-use crate::coordinator::CoordinatorReplica;
+use crate::coordinator::{CoordinatorReplica, number_of};
 use crate::node::catalog_client;
 use crate::node::table::LogState;
 
@@ -151,10 +151,6 @@ impl RaftNode {
         let listed = look();
         if listed.is_empty() { Err(CoordinatorLookupError::None) } else { Ok(listed) }
     }
-}
-
-fn number_of(shard: u64, coordinators: &[LogId]) -> usize {
-    usize::try_from(shard % (coordinators.len() as u64).max(1)).unwrap_or_default()
 }
 
 fn starting(reason: String) -> CoordinatorLookupError {

@@ -46,6 +46,7 @@ impl RaftNode {
         gauges.push(self.parts.checkpoints.chunks().calls());
         gauges.push(self.parts.checkpoints.chunks().served_calls());
         gauges.extend(self.parts.replicas.gauges());
+        gauges.push(self.parts.transactions.gauge());
         gauges
     }
 
@@ -62,6 +63,7 @@ impl RaftNode {
             of("reader-members", coordinator::MAX_MEMBERS_IN_ALL, |usage| usage.members),
             of("reader-logs", coordinator::MAX_LOGS_IN_ALL, |usage| usage.logs),
             of("writer-sessions", coordinator::MAX_WRITER_SESSIONS, |usage| usage.writer_sessions),
+            of("transactional-ids", coordinator::MAX_TRANSACTIONAL_IDS, |usage| usage.transactional_ids),
             of("consumer-groups", coordinator::MAX_GROUPS, |usage| usage.consumers.groups),
             of("consumers", coordinator::MAX_MEMBERS_IN_ALL, |usage| usage.consumers.members),
             of("committed-offsets", coordinator::MAX_OFFSETS, |usage| usage.consumers.offsets),

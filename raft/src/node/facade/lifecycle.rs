@@ -66,8 +66,9 @@ impl Components {
         self.context.spawn("planner", Arc::clone(&self.placement).run());
         self.checkpoints.spawn_tasks();
         self.context.spawn("archives", Arc::clone(self.replicas.archives()).run());
+        self.context.spawn("transactions", Arc::clone(&self.transactions).run());
         self.replicas.allow_wake_ups();
-        self.comparisons.spawn_tasks();
+        self.replicas.comparisons().spawn_tasks();
         if self.context.identity().boot_count <= 1 {
             // A new disk has missed nothing: its replicas are founders of new groups, or join.
             self.context.progress().note_catalog_caught_up();

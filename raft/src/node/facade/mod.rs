@@ -25,14 +25,14 @@ use quipu_formats::peer::catalog_reply::Outcome;
 use quipu_formats::peer::peers_server::PeersServer;
 use quipu_protocol::environment::Environment;
 use quipu_protocol::{
-    ClusterId, LogAlteration, LogConfig, LogId, LogName, LogPattern, NodeAddress, NodeId, Offset, OffsetRange,
-    ProducerId, ReplicaId, Timestamp, UserName, v1,
+    ClusterId, LogAlteration, LogConfig, LogId, LogName, LogPattern, NodeAddress, NodeId, Offset, ProducerId,
+    ReplicaId, Timestamp, UserName, v1,
 };
 use quipu_storage::{Disk, Kv, KvError};
 use tokio::sync::watch;
 
 use crate::catalog::{self, Catalog};
-use crate::log::LogReplica;
+use crate::log::{Isolation, LogRange, LogReplica};
 use crate::node::archives::Archives;
 use crate::node::catalog_client::{self, CatalogClient};
 use crate::node::checkpoints::{Checkpoints, Chunks};
@@ -51,6 +51,7 @@ use crate::node::repair::Repair;
 use crate::node::replicas::{LogHandle, QueueTimeout, Replicas, WakeLane};
 use crate::node::reports::Reports;
 use crate::node::table::{LogState, ReplicaTable};
+use crate::node::transactions::Transactions;
 
 pub use access::LocalAccessRules;
 pub use coordinators::CoordinatorLookupError;
@@ -80,11 +81,11 @@ struct Components {
     catalog: Arc<CatalogClient>,
     table: Arc<ReplicaTable>,
     checkpoints: Arc<Checkpoints>,
-    comparisons: Arc<Comparisons>,
     leadership: Arc<Leadership>,
     replicas: Arc<Replicas>,
     readiness: Arc<Readiness>,
     reports: Arc<Reports>,
+    transactions: Arc<Transactions>,
     members: Arc<Members>,
     placement: Arc<Placement>,
     repair: Arc<Repair>,
@@ -120,6 +121,13 @@ impl Components {
             replicas.clone(),
             readiness.clone(),
         ));
+        let transactions = Arc::new(Transactions::new(
+            context.clone(),
+            catalog.clone(),
+            table.clone(),
+            replicas.clone(),
+            reports.clone(),
+        ));
         let members = Arc::new(Members::new(context.clone(), catalog.clone(), table.clone(), reports.clone()));
         let placement = Arc::new(Placement::new(context.clone(), catalog.clone(), leadership.clone(), reports.clone()));
         let repair = Arc::new(Repair::new(
@@ -136,11 +144,11 @@ impl Components {
             catalog,
             table,
             checkpoints,
-            comparisons,
             leadership,
             replicas,
             readiness,
             reports,
+            transactions,
             members,
             placement,
             repair,
@@ -178,6 +186,11 @@ impl RaftNode {
     /// Key compaction, and records in the object store.
     pub fn archives(&self) -> &Archives {
         self.parts.replicas.archives()
+    }
+
+    /// Steps of transactions that involve other groups.
+    pub fn transactions(&self) -> &Transactions {
+        &self.parts.transactions
     }
 
     /// Transfers of leaderships.
@@ -276,19 +289,19 @@ impl RaftNode {
 
     /// Range of `log` that includes everything that was acknowledged before the call. Wakes the log only if
     /// that is in doubt. `None` if another node leads, or no majority answers.
-    pub async fn confirmed_range(&self, log: LogId) -> Option<OffsetRange> {
+    pub async fn confirmed_range(&self, log: LogId) -> Option<LogRange> {
         self.parts.replicas.confirmed_range(log).await
     }
 
     /// Range of this node's replica of `log`, unless another node is known to lead.
-    pub async fn served_range(&self, log: LogId) -> Option<OffsetRange> {
+    pub async fn served_range(&self, log: LogId) -> Option<LogRange> {
         self.parts.replicas.served_range(log).await
     }
 
     /// Returns true once the record at `offset` can be read here, and false once this node may no longer
     /// serve `log`. Does not wake it.
-    pub async fn wait_for_record(&self, log: LogId, offset: Offset) -> bool {
-        self.parts.replicas.wait_for_record(log, offset).await
+    pub async fn wait_for_record(&self, log: LogId, offset: Offset, isolation: Isolation) -> bool {
+        self.parts.replicas.wait_for_record(log, offset, isolation).await
     }
 
     /// Id of the log `name`, if this node knows it.

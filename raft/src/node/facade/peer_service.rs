@@ -9,7 +9,7 @@ use quipu_formats::peer::{
     self, CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchChunkReply, FetchChunkRequest,
     FetchReply, FetchRequest, Fetched, Frame, HelloReply, HelloRequest, JoinReply, JoinRequest, LocateReply,
     LocateRequest, ProposeReply, ProposeRequest, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest,
-    fetch_reply, join_reply, propose_reply, refusal as refused, status_reply,
+    TransactReply, TransactRequest, fetch_reply, join_reply, propose_reply, refusal as refused, status_reply,
 };
 use quipu_protocol::transport::CertifiedNode;
 use quipu_protocol::{Index, LogId, NodeId, ReplicaId};
@@ -153,7 +153,7 @@ impl PeersRpc for PeersService {
         let request = of_its_sender(request, |it| &it.from)?;
         let compared = self.admit(request.from.as_ref(), request.to).and_then(|()| {
             self.peers().resume_links(NodeId::new(request.from.map_or(0, |from| from.node)));
-            self.parts.comparisons.compare_for_peer(&request.replicas)
+            self.parts.replicas.comparisons().compare_for_peer(&request.replicas)
         });
         let refused = |refusal| CompareReply { refusal: Some(refusal), ..CompareReply::default() };
         Ok(Response::new(compared.unwrap_or_else(refused)))
@@ -164,6 +164,14 @@ impl PeersRpc for PeersService {
         Ok(Response::new(match self.admit(request.from.as_ref(), request.to) {
             Ok(()) => LocateReply { replicas: self.parts.reports.local_leaders(&request).await, refusal: None },
             Err(refusal) => LocateReply { replicas: Vec::new(), refusal: Some(refusal) },
+        }))
+    }
+
+    async fn transact(&self, request: Request<TransactRequest>) -> Result<Response<TransactReply>, Status> {
+        let request = of_its_sender(request, |it| &it.from)?;
+        Ok(Response::new(match self.admit(request.from.as_ref(), request.to) {
+            Ok(()) => self.parts.transactions.answer(request).await,
+            Err(refusal) => TransactReply { refusal: Some(refusal), ..TransactReply::default() },
         }))
     }
 

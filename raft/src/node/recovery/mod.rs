@@ -9,7 +9,7 @@
 //!   1. IDENTITY                         a new cluster id, no addresses; no node may start
 //!   2. the catalog                    … entries │ snapshot │ only this replica votes
 //!                                                 its origin; the other nodes have no disks
-//!   3. each coordinator                 only offsets       │ only this replica votes
+//!   3. each coordinator                 offsets, outcomes  │ only this replica votes
 //!   4. each log with a replica here   … entries            │ only this replica votes │ recovered
 //!   5. IDENTITY                         the node may start
 //! ```
@@ -23,7 +23,7 @@
 //!
 //! Coordinators begin again without reader groups, also those with a replica here. With its older
 //! generations, the cursors in the logs could fence every member. Consumer groups lose their members, and
-//! keep their offsets, at most the ends of the recovered logs.
+//! keep their offsets, at most the ends of the recovered logs. Open transactions are aborted, and decided ones completed.
 //!
 //! # Invariants
 //! - One cluster id names one history. The former cluster may still run, or start again. So no
@@ -270,7 +270,7 @@ impl Recovery {
                 self.context.journal().replicas_of(group).into_iter().rfind(|it| *it != key && self.is_intact(*it));
             if let Some(former) = former {
                 let former = Shared::last_state(GroupCoordinator::default(), self.context.journal(), former).await?;
-                state.keep_offsets_of(former, |log| origin.survived(log).end);
+                state.inherit(former, |log| origin.survived(log).end);
             }
             Shared::replace_state(&state, self.context.journal(), key, self.context.config().node).await?;
             self.vote_alone(key, None).await?;

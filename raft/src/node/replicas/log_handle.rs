@@ -8,7 +8,7 @@ use quipu_storage::journal::ReplicaKey;
 use super::{Replicas, START_TIMEOUT};
 use crate::catalog::CatalogLog;
 use crate::group::{BarrierError, Staleness, StopReason};
-use crate::log::{KeepAwake, LogReplica, LogView, ReadError, ReadResult, SeekResult};
+use crate::log::{Isolation, KeepAwake, LogReplica, LogView, ReadError, ReadResult, SeekResult};
 use crate::node::table::{LocalLog, LogState, SleepId};
 
 /// A local replica for a reader. It neither wakes its log nor keeps it awake, unless a method says
@@ -17,6 +17,8 @@ pub struct LogHandle {
     replicas: Arc<Replicas>,
     source: Source,
     awake: Option<KeepAwake>,
+    /// Applies to [`read`](Self::read). Default: committed records.
+    pub isolation: Isolation,
 }
 
 enum Source {
@@ -66,7 +68,12 @@ impl Replicas {
 
 impl LogHandle {
     pub(crate) fn of(replicas: &Arc<Replicas>, replica: LogReplica) -> Self {
-        Self { replicas: Arc::clone(replicas), source: Source::Running(replica), awake: None }
+        Self {
+            replicas: Arc::clone(replicas),
+            source: Source::Running(replica),
+            awake: None,
+            isolation: Isolation::Committed,
+        }
     }
 
     /// Opens this node's replica of `group`.
@@ -93,7 +100,7 @@ impl LogHandle {
             }
         };
         let source = replicas.context.clock().timeout(START_TIMEOUT, source).await.map_err(|_| None)??;
-        Ok(Self { replicas: Arc::clone(replicas), source, awake: None })
+        Ok(Self { replicas: Arc::clone(replicas), source, awake: None, isolation: Isolation::Committed })
     }
 
     /// The state that was last read from. The other methods bring it up to date.
@@ -134,7 +141,7 @@ impl LogHandle {
         if !continues || newer.is_outdated() {
             return false;
         }
-        *self = newer;
+        *self = Self { isolation: self.isolation, ..newer };
         true
     }
 
@@ -148,7 +155,7 @@ impl LogHandle {
             point!("read-while-asleep");
         }
         loop {
-            let read = self.view().read(from, max_bytes).await;
+            let read = self.view().read_as(self.isolation, from, max_bytes).await;
             if read.is_ok() || !self.renew().await {
                 return read;
             }
@@ -177,7 +184,7 @@ impl LogHandle {
         loop {
             let waited = match &self.source {
                 Source::Running(replica) => replica.wait_past(offset).await,
-                Source::Asleep(_, view) if view.range().end() > offset => Ok(()),
+                Source::Asleep(_, view) if view.log_range().stable_end > offset => Ok(()),
                 Source::Asleep(sleep, view) => {
                     self.replicas.wait_for_wake_up(view.key(), *sleep).await;
                     Err(StopReason::Shutdown)

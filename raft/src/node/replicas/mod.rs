@@ -113,6 +113,10 @@ pub(crate) struct Replicas {
 }
 
 impl Replicas {
+    pub(crate) fn comparisons(&self) -> &Arc<Comparisons> {
+        &self.comparisons
+    }
+
     pub(crate) fn archives(&self) -> &Arc<Archives> {
         &self.archives
     }

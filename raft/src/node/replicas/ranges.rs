@@ -12,13 +12,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::{LogId, NodeId, Offset, OffsetRange, point};
+use quipu_protocol::{LogId, NodeId, Offset, point};
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::oneshot;
 
 use super::{Replicas, START_TIMEOUT};
 use crate::catalog::CatalogLog;
-use crate::log::{LogReplica, LogView};
+use crate::log::{Isolation, LogRange, LogReplica, LogView};
 use crate::node::table::{LocalLog, LogState, SleepId, SleepingRange};
 
 /// Interval at which a waiting reader checks that this replica still has the newest records.
@@ -30,7 +30,7 @@ const MAX_CHANGES: usize = 3;
 impl Replicas {
     /// Range that includes everything that was acknowledged before the call. `None` if the reader has to
     /// ask another node, or again later.
-    pub(crate) async fn confirmed_range(self: &Arc<Self>, log: LogId) -> Option<OffsetRange> {
+    pub(crate) async fn confirmed_range(self: &Arc<Self>, log: LogId) -> Option<LogRange> {
         for _ in 0..=MAX_CHANGES {
             let here = self.settled(log).await?;
             let key = ReplicaKey { group: log, replica: here.replica };
@@ -38,7 +38,7 @@ impl Replicas {
                 LogState::Running(replica) => {
                     replica.group().wait_for_leader().await;
                     if Box::pin(replica.group().barrier()).await.is_ok() {
-                        return Some(replica.range());
+                        return Some(replica.log_range());
                     }
                     if runs(self.table.lock().get(log).as_ref(), &replica) {
                         return None;
@@ -55,7 +55,7 @@ impl Replicas {
     }
 
     /// Range of the local replica, unless it follows another one. Asks no other node.
-    pub(crate) async fn served_range(&self, log: LogId) -> Option<OffsetRange> {
+    pub(crate) async fn served_range(&self, log: LogId) -> Option<LogRange> {
         let here = self.table.lock().get(log)?;
         let leader = here.state.log().and_then(|replica| replica.group().watch_roles().leader());
         if leader.is_some_and(|(_, node)| !self.context.is_me(node)) {
@@ -65,10 +65,10 @@ impl Replicas {
     }
 
     /// Range of the local replica, whatever its role.
-    pub(crate) async fn local_range(&self, log: LogId) -> Option<OffsetRange> {
+    pub(crate) async fn local_range(&self, log: LogId) -> Option<LogRange> {
         let here = self.settled(log).await?;
         match here.state {
-            LogState::Running(replica) => Some(replica.range()),
+            LogState::Running(replica) => Some(replica.log_range()),
             LogState::Asleep(sleep) => {
                 Some(self.sleeping_range(ReplicaKey { group: log, replica: here.replica }, sleep).await?.offsets)
             }
@@ -77,13 +77,14 @@ impl Replicas {
     }
 
     /// Returns true once the record at `offset` can be read here, and false once it may appear only elsewhere.
-    pub(crate) async fn wait_for_record(&self, log: LogId, offset: Offset) -> bool {
+    pub(crate) async fn wait_for_record(&self, log: LogId, offset: Offset, isolation: Isolation) -> bool {
         loop {
             let Some(here) = self.settled(log).await else { return false };
             let outcome = match here.state {
-                LogState::Running(replica) => Box::pin(self.wait_while_running(&replica, offset)).await,
+                LogState::Running(replica) => Box::pin(self.wait_while_running(&replica, offset, isolation)).await,
                 LogState::Asleep(sleep) => {
-                    self.wait_while_asleep(ReplicaKey { group: log, replica: here.replica }, sleep, offset).await
+                    self.wait_while_asleep(ReplicaKey { group: log, replica: here.replica }, sleep, offset, isolation)
+                        .await
                 }
                 _ => Some(false),
             };
@@ -94,7 +95,7 @@ impl Replicas {
     }
 
     /// `None` once the replica has stopped.
-    async fn wait_while_running(&self, replica: &LogReplica, offset: Offset) -> Option<bool> {
+    async fn wait_while_running(&self, replica: &LogReplica, offset: Offset, isolation: Isolation) -> Option<bool> {
         let (group, timeout) = (replica.group(), self.context.config().group.election_max);
         let is_replaced = async {
             let mut roles = group.watch_roles();
@@ -111,16 +112,22 @@ impl Replicas {
         };
         tokio::select! {
             biased;
-            Ok(()) = replica.wait_past(offset) => Some(true),
+            Ok(()) = replica.wait_for_record(offset, isolation) => Some(true),
             true = is_replaced => Some(false),
             else => self.table.wait_for(group.key().group, |here| (!runs(here.as_ref(), replica)).then_some(None)).await,
         }
     }
 
     /// `None` once the sleep has ended.
-    async fn wait_while_asleep(&self, key: ReplicaKey, sleep: SleepId, offset: Offset) -> Option<bool> {
+    async fn wait_while_asleep(
+        &self,
+        key: ReplicaKey,
+        sleep: SleepId,
+        offset: Offset,
+        isolation: Isolation,
+    ) -> Option<bool> {
         let mut range = self.sleeping_range(key, sleep).await.map(|range| range.offsets);
-        while range.is_some_and(|range| range.end() <= offset) {
+        while range.is_some_and(|range| range.end_for(isolation) <= offset) {
             let ended =
                 self.table.wait_for(key.group, |_| (!self.table.lock().still_sleeps(key.group, sleep)).then_some(()));
             // All readers ask at the same moments, and share their requests.
@@ -132,7 +139,7 @@ impl Replicas {
         Some(range.is_some())
     }
 
-    async fn confirm_asleep(&self, key: ReplicaKey, sleep: SleepId) -> Option<OffsetRange> {
+    async fn confirm_asleep(&self, key: ReplicaKey, sleep: SleepId) -> Option<LogRange> {
         let range = self.sleeping_range(key, sleep).await.filter(|range| range.is_settled)?;
         self.comparisons.hurry();
         let is_newest = self.comparisons.is_newest(key.group).await;
@@ -174,7 +181,7 @@ impl Replicas {
                     && nodes == membership.replicas.into_values().collect()
             }
         };
-        SleepingRange { offsets: view.range(), is_settled }
+        SleepingRange { offsets: view.log_range(), is_settled }
     }
 
     /// The local replica, once it neither starts nor stops. That of a new log may take a moment to appear.

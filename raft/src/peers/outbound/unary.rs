@@ -1,4 +1,4 @@
-//! Unary calls to a peer: hello, join, propose, status, fetch, confirm down, compare, locate, and those for chunks.
+//! Unary calls to a peer: hello, join, propose, status, fetch, confirm down, compare, locate, transact, and those for chunks.
 //!
 //! Most are rare and small, and work before either side has a cluster. Therefore each call
 //! contains an introduction, and the calls share a connection apart from the streams.
@@ -11,8 +11,8 @@ use quipu_formats::peer::refusal::Reason;
 use quipu_formats::peer::{
     CompareReply, CompareRequest, ConfirmDownRequest, ElectionState, FetchChunkRequest, FetchRequest, FetchedEntry,
     HelloRequest, Introduction, JoinReply, JoinRequest, LastEntry, LocateRequest, LocatedReplica, NodeReport,
-    ProposeReply, ProposeRequest, Refusal, SecureChunksRequest, StatusRequest, fetch_reply, propose_reply,
-    secure_chunks_request, status_reply,
+    ProposeReply, ProposeRequest, Refusal, SecureChunksRequest, StatusRequest, TransactReply, TransactRequest,
+    fetch_reply, propose_reply, secure_chunks_request, status_reply,
 };
 use quipu_protocol::transport::{self, ChannelOptions};
 use quipu_protocol::{ClusterId, Digest, Index, LogId, NodeId, Term, v1};
@@ -159,6 +159,19 @@ impl Peers {
         let request = LocateRequest { from: Some(self.me()), to: node.get(), ..request };
         let reply = self.within(&address, deadline, client.locate(request)).await?;
         reply.refusal.map_or(Ok(reply.replicas), |refusal| Err(self.refused(&address, refusal)))
+    }
+
+    /// One step of a transaction.
+    pub(crate) async fn transact(
+        &self,
+        node: NodeId,
+        request: TransactRequest,
+        deadline: Duration,
+    ) -> Result<TransactReply, UnaryError> {
+        let (address, mut client) = self.client_of(node)?;
+        let request = TransactRequest { from: Some(self.me()), to: node.get(), ..request };
+        let mut reply = self.within(&address, deadline, client.transact(request)).await?;
+        reply.refusal.take().map_or(Ok(reply), |refusal| Err(self.refused(&address, refusal)))
     }
 
     /// The chunk `hash` of the log `group`, if `node` has an intact copy.

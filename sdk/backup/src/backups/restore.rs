@@ -12,7 +12,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use quipu_protocol::{batch, v1};
+use quipu_protocol::batch::{self, BatchHeader, BatchKind, Marker};
+use quipu_protocol::v1;
 use quipu_sdk::{
     Client, Digest, LogAlteration, LogConfig, LogName, LogRef, LogSummary, Offset, TopicAlteration, TopicConfig,
 };
@@ -261,6 +262,11 @@ fn within(batches: Bytes, offsets: Range<u64>) -> Result<Bytes, batch::BatchErro
         match batch? {
             (header, _) if header.end().get() <= offsets.start => {}
             (header, batch) if header.end().get() <= offsets.end => kept.push(batch),
+            (header, _) if header.base_offset.get() >= offsets.end => {}
+            (header, _) if header.kind == BatchKind::Control => {
+                let span = (offsets.end - header.base_offset.get()).try_into().unwrap_or(header.span);
+                kept.push(Marker::in_place_of(&BatchHeader { span, ..header }));
+            }
             (_, batch) => kept.extend(batch::retain(&batch, |record| record.offset.get() < offsets.end)?),
         }
     }

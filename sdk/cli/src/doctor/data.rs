@@ -1,4 +1,4 @@
-//! Checks of logs, holds, groups, backups and users.
+//! Checks of logs, holds, groups, transactions, backups and users.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -22,8 +22,8 @@ const MIN_AGE_MS: u64 = 600_000;
 const HORIZON_MS: i64 = 365 * 86_400_000;
 
 pub(super) fn check(survey: &Survey) -> Vec<Finding> {
-    let checks: [fn(&Survey) -> Vec<Finding>; 8] =
-        [majorities, copies, growth, holds, groups, backup, users, unchecked];
+    let checks: [fn(&Survey) -> Vec<Finding>; 9] =
+        [majorities, copies, growth, holds, groups, transaction, backup, users, unchecked];
     checks.iter().flat_map(|check| check(survey)).collect()
 }
 
@@ -143,6 +143,29 @@ fn groups(survey: &Survey) -> Vec<Finding> {
         )
     };
     readers.chain(consumers).map(finding).collect()
+}
+
+fn transaction(survey: &Survey) -> Vec<Finding> {
+    let Some(held_up) = &survey.transaction else { return Vec::new() };
+    let (it, id) = (&held_up.transaction, &held_up.transaction.transactional_id);
+    let [age, left] =
+        [it.age_ms, it.timeout_ms.saturating_sub(it.age_ms)].map(|ms| TimeSpan(Duration::from_millis(ms)));
+    let finding = Warning.of(
+        "transaction",
+        id,
+        format!("a transaction of {id} is {} after {age}, and holds up {}", it.state(), held_up.summary()),
+    );
+    vec![if it.state().is_ending() {
+        finding.advice(
+            "Its outcome is final, but one of its logs does not store it. Find that log:",
+            command_line("transaction describe", &[id], ""),
+        )
+    } else {
+        finding.advice(
+            format!("It times out in {left}. If its producer is gone for good, discard its records:"),
+            command_line("transaction abort", &[id], &format!("--number {}", it.number)),
+        )
+    }]
 }
 
 fn backup(survey: &Survey) -> Vec<Finding> {

@@ -8,18 +8,22 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quipu_sdk::{
     Client, ClusterStatus, ConsumerGroupSummary, Environment, GroupSummary, InspectNodeResponse, LogContent, LogId,
-    LogQuery, LogSelection, LogSummary, NodeId, NodePlacement, NodeState, NodeStatus, Timestamp, UserDescription,
+    LogQuery, LogSelection, LogSummary, NodeId, NodePlacement, NodeState, NodeStatus, Timestamp,
+    TransactionDescription, UserDescription,
 };
 use tokio::io::AsyncReadExt as _;
 
 use super::site::Site;
 use crate::escape::command_line;
 use crate::failure::Failure;
+use crate::transaction::HeldUp;
 
 /// Numbers of the logs that are checked: the others are too small to matter, or follow once these are mended.
 const LARGEST_LOGS: u32 = 200;
 const LOGS_WITH_CURSORS: u32 = 1_000;
 const LOGS_WITH_FEW_COPIES: u32 = 20;
+/// A younger transaction is no finding: Flink keeps one open from one checkpoint to the next.
+const OLD_TRANSACTION_MS: u64 = 60_000;
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// State of a cluster, as far as it has answered.
@@ -39,6 +43,8 @@ pub struct Survey {
     pub(super) topics: BTreeSet<String>,
     pub(super) reader_groups: Vec<GroupSummary>,
     pub(super) consumer_groups: Vec<ConsumerGroupSummary>,
+    /// The oldest transaction, if it is old.
+    pub(super) transaction: Option<HeldUp>,
     pub(super) users: Vec<UserDescription>,
     /// The parts that are missing, with the reason.
     pub(super) unchecked: BTreeMap<&'static str, String>,
@@ -127,6 +133,7 @@ impl Survey {
             parts.get("groups", down.is_empty(), client.consumer_groups()),
             parts.get("users", has_catalog && environment.tls.is_some(), access.users()),
         );
+        let transaction = parts.get("transactions", consumer_groups.is_some(), old_transaction(client)).await.flatten();
         let mut unchecked = scope.refused.lock().clone();
         unchecked.append(&mut parts.unchecked.lock());
         if !has_catalog {
@@ -145,6 +152,7 @@ impl Survey {
             consumer_groups: consumer_groups.unwrap_or_default(),
             users: users.unwrap_or_default(),
             topics,
+            transaction,
             unchecked,
             status,
         })
@@ -162,6 +170,12 @@ impl Survey {
     pub(super) fn since(&self, ms: i64) -> Duration {
         Duration::from_millis(self.now.get().saturating_sub(ms).try_into().unwrap_or(0))
     }
+}
+
+async fn old_transaction(client: &Client) -> Result<Option<HeldUp>, Failure> {
+    let is_old = |it: &TransactionDescription| it.age_ms > OLD_TRANSACTION_MS;
+    let Some(oldest) = client.transactions(false).await?.into_iter().find(is_old) else { return Ok(None) };
+    Ok(Some(HeldUp::by(client, &oldest.transactional_id.parse()?).await?).filter(|it| is_old(&it.transaction)))
 }
 
 /// Connects to a node that is down. The kernel accepts a connection even for a process that is stopped.

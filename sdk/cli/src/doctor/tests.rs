@@ -7,6 +7,7 @@ use quipu_sdk::{
 };
 
 use super::*;
+use crate::transaction::{HeldLog, HeldUp};
 
 const DAY_MS: i64 = 86_400_000;
 const NOW: i64 = 10 * DAY_MS;
@@ -64,6 +65,7 @@ fn healthy() -> Survey {
         reader_groups: none(),
         consumer_groups: none(),
         users: none(),
+        transaction: None,
         unchecked: none(),
     }
 }
@@ -117,6 +119,18 @@ fn risks_of_data_are_found() {
     check(
         |it| it.consumer_groups.push(ConsumerGroupSummary { group: "g".to_owned(), lag: 1, ..none() }),
         "$ quipu group delete g",
+    );
+    let transaction = quipu_sdk::TransactionDescription {
+        transactional_id: "a".to_owned(),
+        number: 7,
+        state: quipu_sdk::TransactionState::Open.into(),
+        ..none()
+    };
+    let logs =
+        [("t/0".to_owned(), HeldLog { stable_end: 3, waiting: 5, readers: ["group g".to_owned()].into() })].into();
+    check(
+        |it| it.transaction = Some(HeldUp { transaction, logs, groups: vec!["h".to_owned()] }),
+        "5 records in 1 log, for group g, group h $ quipu transaction abort a --number 7",
     );
     check(|it| it.now = Timestamp::new(12 * DAY_MS), "old $ quipu backup create --store /b");
     let user = UserDescription {

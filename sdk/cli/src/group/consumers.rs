@@ -19,8 +19,12 @@ pub(super) fn print(described: &ConsumerGroupDescription) -> io::Result<()> {
         group.generation,
         group.lag
     )?;
+    if !group.pending_producers.is_empty() {
+        writeln!(output, "an open transaction has newer offsets: see `quipu transaction list`")?;
+    }
     if !members.is_empty() {
-        writeln!(output, "protocol {}, assignor {}\n", text(&group.protocol_type), text(protocol))?;
+        let kind = if group.is_server_assigned { "consumer" } else { "classic" };
+        writeln!(output, "group.protocol={kind}, type {}, assignor {}\n", text(&group.protocol_type), text(protocol))?;
         let mut table = Table::new(["MEMBER", "INSTANCE", "CLIENT", "HOST"]);
         for it in members {
             table.row([&text(&it.member), &text(it.instance()), &text(&it.client), &text(&it.host)]);

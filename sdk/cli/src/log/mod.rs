@@ -102,6 +102,11 @@ async fn trim(arguments: TrimArguments, client: &Client) -> Result<(), Failure> 
     for Hold { cursor, offset, .. } in &ended_holds {
         super::report(&format!("the hold of {cursor} has ended: records from offset {offset} on were trimmed"));
     }
+    if range.start() < to.min(range.end()) {
+        super::report(
+            "the trim has stopped at an open transaction: see `quipu transaction list`, and trim again later",
+        );
+    }
     if arguments.json {
         let (start, end) = (range.start().get(), range.end().get());
         let ended_holds = ended_holds.iter().map(|hold| hold.cursor.as_str()).collect();

@@ -243,7 +243,7 @@ mod tests {
             "quotas": {
                 "append_bytes_per_second": null, "read_bytes_per_second": null, "stored_bytes": null,
                 "audit_bytes_per_day": null, "connections": "unlimited", "logs": 9, "reader_groups": null,
-                "group_members": null, "group_logs": null, "writer_sessions": null,
+                "group_members": null, "group_logs": null, "writer_sessions": null, "transactional_ids": null,
             },
             "logs": 1_200,
         });

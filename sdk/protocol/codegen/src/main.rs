@@ -19,7 +19,7 @@ use anyhow::{Context as _, bail};
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
 
-const API: [&str; 18] = [
+const API: [&str; 19] = [
     "quipu/v1/log_config.proto",
     "quipu/v1/error.proto",
     "quipu/v1/archive.proto",
@@ -38,6 +38,7 @@ const API: [&str; 18] = [
     "quipu/v1/consumer_groups.proto",
     "quipu/v1/backups.proto",
     "quipu/v1/inspection.proto",
+    "quipu/v1/transactions.proto",
 ];
 const FORMATS: [&str; 2] = ["quipu/peer/v1/peer.proto", "quipu/stored/v1/stored.proto"];
 
@@ -55,7 +56,9 @@ fn main() -> anyhow::Result<ExitCode> {
     let formats = protocol.join("../../storage/formats");
     let includes = [protocol.join("proto"), formats.join("proto")];
     let api = generate(protox::compile(API, &includes)?, "quipu.v1", api_builder())?;
-    let builder = tonic_prost_build::configure().extern_path(".quipu.v1", "::quipu_protocol::v1");
+    let builder = tonic_prost_build::configure()
+        .extern_path(".quipu.v1", "::quipu_protocol::v1")
+        .message_attribute(".quipu.stored.v1.TopicPartition", "#[derive(PartialOrd, Ord)]");
     let between_nodes = generate(protox::compile(FORMATS, &includes)?, "quipu.peer.v1", builder)?;
     let is_equal = update(protocol, &api, check)? & update(&formats, &between_nodes, check)?;
     Ok(if is_equal { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -109,6 +112,7 @@ fn api_builder() -> tonic_prost_build::Builder {
         .boxed(".quipu.v1.Error.kind.log_exists")
         // Part of types of the SDK.
         .message_attribute(".quipu.v1.GroupProblems", "#[derive(Eq)]")
+        .message_attribute(".quipu.v1.TransactionalProducer", "#[derive(PartialOrd, Ord)]")
         // Secrets and their verifiers must not reach a log.
         .skip_debug([".quipu.v1.ScramCredentials", ".quipu.v1.RedeemJoinTokenRequest"])
 }

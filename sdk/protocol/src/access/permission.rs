@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use super::ParseError;
-use crate::{ConsumerGroupId, LogName, LogPattern, v1};
+use crate::{ConsumerGroupId, LogName, LogPattern, TransactionalId, v1};
 
 /// Something that a user may do to a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
@@ -25,13 +25,15 @@ pub enum Action {
     Monitor,
     /// Use the consumer groups of Kafka's clients whose ids match the pattern. Allows nothing on logs.
     Group,
+    /// Use the transactional ids that match the pattern. Allows nothing on logs.
+    Transact,
     /// All other actions, and granting them to others. On `*`, also managing users and nodes.
     Administer,
 }
 
 impl Action {
     /// All actions.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Append,
         Self::Read,
         Self::Checkpoint,
@@ -40,6 +42,7 @@ impl Action {
         Self::Delete,
         Self::Monitor,
         Self::Group,
+        Self::Transact,
         Self::Administer,
     ];
 
@@ -54,13 +57,16 @@ impl Action {
             Self::Delete => "delete",
             Self::Monitor => "monitor",
             Self::Group => "group",
+            Self::Transact => "transact",
             Self::Administer => "administer",
         }
     }
 
     /// Returns true if a permission for this action also allows `other`.
     pub fn includes(self, other: Self) -> bool {
-        self == other || self == Self::Administer || (other == Self::Monitor && self != Self::Group)
+        self == other
+            || self == Self::Administer
+            || (other == Self::Monitor && !matches!(self, Self::Group | Self::Transact))
     }
 }
 
@@ -96,7 +102,15 @@ impl Permission {
     /// The other actions on it need [`everything`](Self::everything), or a permission with its name.
     pub fn allows(&self, action: Action, log: &LogName) -> bool {
         if log.is_audit() {
-            if matches!(action, Action::Append | Action::Checkpoint | Action::Create | Action::Delete | Action::Group) {
+            if matches!(
+                action,
+                Action::Append
+                    | Action::Checkpoint
+                    | Action::Create
+                    | Action::Delete
+                    | Action::Group
+                    | Action::Transact
+            ) {
                 return false;
             }
             if *self == Self::everything() {
@@ -109,6 +123,11 @@ impl Permission {
     /// Returns true if it allows the use of a consumer group.
     pub fn allows_group(&self, group: &ConsumerGroupId) -> bool {
         self.action.includes(Action::Group) && self.pattern.matches_text(group.as_str())
+    }
+
+    /// Returns true if it allows the use of a transactional id.
+    pub fn allows_transactions(&self, id: &TransactionalId) -> bool {
+        self.action.includes(Action::Transact) && self.pattern.matches_text(id.as_str())
     }
 
     /// Returns true if it allows `action` on all logs of `pattern`.

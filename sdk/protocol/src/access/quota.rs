@@ -95,6 +95,8 @@ quotas! {
         "Logs that its reader groups share, at each coordinator";
     WriterSessions: writer_sessions, "writer-sessions", false, Limit::Of(2_000),
         "Writer sessions at each coordinator";
+    TransactionalIds: transactional_ids, "transactional-ids", false, Limit::Of(2_000),
+        "Transactional ids at each coordinator";
 }
 
 impl Quotas {

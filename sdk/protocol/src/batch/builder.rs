@@ -9,7 +9,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::compression::Compressor;
-use super::{BatchError, BatchHeader, Compression, HEADER_BYTES, Producer, Record, varint};
+use super::{BatchError, BatchHeader, BatchKind, Compression, HEADER_BYTES, Producer, Record, varint};
 use crate::{Offset, Timestamp};
 
 /// Maximum length of a batch, bytes: the largest number that the length field can hold. That field
@@ -114,6 +114,7 @@ impl BatchBuilder {
             producer,
             count: self.count,
             span: self.count,
+            kind: BatchKind::Plain,
         };
         let mut batch = match self.compressor.compress(&self.buffer[HEADER_BYTES..]) {
             Some((compression, frame)) => {

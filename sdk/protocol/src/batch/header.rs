@@ -36,8 +36,33 @@ pub struct BatchHeader {
     pub producer: Option<Producer>,
     /// Number of records, at least 1.
     pub count: u32,
-    /// Number of offsets up to its last record. Above `count` only after key compaction.
+    /// Number of offsets up to its last record. Above `count` only after key compaction, or in a marker.
     pub span: u32,
+    /// Its part in a transaction.
+    pub kind: BatchKind,
+}
+
+/// The part of a batch in a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u16)]
+pub enum BatchKind {
+    /// None.
+    Plain = 0,
+    /// Its records count only if its producer's transaction commits.
+    Transactional = TRANSACTIONAL,
+    /// A [`Marker`](super::Marker). Readers skip its offsets.
+    Control = TRANSACTIONAL | CONTROL,
+}
+
+impl BatchKind {
+    /// Reads only the attributes of a valid batch.
+    pub fn of(batch: &[u8]) -> Self {
+        match batch.get(ATTRIBUTES + 1).map_or(0, |low| u16::from(*low)) {
+            attributes if attributes & CONTROL != 0 => Self::Control,
+            attributes if attributes & TRANSACTIONAL != 0 => Self::Transactional,
+            _ => Self::Plain,
+        }
+    }
 }
 
 /// Identity of an append: a batch and its retries are appended once.
@@ -109,10 +134,8 @@ impl BatchHeader {
         let base_offset = Offset::new(u64::try_from(base_offset).map_err(|_| BatchError::BaseOffset { base_offset })?);
 
         let attributes = u16::from_be_bytes(field(header, ATTRIBUTES));
-        if attributes & CONTROL != 0 {
-            return Err(BatchError::Control);
-        }
-        if attributes & !CODEC != 0 {
+        let (kind, producer) = (BatchKind::of(header), i64::from_be_bytes(field(header, PRODUCER_ID)));
+        if attributes & !CODEC != kind as u16 || (kind == BatchKind::Transactional && producer == NO_PRODUCER) {
             return Err(BatchError::Attributes { attributes });
         }
         let codec = (attributes & CODEC) as u8;
@@ -136,12 +159,14 @@ impl BatchHeader {
             base_timestamp: Timestamp::new(i64::from_be_bytes(field(header, BASE_TIMESTAMP))),
             max_timestamp: Timestamp::new(i64::from_be_bytes(field(header, MAX_TIMESTAMP))),
             producer: Producer::from_fields(
-                i64::from_be_bytes(field(header, PRODUCER_ID)),
+                // A marker has no sequence.
+                if kind == BatchKind::Control { NO_PRODUCER } else { producer },
                 i16::from_be_bytes(field(header, PRODUCER_EPOCH)),
                 i32::from_be_bytes(field(header, BASE_SEQUENCE)),
             )?,
             count,
             span: (last_offset_delta + 1).cast_unsigned(),
+            kind,
         })
     }
 
@@ -156,7 +181,7 @@ impl BatchHeader {
         put(LENGTH, &following.to_be_bytes());
         put(LEADER_EPOCH, &self.leader_epoch.to_be_bytes());
         put(FORMAT_VERSION, &[FORMAT]);
-        put(ATTRIBUTES, &self.compression.code().to_be_bytes());
+        put(ATTRIBUTES, &(self.compression.code() | self.kind as u16).to_be_bytes());
         put(LAST_OFFSET_DELTA, &last_offset_delta.to_be_bytes());
         put(BASE_TIMESTAMP, &self.base_timestamp.get().to_be_bytes());
         put(MAX_TIMESTAMP, &self.max_timestamp.get().to_be_bytes());
@@ -222,14 +247,24 @@ pub fn with_producer(batch: Bytes, producer: Option<Producer>) -> Bytes {
     stamped.freeze()
 }
 
+/// Like [`with_producer`], for a batch in a transaction.
+pub fn in_transaction(batch: Bytes, producer: Producer) -> Bytes {
+    let mut marked = BytesMut::from(batch);
+    marked[ATTRIBUTES + 1] |= TRANSACTIONAL.to_be_bytes()[1];
+    with_producer(marked.freeze(), Some(producer))
+}
+
 fn put_producer(batch: &mut [u8], producer: Option<Producer>) {
-    let (id, epoch, sequence) = producer.map_or((NO_PRODUCER, -1, -1), Producer::fields);
+    put_producer_fields(batch, producer.map_or((NO_PRODUCER, -1, -1), Producer::fields));
+}
+
+pub(super) fn put_producer_fields(batch: &mut [u8], (id, epoch, sequence): (i64, i16, i32)) {
     batch[PRODUCER_ID..PRODUCER_EPOCH].copy_from_slice(&id.to_be_bytes());
     batch[PRODUCER_EPOCH..BASE_SEQUENCE].copy_from_slice(&epoch.to_be_bytes());
     batch[BASE_SEQUENCE..COUNT].copy_from_slice(&sequence.to_be_bytes());
 }
 
-fn put_checksum(batch: &mut [u8]) {
+pub(super) fn put_checksum(batch: &mut [u8]) {
     let crc = checksum(batch);
     batch[CRC..ATTRIBUTES].copy_from_slice(&crc.to_be_bytes());
 }
@@ -260,9 +295,10 @@ const LENGTH_COUNTS_FROM: usize = LENGTH + 4;
 const FORMAT: u8 = 2;
 const NO_PRODUCER: i64 = -1;
 
-// Attributes. Bits 3 (append time), 4 (transactional), 6 (delete horizon) and
+// Attributes. Bits 3 (append time), 6 (delete horizon) and
 // those that are not assigned are refused.
 const CODEC: u16 = 0b111;
+const TRANSACTIONAL: u16 = 1 << 4;
 const CONTROL: u16 = 1 << 5;
 
 /// The `N` bytes at `at`.

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::compression::{Compressor, with_plain};
 use super::header::LENGTH_FIELD;
 use super::records::{Place, RawRecord};
-use super::{BatchError, BatchHeader, Compression, HEADER_BYTES};
+use super::{BatchError, BatchHeader, BatchKind, Compression, HEADER_BYTES};
 use crate::{Offset, Timestamp};
 
 /// Largest size of decompressed records that any node accepts.
@@ -25,8 +25,12 @@ pub struct RecordSummary<'a> {
 }
 
 /// Returns `batch` with the records that `keep` accepts, in its codec; `None` if there are none. Records keep their bytes.
+/// A control batch stays as it is.
 pub fn retain(batch: &Bytes, mut keep: impl FnMut(RecordSummary<'_>) -> bool) -> Result<Option<Bytes>, BatchError> {
     let header = BatchHeader::parse_sparse(batch)?;
+    if header.kind == BatchKind::Control {
+        return Ok(Some(batch.clone()));
+    }
     let mut rest =
         BatchHeader { count: 0, max_timestamp: Timestamp::new(i64::MIN), compression: Compression::None, ..header };
     let mut kept = vec![0; HEADER_BYTES];

@@ -7,7 +7,7 @@
 //! In this order, damaged bytes are reported as a wrong CRC, and not as an error of the damaged
 //! field. The cheap checks come first.
 
-use super::{BatchError, BatchHeader, HEADER_BYTES, Inspected, compression, records};
+use super::{BatchError, BatchHeader, BatchKind, HEADER_BYTES, Inspected, compression, records};
 
 /// Limits of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +36,9 @@ pub fn inspect(batch: &[u8], limits: &BatchLimits) -> Result<Inspected, BatchErr
         });
     }
     let header = BatchHeader::parse_intact(batch)?.without_gaps()?;
+    if header.kind == BatchKind::Control {
+        return Err(BatchError::Control);
+    }
     let mut inspected = Inspected { header, oldest: header.base_timestamp, lacks_key: false };
     if limits.check_records {
         let body = &batch[HEADER_BYTES..];

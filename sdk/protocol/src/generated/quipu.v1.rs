@@ -12,7 +12,7 @@ pub struct Error {
     /// Kind, for programs. Unset if the client does not know the kind yet.
     #[prost(
         oneof = "error::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 24, 25, 70, 71, 72, 73, 40, 50, 51, 52, 60, 80, 90, 91, 92, 93, 94, 95"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 24, 25, 70, 71, 72, 73, 40, 50, 51, 52, 60, 80, 90, 91, 92, 93, 94, 95, 100"
     )]
     pub kind: ::core::option::Option<error::Kind>,
 }
@@ -99,6 +99,8 @@ pub mod error {
         UnknownUser(super::UnknownUser),
         #[prost(message, tag = "95")]
         UserExists(super::UserExists),
+        #[prost(message, tag = "100")]
+        TransactionRefused(super::TransactionRefused),
     }
 }
 /// Only the leader can answer, which is another node. Nothing was changed.
@@ -668,6 +670,61 @@ pub struct UserExists {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
+/// The coordinator of a transactional id has refused a request.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransactionRefused {
+    #[prost(enumeration = "transaction_refused::Reason", tag = "1")]
+    pub reason: i32,
+}
+/// Nested message and enum types in `TransactionRefused`.
+pub mod transaction_refused {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Reason {
+        /// The id was never initialized, or has expired.
+        UnknownId = 0,
+        /// The producer epoch has ended: another client has taken over, or the transaction was aborted.
+        Fenced = 1,
+        /// No transaction is open, or it does not include the log.
+        NotOpen = 2,
+        /// The producer has used a newer connection since it sent this request.
+        Delayed = 3,
+    }
+    impl Reason {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::UnknownId => "REASON_UNKNOWN_ID",
+                Self::Fenced => "REASON_FENCED",
+                Self::NotOpen => "REASON_NOT_OPEN",
+                Self::Delayed => "REASON_DELAYED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "REASON_UNKNOWN_ID" => Some(Self::UnknownId),
+                "REASON_FENCED" => Some(Self::Fenced),
+                "REASON_NOT_OPEN" => Some(Self::NotOpen),
+                "REASON_DELAYED" => Some(Self::Delayed),
+                _ => None,
+            }
+        }
+    }
+}
 /// The part of a log that key compaction has changed. All 0 if there is none.
 /// `tombstones_from <= compacted_end <= gaps_end <= end of the log`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -760,6 +817,9 @@ pub struct Quotas {
     pub group_logs: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "10")]
     pub writer_sessions: ::core::option::Option<u64>,
+    /// Transactional ids at each coordinator.
+    #[prost(uint64, optional, tag = "11")]
+    pub transactional_ids: ::core::option::Option<u64>,
 }
 /// Verifies a secret without containing it (RFC 5802, section 3).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5751,6 +5811,9 @@ pub struct OffsetsResponse {
     /// Set for LOCAL answers.
     #[prost(message, optional, tag = "50")]
     pub staleness: ::core::option::Option<Staleness>,
+    /// The last stable offset: the first one of the oldest open transaction, or else `end`. Reads stop there.
+    #[prost(uint64, tag = "4")]
+    pub stable_end: u64,
 }
 /// Guarantee of an acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -11373,6 +11436,12 @@ pub struct ConsumerGroupSummary {
     /// User against whose quotas it counts; empty if there is none.
     #[prost(string, tag = "8")]
     pub owner: ::prost::alloc::string::String,
+    /// True with `group.protocol=consumer` (KIP-848).
+    #[prost(bool, tag = "9")]
+    pub is_server_assigned: bool,
+    /// Producers whose open transactions have offsets of the group. Its consumers cannot start meanwhile.
+    #[prost(int64, repeated, tag = "10")]
+    pub pending_producers: ::prost::alloc::vec::Vec<i64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListConsumerGroupsRequest {
@@ -13420,6 +13489,867 @@ pub mod inspection_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "quipu.v1.Inspection";
     impl<T> tonic::server::NamedService for InspectionServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Holder of a transactional id. Its batches have this id and this epoch.
+#[derive(PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransactionalProducer {
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+    /// 0 to 32,766.
+    #[prost(int32, tag = "2")]
+    pub epoch: i32,
+}
+/// A transaction, as its logs know it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransactionKey {
+    /// 1 to 1,024 bytes of any characters.
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub producer: ::core::option::Option<TransactionalProducer>,
+    /// Higher for each later transaction of the id.
+    #[prost(uint64, tag = "3")]
+    pub number: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InitTransactionsRequest {
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    /// Time after its first append at which a transaction is aborted: 1 to log.max_transaction_timeout_ms.
+    #[prost(uint64, tag = "2")]
+    pub timeout_ms: u64,
+    /// Random. A repetition with the same one fences nobody, unless it is 0.
+    #[prost(fixed64, tag = "3")]
+    pub request_id: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppendInTransactionRequest {
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub log: ::prost::alloc::string::String,
+    /// 0 for any log of that name.
+    #[prost(uint64, tag = "3")]
+    pub log_id: u64,
+    /// With the transactional attribute. In each log, the sequences of a transaction begin at 0.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub batch: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndTransactionRequest {
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub producer: ::core::option::Option<TransactionalProducer>,
+    /// False to abort. Commit only after all appends were acknowledged.
+    #[prost(bool, tag = "3")]
+    pub commit: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndTransactionResponse {
+    /// A transaction without appends counts as aborted.
+    #[prost(bool, tag = "1")]
+    pub is_committed: bool,
+    /// Producer of the next transaction. Absent if another client has taken over the id.
+    #[prost(message, optional, tag = "2")]
+    pub next: ::core::option::Option<TransactionalProducer>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListTransactionsRequest {
+    /// From 0.
+    #[prost(uint32, tag = "1")]
+    pub coordinator: u32,
+    /// Lists the ids after this one.
+    #[prost(string, tag = "2")]
+    pub after: ::prost::alloc::string::String,
+    /// Also lists the ids whose last transaction is complete.
+    #[prost(bool, tag = "3")]
+    pub all: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListTransactionsResponse {
+    /// At most 1,000, without their `logs`.
+    #[prost(message, repeated, tag = "1")]
+    pub transactions: ::prost::alloc::vec::Vec<TransactionDescription>,
+    #[prost(bool, tag = "2")]
+    pub more: bool,
+    /// Number of coordinators.
+    #[prost(uint32, tag = "3")]
+    pub coordinators: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeTransactionRequest {
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AbortTransactionRequest {
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    /// From its description. A later transaction stays open.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+}
+/// A transactional id with its last transaction.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransactionDescription {
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    /// The present holder.
+    #[prost(message, optional, tag = "2")]
+    pub producer: ::core::option::Option<TransactionalProducer>,
+    #[prost(uint64, tag = "3")]
+    pub number: u64,
+    #[prost(enumeration = "TransactionState", tag = "4")]
+    pub state: i32,
+    /// Time since it began; 0 once it is complete.
+    #[prost(uint64, tag = "5")]
+    pub age_ms: u64,
+    #[prost(uint64, tag = "6")]
+    pub timeout_ms: u64,
+    /// User of the producer; empty without a login.
+    #[prost(string, tag = "7")]
+    pub owner: ::prost::alloc::string::String,
+    /// Its logs until it is complete, as far as the caller may see them.
+    #[prost(string, repeated, tag = "8")]
+    pub logs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TransactionState {
+    /// The id has had no transaction.
+    Empty = 0,
+    Open = 1,
+    /// The outcome is final, and some logs do not have it yet.
+    Committing = 2,
+    Aborting = 3,
+    Committed = 4,
+    Aborted = 5,
+}
+impl TransactionState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Empty => "TRANSACTION_STATE_EMPTY",
+            Self::Open => "TRANSACTION_STATE_OPEN",
+            Self::Committing => "TRANSACTION_STATE_COMMITTING",
+            Self::Aborting => "TRANSACTION_STATE_ABORTING",
+            Self::Committed => "TRANSACTION_STATE_COMMITTED",
+            Self::Aborted => "TRANSACTION_STATE_ABORTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TRANSACTION_STATE_EMPTY" => Some(Self::Empty),
+            "TRANSACTION_STATE_OPEN" => Some(Self::Open),
+            "TRANSACTION_STATE_COMMITTING" => Some(Self::Committing),
+            "TRANSACTION_STATE_ABORTING" => Some(Self::Aborting),
+            "TRANSACTION_STATE_COMMITTED" => Some(Self::Committed),
+            "TRANSACTION_STATE_ABORTED" => Some(Self::Aborted),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod transactions_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Atomic appends to several logs. AppendInTransaction is for the leader of its log. The other calls
+    /// are for the leader of the coordinator; other nodes return its address (NotLeader). Every call may
+    /// be repeated. Kafka's clients share the transactional ids.
+    #[derive(Debug, Clone)]
+    pub struct TransactionsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl TransactionsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> TransactionsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> TransactionsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            TransactionsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Takes over a transactional id. Fences its former producer, and aborts its open transaction.
+        pub async fn init_transactions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InitTransactionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TransactionalProducer>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Transactions/InitTransactions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Transactions", "InitTransactions"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Appends a batch. The first one under a producer epoch begins a transaction.
+        pub async fn append_in_transaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AppendInTransactionRequest>,
+        ) -> std::result::Result<tonic::Response<super::AppendResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Transactions/AppendInTransaction",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Transactions", "AppendInTransaction"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Commits or aborts a transaction, unless it has ended. Returns its outcome.
+        pub async fn end_transaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EndTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EndTransactionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Transactions/EndTransaction",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Transactions", "EndTransaction"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the transactional ids of one coordinator, in pages.
+        pub async fn list_transactions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListTransactionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTransactionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Transactions/ListTransactions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Transactions", "ListTransactions"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Describes the last transaction of an id.
+        pub async fn describe_transaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TransactionDescription>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Transactions/DescribeTransaction",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Transactions", "DescribeTransaction"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Aborts the transaction of another client, unless it has ended.
+        pub async fn abort_transaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AbortTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TransactionDescription>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Transactions/AbortTransaction",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Transactions", "AbortTransaction"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod transactions_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with TransactionsServer.
+    #[async_trait]
+    pub trait Transactions: std::marker::Send + std::marker::Sync + 'static {
+        /// Takes over a transactional id. Fences its former producer, and aborts its open transaction.
+        async fn init_transactions(
+            &self,
+            request: tonic::Request<super::InitTransactionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TransactionalProducer>,
+            tonic::Status,
+        >;
+        /// Appends a batch. The first one under a producer epoch begins a transaction.
+        async fn append_in_transaction(
+            &self,
+            request: tonic::Request<super::AppendInTransactionRequest>,
+        ) -> std::result::Result<tonic::Response<super::AppendResponse>, tonic::Status>;
+        /// Commits or aborts a transaction, unless it has ended. Returns its outcome.
+        async fn end_transaction(
+            &self,
+            request: tonic::Request<super::EndTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EndTransactionResponse>,
+            tonic::Status,
+        >;
+        /// Lists the transactional ids of one coordinator, in pages.
+        async fn list_transactions(
+            &self,
+            request: tonic::Request<super::ListTransactionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTransactionsResponse>,
+            tonic::Status,
+        >;
+        /// Describes the last transaction of an id.
+        async fn describe_transaction(
+            &self,
+            request: tonic::Request<super::DescribeTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TransactionDescription>,
+            tonic::Status,
+        >;
+        /// Aborts the transaction of another client, unless it has ended.
+        async fn abort_transaction(
+            &self,
+            request: tonic::Request<super::AbortTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TransactionDescription>,
+            tonic::Status,
+        >;
+    }
+    /// Atomic appends to several logs. AppendInTransaction is for the leader of its log. The other calls
+    /// are for the leader of the coordinator; other nodes return its address (NotLeader). Every call may
+    /// be repeated. Kafka's clients share the transactional ids.
+    #[derive(Debug)]
+    pub struct TransactionsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> TransactionsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for TransactionsServer<T>
+    where
+        T: Transactions,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/quipu.v1.Transactions/InitTransactions" => {
+                    #[allow(non_camel_case_types)]
+                    struct InitTransactionsSvc<T: Transactions>(pub Arc<T>);
+                    impl<
+                        T: Transactions,
+                    > tonic::server::UnaryService<super::InitTransactionsRequest>
+                    for InitTransactionsSvc<T> {
+                        type Response = super::TransactionalProducer;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::InitTransactionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Transactions>::init_transactions(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = InitTransactionsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Transactions/AppendInTransaction" => {
+                    #[allow(non_camel_case_types)]
+                    struct AppendInTransactionSvc<T: Transactions>(pub Arc<T>);
+                    impl<
+                        T: Transactions,
+                    > tonic::server::UnaryService<super::AppendInTransactionRequest>
+                    for AppendInTransactionSvc<T> {
+                        type Response = super::AppendResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AppendInTransactionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Transactions>::append_in_transaction(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AppendInTransactionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Transactions/EndTransaction" => {
+                    #[allow(non_camel_case_types)]
+                    struct EndTransactionSvc<T: Transactions>(pub Arc<T>);
+                    impl<
+                        T: Transactions,
+                    > tonic::server::UnaryService<super::EndTransactionRequest>
+                    for EndTransactionSvc<T> {
+                        type Response = super::EndTransactionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::EndTransactionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Transactions>::end_transaction(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = EndTransactionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Transactions/ListTransactions" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListTransactionsSvc<T: Transactions>(pub Arc<T>);
+                    impl<
+                        T: Transactions,
+                    > tonic::server::UnaryService<super::ListTransactionsRequest>
+                    for ListTransactionsSvc<T> {
+                        type Response = super::ListTransactionsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListTransactionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Transactions>::list_transactions(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListTransactionsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Transactions/DescribeTransaction" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeTransactionSvc<T: Transactions>(pub Arc<T>);
+                    impl<
+                        T: Transactions,
+                    > tonic::server::UnaryService<super::DescribeTransactionRequest>
+                    for DescribeTransactionSvc<T> {
+                        type Response = super::TransactionDescription;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeTransactionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Transactions>::describe_transaction(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeTransactionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Transactions/AbortTransaction" => {
+                    #[allow(non_camel_case_types)]
+                    struct AbortTransactionSvc<T: Transactions>(pub Arc<T>);
+                    impl<
+                        T: Transactions,
+                    > tonic::server::UnaryService<super::AbortTransactionRequest>
+                    for AbortTransactionSvc<T> {
+                        type Response = super::TransactionDescription;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AbortTransactionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Transactions>::abort_transaction(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AbortTransactionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for TransactionsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "quipu.v1.Transactions";
+    impl<T> tonic::server::NamedService for TransactionsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -238,6 +238,12 @@ log_settings! {
         default: 0, "none";
         help: "Id of the restore that is filling the log. Set and removed by `quipu restore`. The log serves no clients meanwhile.";
     }
+    transactions: bool {
+        number: 64, in alterations 64;
+        range: 1 => 1, Switch;
+        default: 0, "off";
+        help: "Accept transactions, which leave offsets without records. Partitions of topics always do, exclusive logs never.";
+    }
 }
 
 /// Unit of a setting.
@@ -461,6 +467,10 @@ impl LogConfig {
         if self.is_compacted() && self.is_tiered() {
             let reason = "a compacted log stays on the nodes: remove its local retention, or use the policy delete";
             return Err(BadSetting { setting: "cleanup_policy", reason: reason.to_owned() });
+        }
+        if self.transactions && self.writers == Writers::Exclusive {
+            let reason = "an exclusive log accepts none: use shared writers".to_owned();
+            return Err(BadSetting { setting: "transactions", reason });
         }
         match (self.min_compaction_lag_ms, self.max_compaction_lag_ms) {
             (Some(least), Some(most)) if most < least => Err(BadSetting {

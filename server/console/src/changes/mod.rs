@@ -10,6 +10,7 @@ mod groups;
 mod logs;
 mod plan;
 mod settings;
+mod transactions;
 mod users;
 
 use futures_util::future::BoxFuture;
@@ -34,6 +35,7 @@ pub(crate) async fn answer(visit: &Visit<'_>, name: &str, is_post: bool) -> Answ
         "release" => Box::pin(logs::release(visit)),
         "seek" => Box::pin(groups::seek(visit)),
         "delete-group" => Box::pin(groups::delete(visit)),
+        "abort" => Box::pin(transactions::abort(visit)),
         "create-user" => Box::pin(users::create(visit)),
         "delete-user" => Box::pin(users::delete(visit)),
         "grant" => Box::pin(users::grant(visit)),

@@ -9,11 +9,12 @@ use quipu_sdk::{Bytes, NodeId};
 use super::hidden;
 
 /// Label, and the paths that belong to it.
-const MENU: [(&str, &[&str]); 9] = [
+const MENU: [(&str, &[&str]); 10] = [
     ("Cluster", &["/"]),
     ("Logs", &["/logs", "/log", "/records", "/record"]),
     ("Topics", &["/topics", "/topic"]),
     ("Groups", &["/groups", "/group"]),
+    ("Transactions", &["/transactions"]),
     ("Resyncs", &["/resyncs"]),
     ("Backups", &["/backups"]),
     ("Users", &["/users"]),

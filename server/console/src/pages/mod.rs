@@ -7,6 +7,7 @@ mod log;
 mod logs;
 mod records;
 mod search;
+mod transactions;
 
 use futures_util::future::BoxFuture;
 
@@ -27,6 +28,7 @@ pub(crate) fn find<'a>(visit: &'a Visit<'a>, path: &str) -> Option<BoxFuture<'a,
         "/record" => Box::pin(records::record(visit)),
         "/groups" => Box::pin(groups::groups(visit)),
         "/group" => Box::pin(groups::group(visit)),
+        "/transactions" => Box::pin(transactions::transactions(visit)),
         "/users" => Box::pin(access::users(visit)),
         "/audit" => Box::pin(access::audit(visit)),
         _ => return None,

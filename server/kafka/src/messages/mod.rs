@@ -76,6 +76,8 @@ mod vocabulary {
 
 pub(crate) mod cluster;
 pub(crate) mod groups;
+pub(crate) mod members;
 pub(crate) mod offsets;
 pub(crate) mod records;
 pub(crate) mod topics;
+pub(crate) mod transactions;

@@ -19,7 +19,8 @@ import org.apache.kafka.common.utils.Utils;
 
 public class Samples {
     static final int[] KEYS = {
-        0, 1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 32, 33, 35, 36, 37, 42, 44, 47, 60
+        0, 1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28,
+        32, 33, 35, 36, 37, 42, 44, 47, 60, 61, 65, 66, 68, 69
     };
 
     enum Nulls { NONE, STRINGS, ARRAYS }
@@ -36,6 +37,7 @@ public class Samples {
         var type = api.messageType;
         Schema[] schemas = request ? type.requestSchemas() : type.responseSchemas();
         short oldest = type.lowestSupportedVersion(), newest = type.highestSupportedVersion(false);
+        if (api == ApiKeys.ADD_PARTITIONS_TO_TXN) newest = 3;
         Set<String> names = new HashSet<>();
         for (short version = oldest; version <= newest; version++) collectNames(schemas[version], names);
 
@@ -43,7 +45,12 @@ public class Samples {
         for (short version = oldest; version <= newest; version++) {
             for (Nulls nulls : Nulls.values()) {
                 ByteBuffer body = ByteBuffer.allocate(4096);
-                schemas[version].write(body, sample("", schemas[version], nulls));
+                Struct struct = (Struct) sample("", schemas[version], nulls);
+                for (BoundField field : schemas[version].fields()) {
+                    // The schema omits the byte before a struct that may be null.
+                    if (field.def.type instanceof Schema) body.put((byte) 1);
+                    field.def.type.write(body, struct.get(field));
+                }
                 ApiMessage message = request ? type.newRequest() : type.newResponse();
                 message.read(new ByteBufferAccessor(body.flip()), version);
 

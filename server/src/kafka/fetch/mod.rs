@@ -162,14 +162,15 @@ fn answer(fetched: &mut Fetched, batches: &[PlacedBatch]) -> fetch::ResponsePart
         (fetched.opened, fetched.range) = (None, None);
     }
     fetched.sent = fetched.range;
-    let (start, end) =
-        fetched.range.map_or((-1, -1), |it| (it.start().get().cast_signed(), it.end().get().cast_signed()));
+    let [start, stable_end, end] =
+        fetched.range.map_or([-1; 3], |it| [it.start(), it.stable_end, it.end()].map(|it| it.get().cast_signed()));
     fetch::ResponsePartition {
         partition_index: fetched.number,
         error_code: error.unwrap_or_default(),
         high_watermark: end,
-        last_stable_offset: end,
+        last_stable_offset: stable_end,
         log_start_offset: start,
+        // Markers have replaced their batches.
         aborted_transactions: Some(Vec::new()),
         records: Records(pieces(batches)),
         ..Default::default()

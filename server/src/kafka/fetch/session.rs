@@ -19,11 +19,12 @@ use futures_util::future::{AbortHandle, Abortable, abortable};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use quipu_kafka::{ErrorCode, fetch};
+use quipu_protocol::Offset;
 use quipu_protocol::access::Action;
 use quipu_protocol::environment::BoxFuture;
-use quipu_protocol::{Offset, OffsetRange};
+use quipu_raft::{Isolation, LogRange};
 
-use crate::kafka::call::{Call, TopicKey};
+use crate::kafka::call::{Call, TopicKey, isolation};
 use crate::services::Partition;
 
 /// Number of partitions above which a connection begins anew with those of its next full request.
@@ -37,6 +38,7 @@ pub(in crate::kafka) struct Session {
     /// Id of Kafka's fetch session; 0 for none.
     pub(super) id: i32,
     next_epoch: i32,
+    isolation: Isolation,
     /// Number of full requests.
     round: u64,
     positions: BTreeMap<Arc<TopicKey>, BTreeMap<i32, usize>>,
@@ -60,16 +62,16 @@ pub(super) struct Fetched {
     round: u64,
     pub(super) opened: Option<Partition>,
     /// `None` until it is confirmed.
-    pub(super) range: Option<OffsetRange>,
+    pub(super) range: Option<LogRange>,
     /// Range in the last response.
-    pub(super) sent: Option<OffsetRange>,
+    pub(super) sent: Option<LogRange>,
     pub(super) error: Option<ErrorCode>,
     is_due: bool,
     wait: Option<AbortHandle>,
 }
 
 enum Event {
-    Confirmed(Option<OffsetRange>),
+    Confirmed(Option<LogRange>),
     Grown,
     InDoubt,
 }
@@ -77,8 +79,9 @@ enum Event {
 impl Session {
     /// Applies a request. Returns the partitions that the response has to name even if they have no news.
     pub(super) fn update(&mut self, request: fetch::Request) -> Result<Vec<usize>, ErrorCode> {
-        if self.partitions.len() > MAX_PARTITIONS || self.name_bytes > MAX_NAME_BYTES {
-            *self = Self::default();
+        let isolation = isolation(request.isolation_level);
+        if isolation != self.isolation || self.partitions.len() > MAX_PARTITIONS || self.name_bytes > MAX_NAME_BYTES {
+            *self = Self { isolation, ..Self::default() };
         }
         let is_full = request.session_epoch <= 0;
         if is_full {
@@ -176,7 +179,7 @@ impl Session {
                 let opened = async {
                     call.partition(&[Action::Read], &*call.topic(&fetched.topic).await?, fetched.number).await
                 };
-                let opened = Box::pin(opened).await;
+                let opened = Box::pin(opened).await.map(|it| it.with_isolation(self.isolation));
                 (fetched.error, fetched.opened) = (opened.as_ref().err().map(|failure| failure.code), opened.ok());
             }
             let (Some(partition), None) = (&fetched.opened, fetched.error) else {
@@ -187,7 +190,7 @@ impl Session {
                 fetched.range = partition.served_range().await.filter(|range| reaches(*range, fetched.offset));
             }
             let wait = match fetched.range {
-                Some(range) if fetched.offset < range.end() => {
+                Some(range) if fetched.offset < range.end_for(self.isolation) => {
                     ready.push(at);
                     continue;
                 }
@@ -209,6 +212,6 @@ impl Session {
 }
 
 /// Returns true if a fetch may begin at `offset`.
-fn reaches(range: OffsetRange, offset: Offset) -> bool {
+fn reaches(range: LogRange, offset: Offset) -> bool {
     (range.start()..=range.end()).contains(&offset)
 }

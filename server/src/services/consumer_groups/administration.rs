@@ -107,7 +107,7 @@ pub(in crate::services) async fn seek_consumer_group(
     }
     GroupHandle::coordinator(&directory, &request.group).await?;
     let handle = GroupHandle::open(&directory, &request.group).await?;
-    handle.commit(None, offsets).await.map_err(|error| refusal(&handle, error))?;
+    handle.commit(None, offsets, None).await.map_err(|error| refusal(&handle, error))?;
     Ok(v1::ConsumerGroupChanged { changed: true })
 }
 
@@ -167,6 +167,10 @@ fn lag(ranges: &Locations, log: LogId, offset: u64) -> Option<u64> {
 fn holders(node: &RaftNode, group: &ConsumerGroup) -> BTreeMap<LogId, String> {
     let mut holders = BTreeMap::new();
     for member in group.members.values().filter(|_| group.protocol_type == "consumer") {
+        let assigned = member.progress.iter().flat_map(|it| &it.assigned);
+        let logs = assigned
+            .filter_map(|it| node.topic_of(LogId::new(it.topic))?.0.partitions.get(it.number as usize).copied());
+        holders.extend(logs.map(|log| (log, member.id.clone())));
         for (topic, numbers) in quipu_kafka::consumer::assigned_partitions(&member.assignment).unwrap_or_default() {
             let Some(topic) = node.topic(&topic) else { continue };
             let logs = numbers.into_iter().filter_map(|number| topic.partitions.get(usize::try_from(number).ok()?));

@@ -3,8 +3,8 @@
 mod administration;
 
 use bytes::Bytes;
-use quipu_formats::stored::consumer_group_command::{Action, Commit, Join};
-use quipu_formats::stored::{CommittedOffset, ConsumerId, NamedBytes};
+use quipu_formats::stored::consumer_group_command::{Action, Commit, Join, Reconcile};
+use quipu_formats::stored::{CommittedOffset, Consumer, ConsumerId, MemberProgress, NamedBytes};
 use quipu_protocol::{ConsumerGroupId, LogId, v1};
 use quipu_raft::{ConsumerGroup, CoordinatorError, CoordinatorReplica, JoinedGeneration};
 
@@ -102,13 +102,30 @@ impl GroupHandle {
         Ok(self.for_change().await?.renew_consumer(self.id.as_str(), sender).await?)
     }
 
+    pub(crate) async fn renew_member(&self, sender: &ConsumerId) -> Result<Consumer, GroupError> {
+        Ok(self.for_change().await?.renew_member(self.id.as_str(), sender).await?)
+    }
+
+    pub(crate) async fn reconcile(
+        &self,
+        sender: &ConsumerId,
+        heartbeat: Reconcile,
+    ) -> Result<(MemberProgress, v1::ConsumerGroupState), GroupError> {
+        Ok(self
+            .for_change()
+            .await?
+            .reconcile_member(self.id.as_str(), &self.permit.caller().owner(), sender, heartbeat)
+            .await?)
+    }
+
     pub(crate) async fn commit(
         &self,
         sender: Option<ConsumerId>,
         offsets: Vec<CommittedOffset>,
+        transaction: Option<v1::TransactionKey>,
     ) -> Result<usize, GroupError> {
         let retention_ms = self.permit.shared().settings.kafka_offsets_retention_ms;
-        self.change(sender, Action::Commit(Commit { offsets, retention_ms })).await
+        self.change(sender, Action::Commit(Commit { offsets, retention_ms, transaction })).await
     }
 
     pub(crate) async fn change(&self, sender: Option<ConsumerId>, action: Action) -> Result<usize, GroupError> {
@@ -138,6 +155,8 @@ fn unknown(id: &ConsumerGroupId) -> v1::Error {
 }
 
 fn summary(id: &str, group: &ConsumerGroup) -> v1::ConsumerGroupSummary {
+    let mut pending_producers: Vec<i64> = group.pending.keys().map(|(producer, _)| *producer).collect();
+    pending_producers.dedup();
     v1::ConsumerGroupSummary {
         group: id.to_owned(),
         state: group.state.into(),
@@ -146,6 +165,8 @@ fn summary(id: &str, group: &ConsumerGroup) -> v1::ConsumerGroupSummary {
         members: group.members.len() as u64,
         partitions: group.offsets.len() as u64,
         lag: 0,
+        is_server_assigned: group.is_server_assigned,
+        pending_producers,
         owner: group.owner.user().to_owned(),
     }
 }

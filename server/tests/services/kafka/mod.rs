@@ -281,3 +281,12 @@ async fn settings_of_brokers_are_the_defaults_of_later_topics() {
         assert_eq!(topic(), expected);
     }
 }
+
+#[tokio::test]
+async fn producer_that_hangs_before_it_sends_its_offsets_loses_its_connection() {
+    let (_node, mut kafka) = with_topic(1).await;
+    let request =
+        add_offsets_to_txn::Request { transactional_id: "a".into(), group_id: GROUP.into(), ..Default::default() };
+    kafka.call(request).await;
+    assert_eq!(kafka.frame().await, None);
+}

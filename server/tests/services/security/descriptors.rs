@@ -137,7 +137,7 @@ fn encode(message: &str, log: &str, node: u64) -> Vec<u8> {
         }
         let tag = field.number().unsigned_abs();
         let value: Vec<u8> = match (field.r#type(), field.name()) {
-            (Type::String, "log" | "name" | "pattern") => log.into(),
+            (Type::String, "log" | "name" | "pattern" | "transactional_id") => log.into(),
             (Type::String, "group") => GROUP.into(),
             (Type::String, "user") => BYSTANDER.into(),
             (Type::String, "action") => "read".into(),

@@ -100,6 +100,12 @@ async fn every_call_without_the_permission_is_denied_and_audited() {
         describe_consumer_group DescribeConsumerGroupRequest { group: LOG }
         seek_consumer_group SeekConsumerGroupRequest { group: LOG }
         delete_consumer_group DeleteConsumerGroupRequest { group: LOG }
+        init_transactions InitTransactionsRequest { transactional_id: LOG }
+        append_in_transaction AppendInTransactionRequest { log: LOG }
+        end_transaction EndTransactionRequest { transactional_id: LOG }
+        list_transactions ListTransactionsRequest {}
+        describe_transaction DescribeTransactionRequest { transactional_id: LOG }
+        abort_transaction AbortTransactionRequest { transactional_id: LOG }
         allocate_producer AllocateProducerRequest {}
         commit_cursor CommitCursorRequest { log: LOG }
         claim_cursor ClaimCursorRequest { log: LOG }

@@ -23,8 +23,14 @@ use crate::batches::batch;
 use crate::node::{LOG, kind, within};
 
 /// Calls, and the actions that allow them besides `administer`. All other calls need `administer` on `*`.
-const ALLOWED: [(&[Action], &str); 10] = [
-    (&Action::ALL, "ConsumerGroups/ListConsumerGroups"),
+const ALLOWED: [(&[Action], &str); 12] = [
+    (&[Append, Read, Checkpoint, Create, Alter, Delete, Monitor, Action::Group], "ConsumerGroups/ListConsumerGroups"),
+    (&[Append, Read, Checkpoint, Create, Alter, Delete, Monitor, Action::Transact], "Transactions/ListTransactions"),
+    (
+        &[Action::Transact],
+        "Transactions/InitTransactions Transactions/EndTransaction Transactions/DescribeTransaction \
+         Transactions/AbortTransaction",
+    ),
     (
         &[Append, Read, Checkpoint, Create, Alter, Delete, Monitor],
         "Records/Offsets Records/DescribeWriter Cluster/ListLogs Cluster/DescribeLog Cluster/Status \
@@ -55,7 +61,7 @@ const ALLOWED: [(&[Action], &str); 10] = [
     (&[Create], "Cluster/CreateLog Topics/CreateTopic"),
     (&[Alter], "Cluster/AlterLog Placement/LeadLog Topics/AlterTopic"),
     (&[Delete], "Records/Trim Cluster/DeleteLog Checkpoints/DeleteCheckpoint Topics/DeleteTopic"),
-    (&[], "Access/Grant Access/Revoke Backups/ImportRecords Backups/ImportLog"),
+    (&[], "Access/Grant Access/Revoke Backups/ImportRecords Backups/ImportLog Transactions/AppendInTransaction"),
 ];
 
 #[tokio::test]

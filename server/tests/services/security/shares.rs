@@ -38,7 +38,7 @@ enum Share {
 }
 
 /// All limits, by the names of their gauges where they have one.
-const LIMITS: [(&str, Share); 14] = [
+const LIMITS: [(&str, Share); 15] = [
     ("logs", Share::Of(Quota::Logs)),
     ("disk", Share::Of(Quota::StoredBytes)),
     ("audit-log", Share::Of(Quota::AuditBytes)),
@@ -47,12 +47,13 @@ const LIMITS: [(&str, Share); 14] = [
     ("reader-members consumers", Share::Of(Quota::GroupMembers)),
     ("reader-logs committed-offsets", Share::Of(Quota::GroupLogs)),
     ("writer-sessions", Share::Of(Quota::WriterSessions)),
+    ("transactional-ids", Share::Of(Quota::TransactionalIds)),
     ("audit-records http-connections listed-resync-sessions permissions-of-a-user consumer-bytes", Share::Fixed),
     ("cursors holds uploads producers members-of-a-group waiting-commands entries-in-flight", Share::Local),
     ("append-queue-batches append-queue-bytes append-stream-appends append-stream-bytes", Share::Local),
     (
         "staged-bytes tail-cache-bytes waiting-client-reads read-ahead-readers read-buffer-bytes wake-ups-by-request \
-         connections-before-login read-ahead-partitions",
+         connections-before-login read-ahead-partitions transaction-steps",
         Share::Queue,
     ),
     (

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_kafka::{
     ApiKey, Request, RequestHeader, consumer, create_partitions, create_topics, decode_request, decode_response,
-    encode_request, for_each_api, join_group, produce,
+    encode_request, for_each_api, init_producer_id, join_group, produce,
 };
 use quipu_protocol::environment::Connection;
 use quipu_protocol::transport;
@@ -30,6 +30,7 @@ const SEALED: u8 = 0x80;
 const CLUSTER: [u8; 8] = *b"$cluster";
 const GROUP: &str = "$group";
 const MEMBER: &str = "$member-of-the-last-join-response-";
+const PRODUCER: i64 = i64::from_be_bytes(*b"producer");
 /// Number of inputs after which the node is replaced by a new one: topics may be deleted.
 const INPUTS: u32 = 1_000;
 const MAX_FRAMES: usize = 8;
@@ -58,12 +59,18 @@ fn converse(input: &[u8]) -> Vec<String> {
         node.talk(async |_| {
             let connection =
                 transport::connect(&node.environment, KAFKA_ADDRESS, None).await.expect("the node listens");
-            let mut client =
-                Client { connection, member: MEMBER.to_owned(), may_be_closed: false, responses: Vec::new() };
+            let mut client = Client {
+                connection,
+                member: MEMBER.to_owned(),
+                producer: PRODUCER,
+                may_be_closed: false,
+                responses: Vec::new(),
+            };
             let mut rest = Input(&frames);
             for _ in 0..MAX_FRAMES {
                 let length = rest.short();
                 let frame = Bytes::from(replace(rest.bytes(length), MEMBER.as_bytes(), client.member.as_bytes()));
+                let frame = Bytes::from(replace(&frame, &PRODUCER.to_be_bytes(), &client.producer.to_be_bytes()));
                 let frame = seal(&frame).filter(|_| how & SEALED != 0).unwrap_or(frame);
                 if frame.is_empty() || creates_too_much(&frame) || client.exchange(&frame).await.is_none() {
                     break;
@@ -77,6 +84,7 @@ fn converse(input: &[u8]) -> Vec<String> {
 struct Client {
     connection: Box<dyn Connection>,
     member: String,
+    producer: i64,
     /// True after a request that may end the connection later.
     may_be_closed: bool,
     responses: Vec<String>,
@@ -106,6 +114,8 @@ impl Client {
         self.responses.push(read_response(&header, response.clone()));
         if key == ApiKey::JoinGroup {
             self.member = decode_response::<join_group::Request>(header.version, response).ok()?.1.member_id;
+        } else if key == ApiKey::InitProducerId {
+            self.producer = decode_response::<init_producer_id::Request>(header.version, response).ok()?.1.producer_id;
         }
         // Without TLS, every login fails.
         self.may_be_closed |= matches!(key, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate);

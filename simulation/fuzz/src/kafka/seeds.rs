@@ -5,7 +5,7 @@ use quipu_kafka::*;
 use quipu_protocol::Timestamp;
 use quipu_protocol::batch::{BatchBuilder, Compression, Record};
 
-use super::{CLUSTER, GROUP, MEMBER, SEALED, encode};
+use super::{CLUSTER, GROUP, MEMBER, PRODUCER, SEALED, encode};
 use crate::machines::input;
 use crate::node::LOG;
 
@@ -27,6 +27,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     seeds.of_offsets();
     seeds.of_members();
     seeds.of_topics();
+    seeds.of_transactions();
     seeds.inputs
 }
 
@@ -49,6 +50,62 @@ impl Seeds {
     fn add_and_keep<R: Request>(&mut self, version: i16, request: &R) {
         self.add(request);
         self.before.push(encode(version, request));
+    }
+
+    fn of_transactions(&mut self) {
+        let id = || GROUP.to_owned();
+        self.before = vec![encode(3, &find_coordinator())];
+        let join = consumer_group_heartbeat::Request {
+            group_id: id(),
+            member_id: "member".into(),
+            rebalance_timeout_ms: 100,
+            subscribed_topic_names: Some(vec![LOG.into()]),
+            subscribed_topic_regex: Some("ord.*".into()),
+            ..Default::default()
+        };
+        self.add_and_keep(1, &join);
+        self.add(&consumer_group_describe::Request { group_ids: vec![id()], ..Default::default() });
+        self.add_and_keep(
+            4,
+            &init_producer_id::Request {
+                transactional_id: Some(id()),
+                transaction_timeout_ms: 60_000,
+                ..Default::default()
+            },
+        );
+        let topics = vec![add_partitions_to_txn::RequestTopic { name: LOG.into(), partitions: vec![0] }];
+        self.add(&add_partitions_to_txn::Request {
+            v3_and_below_transactional_id: id(),
+            v3_and_below_topics: topics,
+            v3_and_below_producer_id: PRODUCER,
+            ..Default::default()
+        });
+        self.add_and_keep(
+            4,
+            &add_offsets_to_txn::Request {
+                producer_id: PRODUCER,
+                transactional_id: id(),
+                group_id: id(),
+                ..Default::default()
+            },
+        );
+        let topics = vec![txn_offset_commit::RequestTopic {
+            name: LOG.into(),
+            partitions: vec![txn_offset_commit::RequestPartition::default()],
+        }];
+        self.add(&txn_offset_commit::Request {
+            producer_id: PRODUCER,
+            transactional_id: id(),
+            group_id: id(),
+            topics,
+            ..Default::default()
+        });
+        self.add(&end_txn::Request { producer_id: PRODUCER, transactional_id: id(), ..Default::default() });
+        self.add(&describe_transactions::Request { transactional_ids: vec![id()] });
+        self.add(&list_transactions::Request { transactional_id_pattern: Some(".*".into()), ..Default::default() });
+        self.add(&describe_producers::Request {
+            topics: vec![describe_producers::RequestTopic { name: LOG.into(), partition_indexes: vec![0] }],
+        });
     }
 
     fn of_cluster(&mut self) {

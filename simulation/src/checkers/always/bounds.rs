@@ -21,7 +21,7 @@ use crate::violation::Violation;
 // The highest numbers of seeds 40000 to 40149, and a little more. A leak shows by its growth.
 
 /// Tasks of an idle node.
-const OWN: u64 = 30;
+const OWN: u64 = 31;
 /// Tasks that are just ending: all connections break at once when they are reset.
 const ENDING: u64 = 24;
 /// 6 workers of openraft, compaction, 3 watchers, and the append queue or a coordinator.
@@ -84,6 +84,7 @@ pub(super) fn tasks_are_bounded(observed: &Observation<'_>, violations: &mut Vec
         + changing
         + observed.tasks.calls
         + (of("chunk-calls") + of("served-chunk-calls")) * A_CHUNK_CALL
+        + of("transaction-steps") * A_REQUEST
         + ENDING;
     let Tasks { alive, peers, .. } = observed.tasks;
     if alive > bound {

@@ -10,7 +10,7 @@ use quipu_formats::peer::peers_server::Peers;
 use quipu_formats::peer::{
     CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchChunkReply, FetchChunkRequest, FetchReply,
     FetchRequest, Frame, HelloReply, HelloRequest, JoinReply, JoinRequest, LocateReply, LocateRequest, ProposeReply,
-    ProposeRequest, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest,
+    ProposeRequest, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, TransactReply, TransactRequest,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -133,6 +133,7 @@ relay! {
     fetch(FetchRequest) -> FetchReply, repeatable: Yes;
     confirm_down(ConfirmDownRequest) -> ConfirmDownReply, repeatable: Yes;
     compare(CompareRequest) -> CompareReply, repeatable: Yes;
+    transact(TransactRequest) -> TransactReply, repeatable: Yes;
     locate(LocateRequest) -> LocateReply, repeatable: Yes;
     fetch_chunk(FetchChunkRequest) -> FetchChunkReply, repeatable: Yes;
     secure_chunks(SecureChunksRequest) -> SecureChunksReply, repeatable: Yes;

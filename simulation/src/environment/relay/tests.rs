@@ -7,7 +7,8 @@ use quipu_formats::peer::peers_server::Peers;
 use quipu_formats::peer::{
     CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchChunkReply, FetchChunkRequest, FetchReply,
     FetchRequest, Frame, HelloReply, HelloRequest, Introduction, JoinReply, JoinRequest, LocateReply, LocateRequest,
-    Piece, ProposeReply, ProposeRequest, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, frame,
+    Piece, ProposeReply, ProposeRequest, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest,
+    TransactReply, TransactRequest, frame,
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
@@ -82,6 +83,10 @@ impl Peers for Echo {
     }
 
     async fn locate(&self, _: Request<LocateRequest>) -> Result<Response<LocateReply>, Status> {
+        Err(Status::unimplemented("not asked"))
+    }
+
+    async fn transact(&self, _: Request<TransactRequest>) -> Result<Response<TransactReply>, Status> {
         Err(Status::unimplemented("not asked"))
     }
 

@@ -92,7 +92,7 @@ const fn is_tombstone(offset: u64) -> bool {
     mixed(offset) >> 62 == 3
 }
 
-fn config_of(is_tiered: bool) -> LogConfig {
+pub(super) fn config_of(is_tiered: bool) -> LogConfig {
     LogConfig {
         cleanup_policy: if is_tiered { CleanupPolicy::Delete } else { CleanupPolicy::Compact },
         local_retention_bytes: is_tiered.then_some(1_000),

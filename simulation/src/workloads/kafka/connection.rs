@@ -52,7 +52,10 @@ impl<'a> Connection<'a> {
     }
 
     pub(super) async fn to_leader(client: &'a Client<'a>, partition: usize) -> Option<Self> {
-        let (name, number) = PARTITIONS[partition];
+        Self::to_leader_of(client, PARTITIONS[partition]).await
+    }
+
+    pub(super) async fn to_leader_of(client: &'a Client<'a>, (name, number): (&str, i32)) -> Option<Self> {
         let response = Self::to_any_node(client).await?.describe(name).await?;
         let found =
             response.topics[0].partitions.iter().find(|it| it.partition_index == number).expect("the partition");
@@ -62,9 +65,15 @@ impl<'a> Connection<'a> {
     }
 
     pub(super) async fn to_coordinator(client: &'a Client<'a>, group: &str) -> Option<Self> {
+        Self::to_any_node(client).await?.into_coordinator(0, group).await
+    }
+
+    /// Asks this node for the coordinator of a group (type 0) or of a transactional id (type 1).
+    pub(super) async fn into_coordinator(mut self, key_type: i8, key: &str) -> Option<Self> {
+        let client = self.client;
         let request =
-            find_coordinator::Request { key: group.to_owned(), key_type: 0, coordinator_keys: vec![group.to_owned()] };
-        let mut response = Self::to_any_node(client).await?.call(&request).await?;
+            find_coordinator::Request { key: key.to_owned(), key_type, coordinator_keys: vec![key.to_owned()] };
+        let mut response = self.call(&request).await?;
         let (code, host, port) = match response.coordinators.pop() {
             Some(found) => (found.error_code, found.host, found.port),
             None => (response.error_code, response.host, response.port),
@@ -82,6 +91,13 @@ impl<'a> Connection<'a> {
 
     pub(super) fn with_newest_versions(self) -> Self {
         Self { age: 0, ..self }
+    }
+
+    /// Sends a request in the given version.
+    pub(super) async fn call_as<R: Request>(&mut self, version: i16, request: &R) -> Option<R::Response> {
+        let newer = R::KEY.versions().filter(|it| *it > version).count();
+        self.age = (100 * newer).div_ceil(R::KEY.versions().len());
+        self.call(request).await
     }
 
     pub(super) async fn call<R: Request>(&mut self, request: &R) -> Option<R::Response> {

@@ -8,6 +8,7 @@ mod connection;
 mod fetch;
 mod member;
 mod produce;
+pub(super) mod transactions;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1071,6 +1071,88 @@ pub struct LocatedReplica {
     #[prost(uint64, tag = "6")]
     pub end: u64,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TransactRequest {
+    #[prost(message, optional, tag = "1")]
+    pub from: ::core::option::Option<Introduction>,
+    #[prost(uint64, tag = "2")]
+    pub to: u64,
+    #[prost(enumeration = "transact_request::Step", tag = "3")]
+    pub step: i32,
+    /// Without a number for STEP_ADD and STEP_VERIFY.
+    #[prost(message, optional, tag = "4")]
+    pub transaction: ::core::option::Option<::quipu_protocol::v1::TransactionKey>,
+    /// Logs, and coordinators with offsets of the transaction.
+    #[prost(uint64, repeated, tag = "5")]
+    pub participants: ::prost::alloc::vec::Vec<u64>,
+}
+/// Nested message and enum types in `TransactRequest`.
+pub mod transact_request {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Step {
+        /// For the coordinator: returns the state of the transaction.
+        Resolve = 0,
+        /// For the coordinator: returns the number of the open transaction, if it has the participants.
+        Verify = 1,
+        /// The same, after it has added them.
+        Add = 2,
+        /// For the leader of the participants: writes their markers.
+        Commit = 3,
+        Abort = 4,
+    }
+    impl Step {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Resolve => "STEP_RESOLVE",
+                Self::Verify => "STEP_VERIFY",
+                Self::Add => "STEP_ADD",
+                Self::Commit => "STEP_COMMIT",
+                Self::Abort => "STEP_ABORT",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "STEP_RESOLVE" => Some(Self::Resolve),
+                "STEP_VERIFY" => Some(Self::Verify),
+                "STEP_ADD" => Some(Self::Add),
+                "STEP_COMMIT" => Some(Self::Commit),
+                "STEP_ABORT" => Some(Self::Abort),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TransactReply {
+    #[prost(message, optional, tag = "1")]
+    pub refusal: ::core::option::Option<Refusal>,
+    /// Error for the client.
+    #[prost(message, optional, tag = "2")]
+    pub error: ::core::option::Option<::quipu_protocol::v1::Error>,
+    #[prost(uint64, tag = "3")]
+    pub number: u64,
+    #[prost(enumeration = "::quipu_protocol::v1::TransactionState", tag = "4")]
+    pub state: i32,
+    /// The participants that have their marker.
+    #[prost(uint64, repeated, tag = "5")]
+    pub marked: ::prost::alloc::vec::Vec<u64>,
+}
 /// Generated client implementations.
 pub mod peers_client {
     #![allow(
@@ -1341,6 +1423,28 @@ pub mod peers_client {
                 .insert(GrpcMethod::new("quipu.peer.v1.Peers", "Locate"));
             self.inner.unary(req, path, codec).await
         }
+        /// One step of a transaction, between its coordinator and its participants. May be repeated.
+        pub async fn transact(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TransactRequest>,
+        ) -> std::result::Result<tonic::Response<super::TransactReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.peer.v1.Peers/Transact",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.peer.v1.Peers", "Transact"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns a chunk of a log's checkpoints, if the node has an intact copy.
         pub async fn fetch_chunk(
             &mut self,
@@ -1503,6 +1607,11 @@ pub mod peers_server {
             &self,
             request: tonic::Request<super::LocateRequest>,
         ) -> std::result::Result<tonic::Response<super::LocateReply>, tonic::Status>;
+        /// One step of a transaction, between its coordinator and its participants. May be repeated.
+        async fn transact(
+            &self,
+            request: tonic::Request<super::TransactRequest>,
+        ) -> std::result::Result<tonic::Response<super::TransactReply>, tonic::Status>;
         /// Returns a chunk of a log's checkpoints, if the node has an intact copy.
         async fn fetch_chunk(
             &self,
@@ -1946,6 +2055,49 @@ pub mod peers_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LocateSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.peer.v1.Peers/Transact" => {
+                    #[allow(non_camel_case_types)]
+                    struct TransactSvc<T: Peers>(pub Arc<T>);
+                    impl<T: Peers> tonic::server::UnaryService<super::TransactRequest>
+                    for TransactSvc<T> {
+                        type Response = super::TransactReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TransactRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peers>::transact(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TransactSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -341,6 +341,9 @@ pub struct AppendConditions {
     /// is below this one, or may have been forgotten.
     #[prost(int64, optional, tag = "4")]
     pub resumes_below: ::core::option::Option<i64>,
+    /// Set for a transactional batch, and for a marker.
+    #[prost(message, optional, tag = "5")]
+    pub transaction: ::core::option::Option<::quipu_protocol::v1::TransactionKey>,
 }
 /// A commit that an append carries.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -818,6 +821,11 @@ pub struct LogState {
     /// Id of the restore that has filled the log; 0 for none.
     #[prost(uint64, tag = "61")]
     pub restored_by: u64,
+    #[prost(message, optional, tag = "70")]
+    pub transactions: ::core::option::Option<Participant>,
+    /// Offset of the last marker of an abort; 0 for none.
+    #[prost(uint64, tag = "71")]
+    pub last_abort: u64,
 }
 /// A named position in a log's state.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1074,7 +1082,7 @@ pub struct CoordinatorCommand {
     pub numbered_after: u64,
     #[prost(
         oneof = "coordinator_command::Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
     )]
     pub command: ::core::option::Option<coordinator_command::Command>,
 }
@@ -1104,6 +1112,11 @@ pub mod coordinator_command {
         ConsumerGroup(super::ConsumerGroupCommand),
         #[prost(message, tag = "12")]
         SweepConsumerGroups(super::SweepConsumerGroups),
+        #[prost(message, tag = "13")]
+        Transaction(super::TransactionCommand),
+        /// Ends a transaction with pending offsets.
+        #[prost(message, tag = "14")]
+        Marker(super::Marker),
     }
 }
 /// Adds a member to a reader group. Creates the group if it does not exist.
@@ -1146,6 +1159,8 @@ pub struct Owner {
     pub group_logs: u64,
     #[prost(uint64, tag = "5")]
     pub writer_sessions: u64,
+    #[prost(uint64, tag = "6")]
+    pub transactional_ids: u64,
 }
 /// Deletes reader groups with their members.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1282,6 +1297,13 @@ pub struct GroupCoordinator {
     pub last_stamp: i64,
     #[prost(message, repeated, tag = "7")]
     pub consumer_groups: ::prost::alloc::vec::Vec<ConsumerGroup>,
+    #[prost(message, repeated, tag = "8")]
+    pub transactional_ids: ::prost::alloc::vec::Vec<TransactionalId>,
+    #[prost(uint64, tag = "9")]
+    pub last_transaction: u64,
+    /// The transactions with pending offsets in its consumer groups.
+    #[prost(message, optional, tag = "10")]
+    pub offset_transactions: ::core::option::Option<Participant>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReaderGroup {
@@ -1594,7 +1616,7 @@ pub struct ConsumerGroupCommand {
     pub sender: ::core::option::Option<ConsumerId>,
     #[prost(message, optional, tag = "3")]
     pub owner: ::core::option::Option<Owner>,
-    #[prost(oneof = "consumer_group_command::Action", tags = "4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "consumer_group_command::Action", tags = "4, 5, 6, 7, 8, 9, 10, 11")]
     pub action: ::core::option::Option<consumer_group_command::Action>,
 }
 /// Nested message and enum types in `ConsumerGroupCommand`.
@@ -1624,6 +1646,9 @@ pub mod consumer_group_command {
     }
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Commit {
+        /// Set if the offsets are pending until its marker.
+        #[prost(message, optional, tag = "3")]
+        pub transaction: ::core::option::Option<::quipu_protocol::v1::TransactionKey>,
         #[prost(message, repeated, tag = "1")]
         pub offsets: ::prost::alloc::vec::Vec<super::CommittedOffset>,
         /// Time to keep the offsets of the group once it has neither members nor commits.
@@ -1634,6 +1659,19 @@ pub mod consumer_group_command {
     pub struct DeleteOffsets {
         #[prost(uint64, repeated, tag = "1")]
         pub logs: ::prost::alloc::vec::Vec<u64>,
+    }
+    /// A heartbeat under `group.protocol=consumer` that changes something. The sender's generation is the
+    /// member's epoch: 0 to join, -1 to leave, -2 for a static member that will return.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Reconcile {
+        /// With its whole subscription, and without `progress`.
+        #[prost(message, optional, tag = "1")]
+        pub member: ::core::option::Option<super::Consumer>,
+        /// False if the heartbeat does not list the partitions that the member reads.
+        #[prost(bool, tag = "2")]
+        pub reports_owned: bool,
+        #[prost(message, repeated, tag = "3")]
+        pub owned: ::prost::alloc::vec::Vec<super::TopicPartition>,
     }
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Action {
@@ -1652,6 +1690,8 @@ pub mod consumer_group_command {
         DeleteOffsets(DeleteOffsets),
         #[prost(message, tag = "10")]
         Delete(super::Blank),
+        #[prost(message, tag = "11")]
+        Reconcile(Reconcile),
     }
 }
 /// Removes expired consumer groups, and the offsets of deleted logs.
@@ -1696,6 +1736,11 @@ pub struct Consumer {
     /// True if it has joined since the last rebalance began.
     #[prost(bool, tag = "10")]
     pub has_joined: bool,
+    /// Both are set under `group.protocol=consumer`.
+    #[prost(message, optional, tag = "11")]
+    pub subscription: ::core::option::Option<Subscription>,
+    #[prost(message, optional, tag = "12")]
+    pub progress: ::core::option::Option<MemberProgress>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NamedBytes {
@@ -1745,6 +1790,10 @@ pub struct ConsumerGroup {
     pub retention_ms: u64,
     #[prost(message, optional, tag = "13")]
     pub owner: ::core::option::Option<Owner>,
+    #[prost(message, repeated, tag = "14")]
+    pub pending: ::prost::alloc::vec::Vec<PendingOffset>,
+    #[prost(bool, tag = "15")]
+    pub is_server_assigned: bool,
 }
 /// The old part of a log.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1860,6 +1909,196 @@ pub struct ImportCluster {
     pub access: ::core::option::Option<AccessRules>,
     #[prost(message, repeated, tag = "3")]
     pub topic_defaults: ::prost::alloc::vec::Vec<::quipu_protocol::v1::TopicProperty>,
+}
+#[derive(PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicPartition {
+    /// Id of the topic's first log.
+    #[prost(uint64, tag = "1")]
+    pub topic: u64,
+    #[prost(uint32, tag = "2")]
+    pub number: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Subscription {
+    /// Regular expression for further topics; empty for none.
+    #[prost(string, tag = "1")]
+    pub regex: ::prost::alloc::string::String,
+    /// `range`, `uniform`, or empty for no preference.
+    #[prost(string, tag = "2")]
+    pub assignor: ::prost::alloc::string::String,
+    /// The last partition of each subscribed topic that exists, ascending.
+    #[prost(message, repeated, tag = "3")]
+    pub last_partitions: ::prost::alloc::vec::Vec<TopicPartition>,
+}
+/// The way of a member to its target assignment. All lists ascend.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MemberProgress {
+    #[prost(int32, tag = "1")]
+    pub epoch: i32,
+    #[prost(int32, tag = "2")]
+    pub previous_epoch: i32,
+    /// The member has lost no partition since this epoch.
+    #[prost(int32, tag = "3")]
+    pub commits_from: i32,
+    #[prost(message, repeated, tag = "4")]
+    pub target: ::prost::alloc::vec::Vec<TopicPartition>,
+    #[prost(message, repeated, tag = "5")]
+    pub assigned: ::prost::alloc::vec::Vec<TopicPartition>,
+    /// Partitions that it has to release.
+    #[prost(message, repeated, tag = "6")]
+    pub revoked: ::prost::alloc::vec::Vec<TopicPartition>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PendingOffset {
+    #[prost(int64, tag = "1")]
+    pub producer: i64,
+    #[prost(message, optional, tag = "2")]
+    pub offset: ::core::option::Option<CommittedOffset>,
+}
+/// The transactions in a log, or in the consumer groups of a coordinator.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Participant {
+    #[prost(message, repeated, tag = "1")]
+    pub open: ::prost::alloc::vec::Vec<OpenTransaction>,
+    /// The last ended transaction of recent producers, oldest first.
+    #[prost(message, repeated, tag = "2")]
+    pub ended: ::prost::alloc::vec::Vec<EndedTransaction>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenTransaction {
+    #[prost(message, optional, tag = "1")]
+    pub key: ::core::option::Option<::quipu_protocol::v1::TransactionKey>,
+    /// In a log.
+    #[prost(uint64, tag = "2")]
+    pub first_offset: u64,
+    /// In a coordinator.
+    #[prost(string, repeated, tag = "3")]
+    pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndedTransaction {
+    #[prost(int64, tag = "1")]
+    pub producer: i64,
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Marker {
+    #[prost(message, optional, tag = "1")]
+    pub transaction: ::core::option::Option<::quipu_protocol::v1::TransactionKey>,
+    #[prost(bool, tag = "2")]
+    pub commits: bool,
+}
+/// An aborted transaction of a log. Its key is `marker` with the highest bit set.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AbortedRow {
+    #[prost(int64, tag = "1")]
+    pub producer: i64,
+    #[prost(uint64, tag = "2")]
+    pub first_offset: u64,
+    /// Offset of its marker.
+    #[prost(uint64, tag = "3")]
+    pub marker: u64,
+    /// The last stable offset after that marker.
+    #[prost(uint64, tag = "4")]
+    pub stable_end: u64,
+    /// `marker` of the row before this one; 0 for none.
+    #[prost(uint64, tag = "5")]
+    pub previous: u64,
+}
+/// A transactional id with its last transaction.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransactionalId {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub producer: ::core::option::Option<::quipu_protocol::v1::TransactionalProducer>,
+    /// The epoch before, while its client may still continue as `producer`.
+    #[prost(message, optional, tag = "3")]
+    pub previous: ::core::option::Option<::quipu_protocol::v1::TransactionalProducer>,
+    #[prost(uint64, tag = "4")]
+    pub timeout_ms: u64,
+    #[prost(message, optional, tag = "5")]
+    pub owner: ::core::option::Option<Owner>,
+    #[prost(fixed64, tag = "6")]
+    pub request_id: u64,
+    /// In the coordinator's time, like `began_at`.
+    #[prost(int64, tag = "7")]
+    pub used_at: i64,
+    #[prost(enumeration = "::quipu_protocol::v1::TransactionState", tag = "8")]
+    pub state: i32,
+    #[prost(uint64, tag = "9")]
+    pub number: u64,
+    /// Producer of the transaction.
+    #[prost(message, optional, tag = "10")]
+    pub begun_by: ::core::option::Option<::quipu_protocol::v1::TransactionalProducer>,
+    #[prost(int64, tag = "11")]
+    pub began_at: i64,
+    /// Logs and coordinators, ascending. Empty once all have their markers.
+    #[prost(uint64, repeated, tag = "12")]
+    pub participants: ::prost::alloc::vec::Vec<u64>,
+    /// Newest connection that has added participants, and the term of its node.
+    #[prost(uint64, tag = "13")]
+    pub connection: u64,
+    #[prost(uint64, tag = "14")]
+    pub connection_term: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransactionCommand {
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    /// The sender, as it names itself.
+    #[prost(message, optional, tag = "2")]
+    pub producer: ::core::option::Option<::quipu_protocol::v1::TransactionalProducer>,
+    /// An unused producer id, in case that the id is new or its epochs are used up; else 0.
+    #[prost(int64, tag = "3")]
+    pub spare_producer: i64,
+    /// Higher for newer connections to the leader. 0 except in version 1 of Kafka's protocol.
+    #[prost(uint64, tag = "4")]
+    pub connection: u64,
+    #[prost(oneof = "transaction_command::Action", tags = "5, 6, 7, 8, 9")]
+    pub action: ::core::option::Option<transaction_command::Action>,
+}
+/// Nested message and enum types in `TransactionCommand`.
+pub mod transaction_command {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Init {
+        #[prost(uint64, tag = "1")]
+        pub timeout_ms: u64,
+        #[prost(message, optional, tag = "2")]
+        pub owner: ::core::option::Option<super::Owner>,
+        #[prost(fixed64, tag = "3")]
+        pub request_id: u64,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Add {
+        #[prost(uint64, repeated, tag = "1")]
+        pub participants: ::prost::alloc::vec::Vec<u64>,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct End {
+        #[prost(bool, tag = "1")]
+        pub commit: bool,
+        /// Ends the producer epoch too (KIP-890).
+        #[prost(bool, tag = "2")]
+        pub raises_epoch: bool,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Action {
+        #[prost(message, tag = "5")]
+        Init(Init),
+        #[prost(message, tag = "6")]
+        Add(Add),
+        #[prost(message, tag = "7")]
+        End(End),
+        /// Aborts the transaction with this number, after its timeout or for an operator.
+        #[prost(uint64, tag = "8")]
+        Abort(u64),
+        /// All participants of the transaction with this number have their markers.
+        #[prost(uint64, tag = "9")]
+        Complete(u64),
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

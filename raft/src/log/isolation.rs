@@ -1,0 +1,33 @@
+//! The part of a log that a reader sees while transactions are open.
+
+use quipu_protocol::{Offset, OffsetRange};
+
+/// The records of transactions that a reader gets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Isolation {
+    /// Committed ones, before the last stable offset.
+    #[default]
+    Committed,
+    /// All that are not archived. Only Kafka's clients can ask for that.
+    Uncommitted,
+}
+
+/// The offsets of a log: `start <= stable_end <= end`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Deref)]
+pub struct LogRange {
+    /// From the start to the end.
+    #[deref]
+    pub offsets: OffsetRange,
+    /// The last stable offset: the first one of the oldest open transaction, or else the end.
+    pub stable_end: Offset,
+}
+
+impl LogRange {
+    /// Offset at which such a reader has to wait.
+    pub fn end_for(&self, isolation: Isolation) -> Offset {
+        match isolation {
+            Isolation::Committed => self.stable_end,
+            Isolation::Uncommitted => self.offsets.end(),
+        }
+    }
+}

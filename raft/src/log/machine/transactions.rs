@@ -1,0 +1,100 @@
+//! Transactional batches and markers in a log's state.
+//!
+//! Invariant: No trim and no pass goes beyond the last stable offset.
+
+use quipu_formats::stored::AbortedRow;
+use quipu_protocol::batch::{BatchHeader, BatchKind, Marker};
+use quipu_protocol::v1::TransactionKey;
+use quipu_protocol::{Index, Offset};
+
+use super::LogMachine;
+use crate::log::aborted::Aborted;
+use crate::log::isolation::LogRange;
+use crate::log::offsets::MAX_OFFSET;
+use crate::log::producers::ProducerState;
+use crate::participant::{MAX_OPEN_TRANSACTIONS, Participant};
+use crate::types::{self, BatchOutcome};
+
+impl LogMachine {
+    /// See [`LogRange::stable_end`].
+    pub fn stable_end(&self) -> Offset {
+        self.first_open().unwrap_or(self.end)
+    }
+
+    fn first_open(&self) -> Option<Offset> {
+        self.transactions.open().values().map(|open| Offset::new(open.first_offset)).min()
+    }
+
+    pub(in crate::log) fn log_range(&self) -> LogRange {
+        LogRange { offsets: self.range(), stable_end: self.stable_end() }
+    }
+
+    pub(crate) fn transactions(&self) -> &Participant {
+        &self.transactions
+    }
+
+    pub(in crate::log) fn aborted(&self) -> &Aborted {
+        &self.aborted
+    }
+
+    pub(in crate::log) fn producer_states(&self) -> Vec<ProducerState> {
+        let complete = |it: ProducerState| ProducerState {
+            last_append: self.time.by_clock(it.last_append),
+            transaction_start: self.transactions.open().get(&it.id.get()).map(|open| Offset::new(open.first_offset)),
+            ..it
+        };
+        self.producers.states().map(complete).collect()
+    }
+
+    /// Keeps the producers with open transactions from being forgotten next.
+    pub(super) fn keep_open_producers(&mut self) {
+        let open = self.transactions.open();
+        if !open.is_empty() {
+            self.producers.renew_oldest(|id| open.contains_key(&id.get()), self.time.now());
+        }
+    }
+
+    pub(super) fn refuses_transaction(
+        &self,
+        header: &BatchHeader,
+        key: Option<&TransactionKey>,
+    ) -> Option<BatchOutcome> {
+        let is_full = self.transactions.open().len() >= MAX_OPEN_TRANSACTIONS;
+        match (header.kind, key) {
+            (BatchKind::Plain, None) => None,
+            (BatchKind::Transactional, Some(key)) if key.producer == header.producer.map(Into::into) => {
+                if is_full && self.transactions.number_of(key).is_none() {
+                    return Some(BatchOutcome::TooManyTransactions);
+                }
+                (!self.transactions.admits(key)).then_some(BatchOutcome::TransactionNotOpen)
+            }
+            _ => Some(BatchOutcome::Malformed),
+        }
+    }
+
+    /// A marker takes an offset only if its transaction has records here.
+    pub(super) fn append_marker(
+        &mut self,
+        entry: Index,
+        header: &BatchHeader,
+        batch: &[u8],
+        key: Option<&TransactionKey>,
+    ) -> BatchOutcome {
+        let Some(key) = key.filter(|_| header.count == 1 && self.end.get() < MAX_OFFSET) else {
+            return BatchOutcome::Malformed;
+        };
+        let Some(open) = self.transactions.end(key) else { return BatchOutcome::TransactionNotOpen };
+        if !Marker::is_commit(batch) {
+            let stable_end = self.first_open().unwrap_or(self.end.next()).get();
+            let row = AbortedRow {
+                producer: key.producer_id(),
+                first_offset: open.first_offset,
+                marker: self.end.get(),
+                stable_end,
+                previous: 0,
+            };
+            self.aborted.push(entry, row);
+        }
+        BatchOutcome::Appended(types::range(self.end, 1))
+    }
+}

@@ -1,0 +1,91 @@
+//! The transactions that are open in one participant: a log, or the consumer groups of a coordinator.
+//!
+//! Each write and each marker has the number that the transaction's coordinator has issued.
+//!
+//! Invariants:
+//! - A marker ends only the transaction with its number, so that a late one has no effect.
+//! - A write after its marker is refused. If that marker is forgotten, the write opens a transaction that the
+//!   coordinator does not have open. The participant's leader then ends it.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use quipu_formats::stored::{self, EndedTransaction, OpenTransaction};
+use quipu_protocol::point;
+use quipu_protocol::v1::TransactionKey;
+
+/// Maximum number of open transactions in one log.
+pub(crate) const MAX_OPEN_TRANSACTIONS: usize = 4_096;
+/// Number of producers whose last marker is remembered.
+const REMEMBERED_MARKERS: usize = 1_024;
+
+/// See the module.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Participant {
+    /// By producer id.
+    open: BTreeMap<i64, OpenTransaction>,
+    ended: VecDeque<EndedTransaction>,
+}
+
+impl Participant {
+    pub(crate) fn open(&self) -> &BTreeMap<i64, OpenTransaction> {
+        &self.open
+    }
+
+    pub(crate) fn keys(&self) -> Vec<TransactionKey> {
+        self.open.values().filter_map(|open| open.key.clone()).collect()
+    }
+
+    /// Number of the open transaction that has the id and the producer of `key`.
+    pub(crate) fn number_of(&self, key: &TransactionKey) -> Option<u64> {
+        let open = self.open.get(&key.producer_id())?.key.as_ref()?;
+        ((&open.transactional_id, open.producer) == (&key.transactional_id, key.producer)).then_some(open.number)
+    }
+
+    /// Returns false if the transaction has ended here, or another one of its producer has not.
+    pub(crate) fn admits(&self, key: &TransactionKey) -> bool {
+        if self.open.contains_key(&key.producer_id()) {
+            return self.number_of(key) == Some(key.number);
+        }
+        let is_late = self.ended.iter().any(|it| it.producer == key.producer_id() && key.number <= it.number);
+        if is_late {
+            point!("write-after-its-marker");
+        }
+        !is_late
+    }
+
+    /// Records a write that was [admitted](Self::admits).
+    pub(crate) fn on_write(&mut self, key: TransactionKey, first_offset: u64) -> &mut OpenTransaction {
+        self.open.entry(key.producer_id()).or_insert(OpenTransaction {
+            key: Some(key),
+            first_offset,
+            groups: Vec::new(),
+        })
+    }
+
+    /// Applies a marker. Returns the transaction if it was open.
+    pub(crate) fn end(&mut self, key: &TransactionKey) -> Option<OpenTransaction> {
+        let producer = key.producer_id();
+        let before = self.ended.iter().rposition(|it| it.producer == producer).and_then(|at| self.ended.remove(at));
+        self.ended.push_back(EndedTransaction { producer, number: key.number.max(before.map_or(0, |it| it.number)) });
+        if self.ended.len() > REMEMBERED_MARKERS {
+            self.ended.pop_front();
+        }
+        self.number_of(key).filter(|number| *number == key.number)?;
+        self.open.remove(&producer)
+    }
+
+    pub(crate) fn snapshot(&self) -> Option<stored::Participant> {
+        (*self != Self::default()).then(|| stored::Participant {
+            open: self.open.values().cloned().collect(),
+            ended: self.ended.clone().into(),
+        })
+    }
+
+    pub(crate) fn from_snapshot(snapshot: Option<stored::Participant>) -> Self {
+        let stored::Participant { open, ended } = snapshot.unwrap_or_default();
+        Self {
+            open: open.into_iter().filter_map(|it| Some((it.key.as_ref()?.producer_id(), it))).collect(),
+            ended: ended.into(),
+        }
+    }
+}

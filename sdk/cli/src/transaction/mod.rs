@@ -1,0 +1,171 @@
+//! `quipu transaction`.
+
+mod held_up;
+
+use std::io::{self, Write as _};
+use std::time::Duration;
+
+use clap::Subcommand;
+use quipu_output::{self as output, Table};
+use quipu_sdk::{Client, TimeSpan, TransactionDescription, TransactionState, TransactionalId};
+use serde_json::{Value, json};
+
+use crate::escape::escaped;
+use crate::failure::Failure;
+
+pub use held_up::{HeldLog, HeldUp};
+
+/// List, describe and abort transactions.
+///
+/// An open transaction holds up the readers of its logs. The cluster aborts it at its timeout.
+#[derive(Debug, Subcommand)]
+pub(crate) enum TransactionCommand {
+    /// List the unfinished transactions, the oldest first.
+    #[command(after_help = "Examples:\n  quipu transaction list\n  quipu transaction list --all --json")]
+    List {
+        /// Also list the ids whose last transaction is complete.
+        #[arg(long)]
+        all: bool,
+        /// Print one line of JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show the last transaction of an id, and the readers that it holds up.
+    #[command(after_help = "Examples:\n  quipu transaction describe teller-1")]
+    Describe {
+        /// The transactional id.
+        id: TransactionalId,
+        /// Print one line of JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Abort the open transaction of an id.
+    ///
+    /// Its records never appear, and its producer gets an error. Flink commits the transactions of its last
+    /// checkpoint after a restart: to abort one of these loses its records.
+    #[command(
+        after_help = "Examples:\n  quipu transaction abort teller-1\n  quipu transaction abort teller-1 --number 42"
+    )]
+    Abort {
+        /// The transactional id.
+        id: TransactionalId,
+        /// Abort only the transaction with this number, and no later one.
+        #[arg(long)]
+        number: Option<u64>,
+    },
+}
+
+impl TransactionCommand {
+    pub(crate) async fn run(self, client: &Client) -> Result<(), Failure> {
+        match self {
+            Self::List { all, json: true } => {
+                output::print_json(&client.transactions(all).await?.iter().map(to_json).collect::<Value>())?;
+            }
+            Self::List { all, json: false } => print_list(&client.transactions(all).await?, all)?,
+            Self::Describe { id, json: true } => {
+                let HeldUp { transaction, logs, groups } = HeldUp::by(client, &id).await?;
+                let mut json = to_json(&transaction);
+                json["logs"] = json!(logs);
+                json["groups"] = json!(groups);
+                output::print_json(&json)?;
+            }
+            Self::Describe { id, json: false } => print(&HeldUp::by(client, &id).await?)?,
+            Self::Abort { id, number } => {
+                let ended = abort(client, &id, number).await?;
+                writeln!(
+                    output::for_people(),
+                    "{}: transaction {} is {}",
+                    escaped(id.as_str()),
+                    ended.number,
+                    ended.state()
+                )?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Aborts a transaction of `id`, by default its last one.
+///
+/// # Errors
+/// Also if it has committed, or another one has followed it.
+pub async fn abort(
+    client: &Client,
+    id: &TransactionalId,
+    number: Option<u64>,
+) -> Result<TransactionDescription, Failure> {
+    let number = number.unwrap_or(held_up::find(client, id).await?.number);
+    let after = client.abort_transaction(id, number).await?;
+    match after.state() {
+        _ if after.number != number => Err(Failure::Refused(format!(
+            "transaction {number} is not open: the last one of this id is {}",
+            after.number
+        ))),
+        TransactionState::Aborting | TransactionState::Aborted => Ok(after),
+        state => Err(Failure::Refused(format!("the id has no open transaction: its state is {state}"))),
+    }
+}
+
+fn print_list(transactions: &[TransactionDescription], all: bool) -> io::Result<()> {
+    if transactions.is_empty() {
+        return writeln!(
+            output::for_people(),
+            "no {}",
+            if all { "transactional ids" } else { "unfinished transactions" }
+        );
+    }
+    let mut table = Table::new(["ID", " NUMBER", "STATE", " AGE", " TIMEOUT", "OWNER"]);
+    for it in transactions {
+        let age = if it.state().is_unfinished() { span(it.age_ms).to_string() } else { "-".to_owned() };
+        let owner = if it.owner.is_empty() { "-" } else { &it.owner };
+        table.row([&escaped(&it.transactional_id), &it.number, &it.state(), &age, &span(it.timeout_ms), &owner]);
+    }
+    table.write(&mut output::for_people(), "")
+}
+
+fn print(held_up: &HeldUp) -> io::Result<()> {
+    let (it, mut output) = (&held_up.transaction, output::for_people());
+    let producer = it.producer.unwrap_or_default();
+    writeln!(
+        output,
+        "{}: producer {}, epoch {}, timeout {}",
+        escaped(&it.transactional_id),
+        producer.id,
+        producer.epoch,
+        span(it.timeout_ms)
+    )?;
+    match it.state() {
+        TransactionState::Empty => return writeln!(output, "no transaction yet"),
+        state if !state.is_unfinished() => return writeln!(output, "transaction {} is {state}", it.number),
+        state => writeln!(output, "transaction {} began {} ago, and is {state}\n", it.number, span(it.age_ms))?,
+    }
+    for group in &held_up.groups {
+        writeln!(output, "group {} waits for its offsets\n", escaped(group))?;
+    }
+    let mut table = Table::new(["LOG", " STABLE END", " WAITING", "READERS HELD UP"]);
+    for (name, log) in &held_up.logs {
+        table.row([name, &log.stable_end, &log.waiting, &escaped(&log.reader_names())]);
+    }
+    table.write(&mut output, "")?;
+    match it.logs.len() - held_up.logs.len() {
+        0 => Ok(()),
+        more => writeln!(output, "and {more} more"),
+    }
+}
+
+fn to_json(it: &TransactionDescription) -> Value {
+    json!({
+        "id": it.transactional_id,
+        "number": it.number,
+        "state": it.state().to_string(),
+        "age_ms": it.age_ms,
+        "timeout_ms": it.timeout_ms,
+        "producer": it.producer.map(|producer| producer.id),
+        "epoch": it.producer.map(|producer| producer.epoch),
+        "owner": Some(&it.owner).filter(|owner| !owner.is_empty()),
+    })
+}
+
+const fn span(ms: u64) -> TimeSpan {
+    TimeSpan(Duration::from_millis(ms))
+}

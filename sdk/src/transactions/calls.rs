@@ -1,0 +1,118 @@
+//! The calls to the coordinators of transactions.
+
+use quipu_protocol::v1::error::Kind;
+use quipu_protocol::v1::transactions_client::TransactionsClient;
+use quipu_protocol::v1::{self, TransactionDescription};
+use quipu_protocol::{Offset, OffsetRange, TransactionalId};
+
+use crate::cluster::{CallError, Channel, MAX_MESSAGE_BYTES, Target};
+use crate::requests::offsets;
+use crate::{Client, Consistency, LogError, LogRef, RequestError, TransactionOutcome, TransactionRef};
+
+impl Client {
+    /// Returns the outcome of a transaction, and aborts it if it has none yet. The answer is known until the next
+    /// transaction of `id` appends. May be repeated.
+    pub async fn resolve_transaction(
+        &self,
+        id: &TransactionalId,
+        transaction: TransactionRef,
+    ) -> Result<TransactionOutcome, RequestError> {
+        Ok(match unless_refused(end(self, id, transaction, false).await)? {
+            Some(ended) if ended.is_committed => TransactionOutcome::Committed,
+            Some(_) => TransactionOutcome::Aborted,
+            None => TransactionOutcome::Forgotten,
+        })
+    }
+
+    /// Lists the unfinished transactions, or the last ones of `all` ids: the oldest first, and without their logs.
+    pub async fn transactions(&self, all: bool) -> Result<Vec<TransactionDescription>, RequestError> {
+        let (mut listed, mut coordinator, mut after) = (Vec::<TransactionDescription>::new(), 0, String::new());
+        loop {
+            let request = || v1::ListTransactionsRequest { coordinator, after: after.clone(), all };
+            let call = |channel| async { service(channel).list_transactions(request()).await };
+            let page = self.cluster().call(Target::Any, call).await.map_err(CallError::into_request_error)?.value;
+            (coordinator, after) =
+                match page.transactions.last().filter(|last| page.more && last.transactional_id > after) {
+                    Some(last) => (coordinator, last.transactional_id.clone()),
+                    None => (coordinator + 1, String::new()),
+                };
+            listed.extend(page.transactions);
+            if coordinator >= page.coordinators {
+                listed.sort_by(|one, other| {
+                    (other.age_ms, &one.transactional_id).cmp(&(one.age_ms, &other.transactional_id))
+                });
+                return Ok(listed);
+            }
+        }
+    }
+
+    /// Describes the last transaction of `id`; `None` if the id is unknown.
+    pub async fn describe_transaction(
+        &self,
+        id: &TransactionalId,
+    ) -> Result<Option<TransactionDescription>, RequestError> {
+        let request = || v1::DescribeTransactionRequest { transactional_id: id.to_string() };
+        let call = |channel| async { service(channel).describe_transaction(request()).await };
+        unless_refused(self.cluster().call(Target::Transaction(id.clone()), call).await.map(|answer| answer.value))
+    }
+
+    /// Aborts the transaction of any client, by the `number` in its description, unless it is decided. Describes the id
+    /// afterwards. May be repeated.
+    pub async fn abort_transaction(
+        &self,
+        id: &TransactionalId,
+        number: u64,
+    ) -> Result<TransactionDescription, RequestError> {
+        let request = || v1::AbortTransactionRequest { transactional_id: id.to_string(), number };
+        let call = |channel| async { service(channel).abort_transaction(request()).await };
+        Ok(self
+            .cluster()
+            .call(Target::Transaction(id.clone()), call)
+            .await
+            .map_err(CallError::into_request_error)?
+            .value)
+    }
+
+    /// Returns the offsets that wait for open transactions, on any replica: from the last stable offset to the end.
+    pub async fn unstable_offsets(&self, log: impl Into<LogRef<'_>>) -> Result<OffsetRange, LogError> {
+        let log: LogRef<'_> = log.into();
+        let found = offsets(
+            self.cluster(),
+            Target::Leader(log.name().clone()),
+            log.name(),
+            log.id_on_wire(),
+            Consistency::Local,
+        )
+        .await;
+        let found = found.map_err(|error| LogError::of(log.name(), error))?;
+        Ok(OffsetRange::new(Offset::min(found.stable_end, found.range.end()), found.range.end()))
+    }
+}
+
+pub(super) async fn end(
+    client: &Client,
+    id: &TransactionalId,
+    transaction: TransactionRef,
+    commit: bool,
+) -> Result<v1::EndTransactionResponse, CallError> {
+    let producer = Some(v1::TransactionalProducer { id: transaction.producer, epoch: transaction.epoch.into() });
+    let request = || v1::EndTransactionRequest { transactional_id: id.to_string(), producer, commit };
+    let call = |channel| async { service(channel).end_transaction(request()).await };
+    Ok(client.cluster().call(Target::Transaction(id.clone()), call).await?.value)
+}
+
+pub(super) fn service(channel: Channel) -> TransactionsClient<Channel> {
+    TransactionsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
+}
+
+/// Returns true if the coordinator does not know the id or the producer.
+pub(super) const fn is_refused(error: &CallError) -> bool {
+    matches!(error, CallError::Refused { refusal, .. } if matches!(refusal.error.kind, Some(Kind::TransactionRefused(_) | Kind::ProducerFenced(_))))
+}
+
+pub(super) fn unless_refused<T>(answer: Result<T, CallError>) -> Result<Option<T>, RequestError> {
+    match answer {
+        Err(error) if is_refused(&error) => Ok(None),
+        answer => answer.map(Some).map_err(CallError::into_request_error),
+    }
+}

@@ -1,0 +1,195 @@
+//! Atomic appends to several logs.
+//!
+//! Each transaction has its own producer epoch, so that no late request of one can affect the next.
+//!
+//! Invariant: A commit is sent only if all appends of the transaction were acknowledged.
+
+mod calls;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quipu_protocol::batch::{self, BatchBuilder, Compression, Producer, Record};
+use quipu_protocol::v1::append_response::Outcome;
+use quipu_protocol::v1::error::Kind;
+use quipu_protocol::{LogName, Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence, TransactionalId, v1};
+
+use crate::cluster::{CallError, NodeResponse, Target};
+use crate::{Client, LogRef, RequestError, TransactionError, TransactionRef};
+use calls::{is_refused, service, unless_refused};
+
+/// The holder of a transactional id. It runs one [`Transaction`] at a time.
+pub struct TransactionalProducer {
+    client: Client,
+    id: TransactionalId,
+    /// `None` once it is fenced.
+    current: Option<TransactionRef>,
+    /// True from the begin of a transaction until the coordinator has answered its end.
+    is_unsettled: bool,
+}
+
+/// Appends to several logs, of which readers get all or none.
+///
+/// It is atomic, but not isolated: transactions interleave in a log, and a reader may get one log's part before
+/// another's. An open transaction holds up all readers of its logs. One that is dropped stays open until its
+/// producer's next [`begin`](TransactionalProducer::begin), or until its timeout.
+#[must_use = "commit or abort it: it holds up the readers of its logs"]
+pub struct Transaction<'a> {
+    producer: &'a mut TransactionalProducer,
+    reference: TransactionRef,
+    /// Id and next sequence of each log.
+    logs: BTreeMap<LogName, (u64, Sequence)>,
+    /// True during an append, and after one that has failed or was cancelled.
+    is_incomplete: bool,
+}
+
+impl Client {
+    /// Takes over a transactional id: fences its former producer, and aborts its open transaction. The cluster aborts
+    /// each transaction that is still open at `timeout` after its first append.
+    ///
+    /// Plain logs need the setting [`transactions`](crate::LogConfig::transactions).
+    ///
+    /// ```no_run
+    /// # use quipu_sdk::{Client, LogName};
+    /// # async fn example(client: &Client, ann: &LogName, bob: &LogName) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut producer = client.transactional_producer(&"teller-1".parse()?, std::time::Duration::from_secs(10)).await?;
+    /// let mut transfer = producer.begin().await?;
+    /// transfer.append(ann, &[transfer.record("-5")]).await?;
+    /// transfer.append(bob, &[transfer.record("+5")]).await?;
+    /// transfer.commit().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn transactional_producer(
+        &self,
+        id: &TransactionalId,
+        timeout: Duration,
+    ) -> Result<TransactionalProducer, RequestError> {
+        let (timeout_ms, request_id) =
+            (timeout.as_millis().try_into().unwrap_or(u64::MAX), self.cluster().environment.random.next());
+        let request = || v1::InitTransactionsRequest { transactional_id: id.to_string(), timeout_ms, request_id };
+        let call = |channel| async { service(channel).init_transactions(request()).await };
+        let answer =
+            self.cluster().call(Target::Transaction(id.clone()), call).await.map_err(CallError::into_request_error)?;
+        Ok(TransactionalProducer {
+            client: self.clone(),
+            id: id.clone(),
+            current: reference(answer.value),
+            is_unsettled: false,
+        })
+    }
+}
+
+impl TransactionalProducer {
+    /// Begins a transaction. Sends a request only to abort an earlier one that has not ended.
+    pub async fn begin(&mut self) -> Result<Transaction<'_>, TransactionError> {
+        self.settle().await?;
+        let reference = self.current.ok_or(TransactionError::Fenced)?;
+        self.is_unsettled = true;
+        Ok(Transaction { producer: self, reference, logs: BTreeMap::new(), is_incomplete: false })
+    }
+
+    async fn settle(&mut self) -> Result<(), RequestError> {
+        if let Some(transaction) = self.current.filter(|_| self.is_unsettled) {
+            let ended = unless_refused(calls::end(&self.client, &self.id, transaction, false).await)?;
+            self.on_ended(ended.unwrap_or_default());
+        }
+        Ok(())
+    }
+
+    fn on_ended(&mut self, ended: v1::EndTransactionResponse) {
+        (self.current, self.is_unsettled) = (ended.next.and_then(reference), false);
+    }
+}
+
+impl Transaction<'_> {
+    /// Its name, for [`Client::resolve_transaction`].
+    pub const fn reference(&self) -> TransactionRef {
+        self.reference
+    }
+
+    /// Returns a record with this value and the present time.
+    pub fn record(&self, value: impl Into<Bytes>) -> Record {
+        Record::new(self.producer.client.cluster().environment.clock.wall(), value.into())
+    }
+
+    /// Appends `records` as one batch, and returns their offsets. After an error, or if this future is dropped,
+    /// the transaction cannot commit.
+    pub async fn append(
+        &mut self,
+        log: impl Into<LogRef<'_>>,
+        records: &[Record],
+    ) -> Result<OffsetRange, TransactionError> {
+        if std::mem::replace(&mut self.is_incomplete, true) {
+            return Err(TransactionError::Aborted);
+        }
+        let log: LogRef<'_> = log.into();
+        let (name, mut builder) = (log.name(), BatchBuilder::new(Compression::None));
+        let (log_id, sequence) = self.logs.get(name).copied().unwrap_or((log.id_on_wire(), Sequence::new(0)));
+        records.iter().try_for_each(|record| builder.push(record))?;
+        let (count, TransactionRef { producer, epoch }) = (builder.count(), self.reference);
+        let batch = batch::in_transaction(
+            builder.finish(None)?,
+            Producer { id: ProducerId::new(producer), epoch: ProducerEpoch::new(epoch), sequence },
+        );
+        let request = v1::AppendInTransactionRequest {
+            transactional_id: self.producer.id.to_string(),
+            log: name.to_string(),
+            log_id,
+            batch,
+        };
+        let call = |channel| async { service(channel).append_in_transaction(request.clone()).await };
+        let answer = self.producer.client.cluster().call(Target::Leader(name.clone()), call).await;
+        let NodeResponse { address, value } = answer.map_err(|error| append_error(name, error))?;
+        match value.outcome {
+            Some(Outcome::Appended(it)) if it.end.checked_sub(it.start) == Some(count.into()) => {
+                self.logs.insert(name.clone(), (it.log_id, sequence.advance(count)));
+                self.is_incomplete = false;
+                Ok(OffsetRange::new(Offset::new(it.start), Offset::new(it.end)))
+            }
+            other => {
+                Err(RequestError::Protocol { address, violation: format!("{other:?} answers {count} records") }.into())
+            }
+        }
+    }
+
+    /// Commits. A read after a later [barrier](Client::barrier) then returns the records.
+    pub async fn commit(self) -> Result<(), TransactionError> {
+        let Self { producer, reference: transaction, logs, is_incomplete } = self;
+        if is_incomplete {
+            producer.settle().await?;
+            return Err(TransactionError::Aborted);
+        }
+        let ended = match calls::end(&producer.client, &producer.id, transaction, true).await {
+            Ok(ended) => ended,
+            Err(error @ CallError::Refused { maybe_done: false, .. }) => {
+                unless_refused(Err(error))?.unwrap_or_default()
+            }
+            Err(error) => {
+                return Err(TransactionError::OutcomeUnknown { transaction, source: error.into_request_error() });
+            }
+        };
+        producer.on_ended(ended);
+        if ended.is_committed || logs.is_empty() { Ok(()) } else { Err(TransactionError::Aborted) }
+    }
+
+    /// Aborts. After an error, the transaction is like one that was dropped.
+    pub async fn abort(self) -> Result<(), RequestError> {
+        self.producer.settle().await
+    }
+}
+
+fn append_error(log: &LogName, error: CallError) -> TransactionError {
+    match error {
+        _ if is_refused(&error) => TransactionError::Aborted,
+        CallError::Refused { refusal, .. } if matches!(refusal.error.kind, Some(Kind::UnknownLog(_))) => {
+            TransactionError::UnknownLog { log: log.clone() }
+        }
+        error => error.into_request_error().into(),
+    }
+}
+
+fn reference(producer: v1::TransactionalProducer) -> Option<TransactionRef> {
+    Some(TransactionRef { producer: producer.id, epoch: producer.epoch.try_into().ok()? })
+}

@@ -1,0 +1,19 @@
+//! The abort of a transaction.
+
+use maud::html;
+use quipu_cli::{command_line, transaction};
+use quipu_sdk::TransactionalId;
+
+use super::plan::{Described, Plan, change, done};
+use crate::visit::Visit;
+
+pub(super) async fn abort<'a>(Visit { client, fields, .. }: &'a Visit<'a>) -> Described<'a> {
+    let (id, number): (TransactionalId, u64) = (fields.required("id")?, fields.required("number")?);
+    let loss = format!("The records of this transaction of {id} will be lost, and its producer gets an error.");
+    let command = command_line("transaction abort", &[id.as_str()], &format!("--number {number}"));
+    change("Abort the transaction", "/transactions", html! {}, async move {
+        let run =
+            async move { transaction::abort(client, &id, Some(number)).await.and_then(|_| done("/transactions", &[])) };
+        Ok(Plan::new(command, Some(loss), run).pinning("number", number))
+    })
+}

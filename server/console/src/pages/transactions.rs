@@ -1,0 +1,38 @@
+//! The unfinished transactions, and the readers that one of them holds up.
+
+use maud::html;
+use quipu_cli::transaction::HeldUp;
+use quipu_sdk::TransactionState;
+
+use crate::html::layout::{Answer, Page};
+use crate::html::{log_link, number, pager, span, table, url};
+use crate::visit::Visit;
+
+const ROWS: usize = 100;
+
+pub(super) async fn transactions(visit: &Visit<'_>) -> Answer {
+    let (all, skip) = (visit.client.transactions(false).await?, visit.fields.optional("skip")?.unwrap_or(0));
+    let chosen = match all.iter().find(|it| it.transactional_id == visit.fields.text("id")).or(all.first()) {
+        Some(it) => Some(HeldUp::by(visit.client, &it.transactional_id.parse()?).await?),
+        None => None,
+    };
+    let rows = html! { @for it in all.iter().skip(skip).take(ROWS) { tr {
+        @let id = ("id", it.transactional_id.as_str());
+        td.wrap { a href=(url("/transactions", &[id])) { (id.1) } }
+        td { (it.state()) } td { (span(it.age_ms)) } td { (span(it.timeout_ms)) } td { (it.owner) }
+        td { @if it.state() == TransactionState::Open {
+            a href=(url("/change/abort", &[id, ("number", &it.number.to_string())])) { "Abort" }
+        } }
+    } } };
+    Page::new("Transactions").live(5).body(html! {
+        (table(&["Transactional id", "State", "Age", "Timeout", "Owner", ""], "No transaction is open.", rows))
+        (pager(skip as u64, ROWS as u64, all.len() as u64, &|skip| format!("/transactions?skip={skip}")))
+        @if let Some(HeldUp { transaction, logs, groups }) = chosen {
+            h2 { "Held up by " (transaction.transactional_id) }
+            @for group in groups { p { "Group " (group) " waits for its offsets." } }
+            (table(&["Log", " Stable end", " Waiting", "Readers"], "No log.", html! { @for (name, log) in &logs { tr {
+                td { (log_link(name)) } (number(log.stable_end)) (number(log.waiting)) td.wrap { (log.reader_names()) }
+            } } }))
+        }
+    })
+}

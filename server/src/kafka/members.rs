@@ -1,0 +1,213 @@
+//! Members under `group.protocol=consumer` (KIP-848).
+//!
+//! Each heartbeat looks up the member's topics with its own permissions. So a coordinator watches no catalog.
+
+use std::collections::BTreeSet;
+
+use quipu_formats::stored::consumer_group_command::{Action as GroupAction, Reconcile};
+use quipu_formats::stored::{Consumer, ConsumerId, TopicPartition};
+use quipu_kafka::{ErrorCode, consumer_group_describe as describe, consumer_group_heartbeat as heartbeat};
+use quipu_protocol::LogId;
+use quipu_protocol::access::Action;
+use quipu_protocol::v1::ConsumerGroupState as State;
+use quipu_raft::{ASSIGNORS, ConsumerGroup};
+
+use super::call::{Call, check_count, int};
+use super::failure::{Close, Failure};
+use super::groups::{MAX_NAME_BYTES, name_of};
+use super::regex;
+
+/// Number of heartbeats in the time of a session.
+const HEARTBEATS: u64 = 15;
+/// Their interval while partitions move, in ms.
+const RECONCILING_INTERVAL_MS: u64 = 250;
+
+pub(super) async fn consumer_group_heartbeat(
+    call: &Call,
+    request: heartbeat::Request,
+) -> Result<heartbeat::Response, Close> {
+    Ok(answer(call, request).await.unwrap_or_else(|failure| {
+        let Failure { code: error_code, message: error_message } =
+            failure.or_retry_with(ErrorCode::COORDINATOR_NOT_AVAILABLE);
+        heartbeat::Response { error_code, error_message, ..Default::default() }
+    }))
+}
+
+async fn answer(call: &Call, request: heartbeat::Request) -> Result<heartbeat::Response, Failure> {
+    check(&request)?;
+    let (group, joins) = (call.group(&request.group_id).await?, request.member_epoch == 0);
+    let member = if joins && request.member_id.is_empty() {
+        group.issue_member_id(&call.header.client_id).await?
+    } else {
+        request.member_id.clone()
+    };
+    let response = heartbeat::Response {
+        member_id: Some(member.clone()),
+        member_epoch: request.member_epoch,
+        ..Default::default()
+    };
+    let sender = ConsumerId { member, instance: request.instance_id.clone(), generation: request.member_epoch };
+    let mut member = match sender.generation {
+        ..0 => {
+            return Ok(group
+                .change(Some(sender), GroupAction::Reconcile(Reconcile::default()))
+                .await
+                .map(|_| response)?);
+        }
+        0 => newcomer(call, &sender),
+        1.. => group.renew_member(&sender).await?,
+    };
+    let before = member.progress.take().unwrap_or_default().assigned;
+    let mut owned = Vec::new();
+    for heartbeat::Topic { topic_id, partitions } in request.topic_partitions.iter().flatten() {
+        let topic = call.first_log(*topic_id).get();
+        owned.extend(partitions.iter().map(|number| TopicPartition { topic, number: number.cast_unsigned() }));
+    }
+    // A client sends all fields after it has missed an answer.
+    let (is_full, reports_owned) = (request.rebalance_timeout_ms >= 0, joins || request.topic_partitions.is_some());
+    let member = Some(subscribe(call, member, request).await?);
+    let (progress, state) = group.reconcile(&sender, Reconcile { member, reports_owned, owned }).await?;
+    let topic = |(log, partitions)| heartbeat::Topic { topic_id: call.topic_id(log), partitions };
+    let is_news = is_full || progress.epoch != sender.generation || progress.assigned != before;
+    let interval_ms = call.settings().kafka_consumer_session_timeout_ms / HEARTBEATS;
+    Ok(heartbeat::Response {
+        member_epoch: progress.epoch,
+        heartbeat_interval_ms: int(if state == State::Stable {
+            interval_ms
+        } else {
+            interval_ms.min(RECONCILING_INTERVAL_MS)
+        }),
+        assignment: is_news
+            .then(|| heartbeat::Assignment { topic_partitions: by_topic(&progress.assigned).map(topic).collect() }),
+        ..response
+    })
+}
+
+fn check(request: &heartbeat::Request) -> Result<(), Failure> {
+    let subscribes = request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some();
+    let invalid = |reason: &str| Err(Failure::new(ErrorCode::INVALID_REQUEST, reason));
+    match &request.server_assignor {
+        Some(name) if !ASSIGNORS.contains(&name.as_str()) => Err(Failure::new(
+            ErrorCode::UNSUPPORTED_ASSIGNOR,
+            format!("unknown assignor {name:.100}: expected {}", ASSIGNORS.join(" or ")),
+        )),
+        _ if request.instance_id.iter().chain([&request.member_id]).any(|id| id.len() > MAX_NAME_BYTES) => {
+            invalid(&format!("a member's ids may have {MAX_NAME_BYTES} bytes"))
+        }
+        _ if request.member_epoch < -2 => invalid("a member's epoch is at least -2"),
+        _ if request.member_epoch == 0 && (request.rebalance_timeout_ms < 0 || !subscribes) => {
+            invalid("a join needs a subscription and a rebalance timeout")
+        }
+        _ => Ok(()),
+    }
+}
+
+fn newcomer(call: &Call, sender: &ConsumerId) -> Consumer {
+    Consumer {
+        id: sender.member.clone(),
+        instance: sender.instance.clone(),
+        client: format!("{:.MAX_NAME_BYTES$}", call.header.client_id),
+        host: call.from.ip().to_string(),
+        session_ms: call.settings().kafka_consumer_session_timeout_ms.try_into().unwrap_or(u32::MAX),
+        ..Consumer::default()
+    }
+}
+
+/// Applies the fields that a request has to its member, and finds its topics.
+async fn subscribe(call: &Call, mut member: Consumer, request: heartbeat::Request) -> Result<Consumer, Failure> {
+    let mut subscription = member.subscription.take().unwrap_or_default();
+    member.rebalance_ms = request.rebalance_timeout_ms.try_into().unwrap_or(member.rebalance_ms);
+    member.topics =
+        request.subscribed_topic_names.map_or(member.topics, |names| BTreeSet::from_iter(names).into_iter().collect());
+    subscription.regex = request.subscribed_topic_regex.unwrap_or(subscription.regex);
+    subscription.assignor = request.server_assignor.unwrap_or(subscription.assignor);
+    let mut topics = Vec::new();
+    for name in &member.topics {
+        match call.topic(&name.clone().into()).await {
+            Err(Failure {
+                code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::INVALID_TOPIC_EXCEPTION, ..
+            }) => {}
+            found => topics.push(found?),
+        }
+    }
+    if let Some(regex) = regex::compile(&subscription.regex)? {
+        for topic in call.directory.topics().await? {
+            tokio::task::consume_budget().await;
+            let matches = regex.is_match(topic.name.as_str()) && !topic.name.as_log().is_audit();
+            topics.extend((matches && call.directory.may(Action::Read, &topic)).then_some(topic));
+        }
+    }
+    let last: BTreeSet<_> =
+        topics.iter().map(|it| TopicPartition { topic: it.id().get(), number: it.count() - 1 }).collect();
+    subscription.last_partitions = last.into_iter().collect();
+    Ok(Consumer { subscription: Some(subscription), ..member })
+}
+
+/// Clients ask for a classic group with DescribeGroups once it is not found here.
+pub(super) async fn consumer_group_describe(
+    call: &Call,
+    request: describe::Request,
+) -> Result<describe::Response, Close> {
+    check_count(request.group_ids.len())?;
+    let (mut groups, mut seen) = (Vec::new(), BTreeSet::new());
+    for group_id in request.group_ids {
+        if !seen.insert(group_id.clone()) {
+            continue;
+        }
+        let found = async {
+            let group =
+                call.group(&group_id).await?.look(|group| group.filter(|it| it.is_server_assigned).cloned()).await?;
+            group.ok_or_else(|| {
+                Failure::new(
+                    ErrorCode::GROUP_ID_NOT_FOUND,
+                    format!("there is no group {group_id} with group.protocol=consumer"),
+                )
+            })
+        };
+        let found = found.await.map(|group| description(call, group));
+        let Failure { code: error_code, message: error_message } = Failure::of(&found);
+        groups.push(describe::Group { group_id, error_code, error_message, ..found.unwrap_or_default() });
+    }
+    Ok(describe::Response { groups, throttle_time_ms: 0 })
+}
+
+fn description(call: &Call, group: ConsumerGroup) -> describe::Group {
+    let topic = |(log, partitions)| {
+        Some(describe::Topic {
+            topic_id: call.topic_id(log),
+            topic_name: call.directory.name_of(log)?.0.to_string(),
+            partitions,
+        })
+    };
+    let assignment =
+        |partitions: &[_]| describe::Assignment { topic_partitions: by_topic(partitions).filter_map(topic).collect() };
+    let member = |member: Consumer| {
+        let progress = member.progress.unwrap_or_default();
+        describe::Member {
+            member_id: member.id,
+            instance_id: member.instance,
+            rack_id: None,
+            member_epoch: progress.epoch,
+            client_id: member.client,
+            client_host: format!("/{}", member.host),
+            subscribed_topic_names: member.topics,
+            subscribed_topic_regex: member.subscription.map(|it| it.regex).filter(|it| !it.is_empty()),
+            assignment: assignment(&progress.assigned),
+            target_assignment: assignment(&progress.target),
+            member_type: 1,
+        }
+    };
+    describe::Group {
+        group_state: name_of(group.state, true).to_owned(),
+        group_epoch: group.generation,
+        assignment_epoch: group.generation,
+        assignor_name: group.protocol,
+        members: group.members.into_values().map(member).collect(),
+        ..Default::default()
+    }
+}
+
+fn by_topic(sorted: &[TopicPartition]) -> impl Iterator<Item = (LogId, Vec<i32>)> {
+    let topics = sorted.chunk_by(|one, other| one.topic == other.topic);
+    topics.map(|topic| (LogId::new(topic[0].topic), topic.iter().map(|it| int(it.number)).collect()))
+}

@@ -1,0 +1,157 @@
+//! A transactional id, for both protocols.
+
+use futures_util::FutureExt as _;
+use quipu_formats::stored::TransactionCommand;
+use quipu_formats::stored::transaction_command::{Action, End, Init};
+use quipu_protocol::v1::transaction_refused::Reason;
+use quipu_protocol::v1::{self, TransactionDescription, TransactionKey, TransactionalProducer};
+use quipu_protocol::{LogId, TransactionalId};
+use quipu_raft::{CoordinatorError, CoordinatorReplica, Refused, TransactionAnswer};
+
+use crate::security::Need;
+use crate::services::directory::Directory;
+use crate::services::permit::Permit;
+use crate::services::reader_groups::{of_coordinator, of_lookup};
+use crate::services::{error_mapping, parse};
+
+/// An id that the caller may see. It need not exist. Changes check their own permission.
+pub(crate) struct TransactionHandle {
+    permit: Permit,
+    id: TransactionalId,
+}
+
+impl TransactionHandle {
+    pub(crate) async fn open(directory: &Directory, id: &str) -> Result<Self, v1::Error> {
+        Self::of(&directory.permit, id).await
+    }
+
+    pub(super) async fn of(permit: &Permit, id: &str) -> Result<Self, v1::Error> {
+        let id: TransactionalId = parse("transactional_id", id)?;
+        Ok(Self { permit: permit.for_need(Need::SeeTransaction(id.clone())).await?, id })
+    }
+
+    /// The ids that this node coordinates and the caller may see.
+    pub(crate) async fn list_local(directory: &Directory) -> Result<Vec<TransactionDescription>, v1::Error> {
+        directory.confirm_rules().await?;
+        let mut listed = Vec::new();
+        for replica in directory.permit.node().local_coordinators() {
+            match replica.list_transactions("", true).await {
+                Ok(all) => listed.extend(all.into_iter().filter(|it| sees(&directory.permit, it))),
+                Err(CoordinatorError::NotLeader { leader: Some(_) }) => {}
+                Err(error) => return Err(v1::Error::unavailable(error)),
+            }
+        }
+        Ok(listed)
+    }
+
+    /// Id of its coordinator. Creates the coordinators if there are none.
+    pub(crate) async fn coordinator(&self) -> Result<LogId, v1::Error> {
+        let id = self.permit.node().coordinator_id(self.id.stable_hash()).await;
+        id.ok_or_else(|| v1::Error::unavailable("the coordinators cannot be created now"))
+    }
+
+    /// Begins a producer epoch, and waits until the last transaction is complete.
+    pub(crate) async fn init(
+        &self,
+        producer: Option<TransactionalProducer>,
+        timeout_ms: u64,
+        request_id: u64,
+    ) -> Result<TransactionalProducer, v1::Error> {
+        let most = self.permit.shared().settings.max_transaction_timeout_ms;
+        if !(1..=most).contains(&timeout_ms) {
+            let reason = format!("{timeout_ms} is not from 1 to {most} (log.max_transaction_timeout_ms)");
+            return Err(v1::Error::invalid_argument("timeout_ms", reason));
+        }
+        self.coordinator().await?;
+        let init = Init { timeout_ms, owner: self.permit.caller().owner().to_stored(), request_id };
+        let next = self.change(producer, Action::Init(init), 0).await?.next;
+        self.wait_for_markers().await?;
+        next.ok_or_else(|| v1::Error::transaction_refused(Reason::Fenced))
+    }
+
+    /// Adds participants at the coordinator, in version 1 of Kafka's protocol.
+    pub(crate) async fn add(
+        &self,
+        producer: TransactionalProducer,
+        participants: &[LogId],
+        connection: u64,
+    ) -> Result<(), v1::Error> {
+        let (key, replica) = (self.key(Some(producer)).await?, self.replica().await?);
+        let added = replica.add_participants(&key, participants.iter().map(|it| it.get()).collect(), connection).await;
+        added.map(drop).map_err(|error| of_coordinator(self.permit.node(), &replica, error))
+    }
+
+    /// Returns the key for writes to `participants`, on the node that leads them.
+    pub(crate) async fn enlist(
+        &self,
+        producer: TransactionalProducer,
+        participants: &[LogId],
+        adds: bool,
+    ) -> Result<TransactionKey, v1::Error> {
+        self.permit.node().transactions().enlist(self.key(Some(producer)).await?, participants, adds).boxed().await
+    }
+
+    pub(crate) async fn end(
+        &self,
+        producer: TransactionalProducer,
+        end: End,
+        connection: u64,
+    ) -> Result<TransactionAnswer, v1::Error> {
+        self.change(Some(producer), Action::End(end), connection).await
+    }
+
+    pub(super) async fn abort(&self, number: u64) -> Result<(), v1::Error> {
+        self.change(None, Action::Abort(number), 0).await.map(drop)
+    }
+
+    pub(super) async fn wait_for_markers(&self) -> Result<(), v1::Error> {
+        if self.replica().await?.wait_for_markers(self.id.as_str()).await {
+            Ok(())
+        } else {
+            Err(Refused::TransactionEnding.into())
+        }
+    }
+
+    pub(crate) async fn describe(&self) -> Result<TransactionDescription, v1::Error> {
+        let replica = self.replica().await?;
+        let described = replica.describe_transaction(self.id.as_str()).await;
+        let mut described = described.map_err(|error| of_coordinator(self.permit.node(), &replica, error))?;
+        described.logs.retain(|log| self.permit.caller().sees(log));
+        Ok(described)
+    }
+
+    async fn change(
+        &self,
+        producer: Option<TransactionalProducer>,
+        action: Action,
+        connection: u64,
+    ) -> Result<TransactionAnswer, v1::Error> {
+        let (node, _busy) = (self.permit.node(), self.permit.shared().active_requests.token());
+        let (TransactionKey { transactional_id, .. }, replica) = (self.key(producer).await?, self.replica().await?);
+        let mut command =
+            TransactionCommand { transactional_id, producer, spare_producer: 0, connection, action: Some(action) };
+        let mut answer = replica.change_transaction(command.clone()).await;
+        if answer == Err(Refused::NeedsProducerId.into()) {
+            command.spare_producer =
+                Box::pin(node.allocate_producer()).await.map_err(error_mapping::of_allocate_producer)?.0.get();
+            answer = replica.change_transaction(command).await;
+        }
+        node.transactions().complete_soon(self.id.as_str());
+        answer.map_err(|error| of_coordinator(node, &replica, error))
+    }
+
+    /// Checks the permission for changes.
+    async fn key(&self, producer: Option<TransactionalProducer>) -> Result<TransactionKey, v1::Error> {
+        self.permit.for_need(Need::Transaction(self.id.clone())).await?;
+        Ok(TransactionKey { transactional_id: self.id.to_string(), producer, number: 0 })
+    }
+
+    async fn replica(&self) -> Result<CoordinatorReplica, v1::Error> {
+        let replica = Box::pin(self.permit.node().coordinator_of_shard(self.id.stable_hash())).await;
+        replica.map_err(|error| of_lookup(error).unwrap_or_else(|| v1::Error::transaction_refused(Reason::UnknownId)))
+    }
+}
+
+pub(super) fn sees(permit: &Permit, transaction: &TransactionDescription) -> bool {
+    transaction.transactional_id.parse().is_ok_and(|id| permit.caller().may(&Need::SeeTransaction(id)))
+}

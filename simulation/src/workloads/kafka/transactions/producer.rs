@@ -1,0 +1,194 @@
+//! One of Kafka's producers, in either version of the protocol. It takes a new epoch after any failure.
+
+use futures_util::future::{join, join4};
+use quipu_kafka::{
+    ErrorCode, Records, add_offsets_to_txn, add_partitions_to_txn as add, consumer_group_heartbeat as heartbeat,
+    end_txn, init_producer_id, produce, txn_offset_commit as commit,
+};
+use quipu_protocol::batch::{self, BatchBuilder, Compression, Producer};
+use quipu_protocol::{ProducerEpoch, ProducerId, Sequence};
+
+use super::{GROUP, PARTITIONS, TOPIC, Workload, number_of};
+use crate::checkers::transactions::Known;
+use crate::workloads::kafka::connection::Connection;
+
+const ID: &str = "kafka";
+
+/// One transaction.
+#[derive(Clone, Copy)]
+struct Transaction<'a> {
+    workload: &'a Workload<'a>,
+    number: usize,
+    is_version_2: bool,
+    producer_id: i64,
+    producer_epoch: i16,
+}
+
+/// The connection to a partition's leader, and the next sequence there.
+type Stream<'a> = (Connection<'a>, Sequence);
+
+pub(super) async fn transact(workload: &Workload<'_>) -> Option<()> {
+    let (client, is_version_2) = (&workload.client, workload.client.once_in(2));
+    let coordinator =
+        async { Connection::to_any_node(client).await?.with_newest_versions().into_coordinator(1, ID).await };
+    let leader = |number| Connection::to_leader_of(client, (TOPIC, number));
+    let (coordinator, group, first, second) =
+        join4(coordinator, Connection::to_coordinator(client, GROUP), leader(0), leader(1)).await;
+    let (mut coordinator, mut group, mut streams) =
+        (coordinator?, group?, [first?, second?].map(|it| (it, Sequence::new(0))));
+    let request = init_producer_id::Request {
+        transactional_id: Some(ID.into()),
+        transaction_timeout_ms: workload.timeout_ms().into(),
+        ..Default::default()
+    };
+    let init_producer_id::Response { error_code, mut producer_id, mut producer_epoch, .. } =
+        coordinator.call(&request).await?;
+    client.succeeded("InitProducerId", error_code)?;
+    loop {
+        let it =
+            Transaction { workload, number: workload.ledger.lock().begin(), is_version_2, producer_id, producer_epoch };
+        let has_offset = client.once_in(2);
+        it.add(&mut coordinator, has_offset).await?;
+        let [first, second] = &mut streams;
+        let (one, other) = join(it.produce(0, first), it.produce(1, second)).await;
+        one.and(other)?;
+        if has_offset {
+            it.commit_offset(&mut group).await?;
+        }
+        if client.once_in(6) {
+            let late = async {
+                client.sleep_up_to(30).await;
+                it.produce(0, first).await
+            };
+            return join(it.end(&mut coordinator, false), late).await.1;
+        }
+        let commits = !client.once_in(3);
+        let next = it.end(&mut coordinator, commits).await?;
+        if commits && has_offset {
+            *workload.committed_offset.lock() = Some(it.number);
+        }
+        if is_version_2 {
+            (producer_id, producer_epoch) = (next.producer_id, next.producer_epoch);
+            (first.1, second.1) = (Sequence::new(0), Sequence::new(0));
+        }
+        client.context.pause(client.pause_ms / 4).await;
+    }
+}
+
+impl Transaction<'_> {
+    async fn add(&self, coordinator: &mut Connection<'_>, has_offset: bool) -> Option<()> {
+        let Self { is_version_2: false, producer_id, producer_epoch, .. } = *self else { return Some(()) };
+        let request = add::Request {
+            v3_and_below_transactional_id: ID.into(),
+            v3_and_below_producer_id: producer_id,
+            v3_and_below_producer_epoch: producer_epoch,
+            v3_and_below_topics: vec![add::RequestTopic {
+                name: TOPIC.into(),
+                partitions: (0..PARTITIONS).map(number_of).collect(),
+            }],
+        };
+        self.succeeded(
+            "AddPartitionsToTxn",
+            coordinator.call(&request).await?.results_by_topic_v3_and_below[0].results_by_partition[0]
+                .partition_error_code,
+        )?;
+        if has_offset {
+            let request = add_offsets_to_txn::Request {
+                transactional_id: ID.into(),
+                producer_id,
+                producer_epoch,
+                group_id: GROUP.into(),
+            };
+            self.succeeded("AddOffsetsToTxn", coordinator.call(&request).await?.error_code)?;
+        }
+        Some(())
+    }
+
+    /// Sends some batches twice, as after a lost response.
+    async fn produce(&self, partition: usize, (connection, sequence): &mut Stream<'_>) -> Option<()> {
+        let ((first, records), mut builder) =
+            (self.workload.records(self.number), BatchBuilder::new(Compression::None));
+        records.iter().for_each(|record| builder.push(record).expect("a small record"));
+        let producer = Producer {
+            id: ProducerId::new(self.producer_id),
+            epoch: ProducerEpoch::new(self.producer_epoch),
+            sequence: *sequence,
+        };
+        *sequence = sequence.advance(builder.count());
+        let records = Records(vec![batch::in_transaction(builder.finish(None).expect("records"), producer)]);
+        let partition_data = vec![produce::RequestPartition { index: number_of(partition), records }];
+        let topic_data = vec![produce::RequestTopic { name: TOPIC.into(), partition_data, ..Default::default() }];
+        let request = produce::Request { transactional_id: Some(ID.into()), acks: -1, timeout_ms: 1_000, topic_data };
+        for _ in 0..=u8::from(self.workload.client.once_in(5)) {
+            let response = connection.call_as(11 + i16::from(self.is_version_2), &request).await?;
+            let answer = &response.responses[0].partition_responses[0];
+            // A late batch finds its transaction ended.
+            self.succeeded("Produce", Some(answer.error_code).filter(|code| *code != ErrorCode::INVALID_TXN_STATE)?)?;
+            self.workload.check(|ledger| ledger.on_stored(first, (partition, answer.base_offset.cast_unsigned())));
+        }
+        Some(())
+    }
+
+    /// Commits without a member, as a new member, or as one that has left.
+    async fn commit_offset(&self, group: &mut Connection<'_>) -> Option<()> {
+        let (Self { producer_id, producer_epoch, .. }, client) = (*self, &self.workload.client);
+        let partitions = vec![commit::RequestPartition { committed_offset: self.number as i64, ..Default::default() }];
+        let topics = vec![commit::RequestTopic { name: TOPIC.into(), partitions }];
+        let mut request = commit::Request {
+            transactional_id: ID.into(),
+            group_id: GROUP.into(),
+            producer_id,
+            producer_epoch,
+            topics,
+            ..Default::default()
+        };
+        let epochs = &[0, -1][..client.position(8).saturating_sub(5)];
+        for member_epoch in epochs.iter().copied() {
+            request.member_id = self.number.to_string();
+            let heartbeat = heartbeat::Request {
+                group_id: GROUP.into(),
+                member_id: request.member_id.clone(),
+                member_epoch,
+                rebalance_timeout_ms: 1_000,
+                subscribed_topic_names: Some(vec![TOPIC.into()]),
+                ..Default::default()
+            };
+            let response = group.call(&heartbeat).await?;
+            client.succeeded("ConsumerGroupHeartbeat", response.error_code)?;
+            request.generation_id = request.generation_id.max(response.member_epoch);
+        }
+        match (
+            group.call_as(4 + i16::from(self.is_version_2), &request).await?.topics[0].partitions[0].error_code,
+            epochs,
+        ) {
+            (ErrorCode::NONE, [_, _]) => {
+                self.workload.violated("transactions-fence-members", format!("{request:?} is accepted"));
+            }
+            (ErrorCode::UNKNOWN_MEMBER_ID, [_, _]) => {}
+            (code, _) => return self.succeeded("TxnOffsetCommit", code),
+        }
+        None
+    }
+
+    async fn end(&self, coordinator: &mut Connection<'_>, committed: bool) -> Option<end_txn::Response> {
+        let Self { workload, number, producer_id, producer_epoch, .. } = *self;
+        workload.set(number, if committed { Known::CommitSent } else { Known::Aborted });
+        let request = end_txn::Request { transactional_id: ID.into(), producer_id, producer_epoch, committed };
+        let response = coordinator.call_as(4 + i16::from(self.is_version_2), &request).await?;
+        match response.error_code {
+            ErrorCode::NONE if committed => workload.set(number, Known::Committed),
+            ErrorCode::PRODUCER_FENCED => workload.set(number, Known::Aborted),
+            _ => {}
+        }
+        self.succeeded("EndTxn", response.error_code).map(|()| response)
+    }
+
+    /// A timeout may fence the producer at any time.
+    fn succeeded(&self, request: &str, code: ErrorCode) -> Option<()> {
+        if let ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH = code {
+            None
+        } else {
+            self.workload.client.succeeded(request, code)
+        }
+    }
+}
