@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Kafka Streams' WordCountDemo, at least once. Each number is a word, so a second result for it is a duplicate.
+# Kafka Streams' WordCountDemo, exactly once. Each number is a word, so a second result for it is a duplicate.
 needs=(apps)
 
 input=streams-plaintext-input
@@ -16,12 +16,15 @@ main() {
   create_topic $input 2
   create_topic $output 2
   printf '%s\n' "bootstrap.servers=$brokers" application.id=wordcount "state.dir=$run/state" \
-    processing.guarantee=at_least_once "replication.factor=$replicas" \
+    processing.guarantee=exactly_once_v2 group.instance.id=only "replication.factor=$replicas" \
     session.timeout.ms=10000 commit.interval.ms=100 repartition.purge.interval.ms=500 >"$run/streams.properties"
   start_streams
   start producer feed_topic $input
+  kill_often streams $output
   let_flow $output
   at_least_once "the output" read_topic $output -f '%k\n'
+  same "words with a second result" "$doubled" 0
+  same "the counts of all words" "$(read_topic $output -s 'value=>q' -f '%s\n' | sort -u)" 1
 
   printf 'quipu\n%.0s' {1..500} | kc -P -t $input -X enable.idempotence=true
   await "the count of a repeated word" count_is 500

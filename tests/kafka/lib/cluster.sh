@@ -6,7 +6,6 @@ auto_create=true
 default_partitions=1
 rebalance_delay_ms=0
 user=tester
-peers=1=127.0.0.1:$((PORT + 1)),2=127.0.0.1:$((PORT + 2)),3=127.0.0.1:$((PORT + 3))
 apache_broker=127.0.0.1:$((PORT + 20))
 
 unset QUIPU_CERTS QUIPU_USER QUIPU_SECRET QUIPU_SECRET_FILE QUIPU_CONFIG
@@ -63,6 +62,7 @@ start_node() {
 
 start_quipu() {
   local node
+  peers=1=127.0.0.1:$((PORT + 1)),2=127.0.0.1:$((PORT + 2)),3=127.0.0.1:$((PORT + 3))
   for node in 1 2 3; do start_node "$node"; done
   export QUIPU_BOOTSTRAP=${peers//?=/}
   if $tls; then export QUIPU_CERTS=$run/certs/admin; fi

@@ -8,13 +8,13 @@ feed() {
   exec {idle}<> <(:)
   until [ -e "$run/feed-ends" ]; do
     printf '%d\n' $((++number)) $((++number)) $((++number))
-    read -r -t 0.003 -u "$idle" || true
+    read -r -t "0.0$((kills > 0))3" -u "$idle" || true
   done | tee "$run/sent"
 }
 
 feed_file() { feed >>"$1"; }
 
-feed_topic() { feed | kc -P -t "$1" -X enable.idempotence=true; }
+feed_topic() { feed | PATIENCE=$((PATIENCE * (1 + kills))) kc -P -t "$1" -X enable.idempotence=true; }
 
 sent() { wc -l <"$run/sent"; }
 
@@ -40,6 +40,24 @@ let_flow() {
   fi
   end_feed
 }
+
+# kill_often PROCESS TOPIC: in the variant :kills, kills a node and then the process, each while its output grows.
+kill_often() {
+  local round node
+  for ((round = 1; round <= kills; round++)); do
+    node=$((1 + RANDOM % 3))
+    await_growth "$2"
+    stop "node-$node" KILL
+    await_growth "$2"
+    stop "$1" KILL
+    start_node "$node"
+    "start_$1"
+    await "three nodes" "$quipu" status --check
+    say "kill -9 of node $node and of $1 ($round of $kills)"
+  done
+}
+
+await_growth() { await "new records in $1" has_records "$1" $(($(read_topic "$1" -f '.\n' | wc -l) + 1)); }
 
 # has_lines FILE COUNT
 has_lines() { [ "$(sort -u "$1" | wc -l)" -ge "$2" ]; }
