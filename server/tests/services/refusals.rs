@@ -121,7 +121,7 @@ async fn malformed_batch_is_refused_with_the_reason() {
     let three = 2_i32.to_be_bytes();
     let lies = forged(&forged(&good, LAST_OFFSET_DELTA, &three), COUNT, &3_i32.to_be_bytes());
     let empty = forged(&forged(&good, LAST_OFFSET_DELTA, &(-1_i32).to_be_bytes()), COUNT, &0_i32.to_be_bytes());
-    let cases: [(&str, Bytes, Reason); 9] = [
+    let cases: [(&str, Bytes, Reason); 10] = [
         ("no bytes", Bytes::new(), Reason::Truncated),
         ("no record", empty, Reason::Empty),
         ("wrong CRC", bad_crc.into(), Reason::Crc),
@@ -130,7 +130,8 @@ async fn malformed_batch_is_refused_with_the_reason() {
         ("count that lies", lies, Reason::Count),
         ("count beside the last offset", forged(&good, COUNT, &3_i32.to_be_bytes()), Reason::Count),
         ("unknown codec", forged(&good, ATTRIBUTES, &5_i16.to_be_bytes()), Reason::Codec),
-        ("control batch", forged(&good, ATTRIBUTES, &(1_i16 << 5).to_be_bytes()), Reason::Control),
+        ("marker", forged(&good, ATTRIBUTES, &0x30_i16.to_be_bytes()), Reason::Control),
+        ("control batch of no transaction", forged(&good, ATTRIBUTES, &0x20_i16.to_be_bytes()), Reason::Attributes),
     ];
     for (what, bytes, reason) in cases {
         let status = node.append(LOG, bytes).await.expect_err(what);

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quipu_sdk::{
-    BoxError, CleanupPolicy, Image, LogAlteration, LogConfig, LogName, Offset, ReadRecord, Record, Replica,
-    ResyncConfig, ResyncEvent, StateMachine, Transaction, TransactionError, TransactionOutcome, TransactionalProducer,
+    BoxError, CleanupPolicy, Client, ClientConfig, Image, LogAlteration, LogConfig, LogName, Offset, ReadRecord,
+    Record, Replica, ResyncConfig, ResyncEvent, StateMachine, Transaction, TransactionError, TransactionOutcome,
+    TransactionalProducer, system,
 };
 use quipu_tests::{Cluster, eventually, http_get, within};
 use tokio::sync::watch;
@@ -194,13 +195,21 @@ async fn a_timeout_a_successor_and_a_failed_append_abort() {
     assert!(error.to_string().contains("--transactions on"), "{error}");
     assert!(matches!(refused.commit().await, Err(TransactionError::Aborted)));
     let zombie = transfer(&mut first, logs, 20).await;
-    let mut second = teller(cluster, "teller", Duration::from_secs(1)).await;
+    let mut second = teller(cluster, "teller", Duration::from_secs(6)).await;
     assert!(matches!(zombie.commit().await, Err(TransactionError::Aborted)));
     assert!(matches!(first.begin().await.map(drop), Err(TransactionError::Fenced)));
     let mut late = second.begin().await.expect("begins");
     late.append(&logs[1], &[late.record("300")]).await.expect("is appended");
     let config = ResyncConfig { follow: false, ..ResyncConfig::new("cache".parse().expect("a name")) };
-    let mut session = cluster.client().resync(&logs[1], None, config).await.expect("a plan");
+    // The session waits for longer than this client bears silence.
+    let patience = Duration::from_secs(2);
+    let hasty = ClientConfig {
+        request_timeout: patience,
+        retry_timeout: patience,
+        ..ClientConfig::new([cluster.node(1).address()])
+    };
+    let hasty = Client::new(hasty, system::environment()).expect("a client");
+    let mut session = hasty.resync(&logs[1], None, config).await.expect("a plan");
     assert!(matches!(within(session.next()).await, Ok(Some(ResyncEvent::CaughtUp))));
     assert_eq!(session.position().expect("it has passed markers").next, Offset::new(7));
     assert!(matches!(late.commit().await, Err(TransactionError::Aborted)));

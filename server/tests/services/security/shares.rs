@@ -12,6 +12,7 @@ use quipu_protocol::v1::error::Kind;
 use quipu_protocol::v1::reader_groups_client::ReaderGroupsClient;
 use quipu_protocol::v1::records_client::RecordsClient;
 use quipu_protocol::v1::resync_client::ResyncClient;
+use quipu_protocol::v1::transactions_client::TransactionsClient;
 use quipu_protocol::v1::writer_sessions_client::WriterSessionsClient;
 use quipu_protocol::{LogName, MAX_SESSION_MS, v1};
 use quipu_sdk::{LogConfig, Offset};
@@ -83,7 +84,8 @@ struct Tenant {
 
 impl Tenant {
     async fn new(cluster: &Cluster, name: &'static str) -> Self {
-        let identity = cluster.user(name, &[(Action::Administer, &format!("{name}/*"))]).await;
+        let (logs, ids) = (format!("{name}/*"), format!("{name}-*"));
+        let identity = cluster.user(name, &[(Action::Administer, &logs), (Action::Transact, &ids)]).await;
         Self { name, link: identity.link(), identity, numbers: AtomicU64::new(0) }
     }
 
@@ -116,6 +118,17 @@ impl Tenant {
     async fn open_session(&self) -> Result<(), Kind> {
         let request = v1::OpenWriterSessionRequest { shard: SHARD, timeout_ms: MAX_SESSION_MS };
         settled(async || answer(WriterSessionsClient::new(self.link.clone()).open(request)).await).await
+    }
+
+    /// Transactional ids are assigned to coordinators as the names of groups are.
+    async fn init_transactions(&self, cluster: &Cluster) -> Result<(), Kind> {
+        let request = v1::InitTransactionsRequest {
+            transactional_id: self.group(cluster).await,
+            timeout_ms: 1_000,
+            request_id: 0,
+        };
+        settled(async || answer(TransactionsClient::new(self.link.clone()).init_transactions(request.clone())).await)
+            .await
     }
 
     async fn append(&self, batch: Bytes) -> Result<(), Kind> {
@@ -188,6 +201,7 @@ async fn user_with_default_quotas_takes_all_it_can_and_another_one_still_succeed
         async || greedy.join(if greedy.next() % 4 < 2 { "first".to_owned() } else { last.clone() }, "none").await;
     filled.insert(fill(50, one_of_two).await);
     filled.insert(fill(50, async || greedy.open_session().await).await);
+    filled.insert(fill(50, async || greedy.init_transactions(&cluster).await).await);
     let mut sessions = Vec::new();
     for id in 0..1_000 {
         let session = Some(v1::SessionReport { id, name: "copy".to_owned(), ..v1::SessionReport::default() });
@@ -248,6 +262,7 @@ async fn makes_calls_of_every_kind(cluster: &Cluster, tenant: &Tenant) {
     assert!(listed.expect("lists").sessions.iter().any(|session| session.log == tenant.log()));
     tenant.join(tenant.group(cluster).await, "*").await.expect("joins a group");
     tenant.open_session().await.expect("opens a session");
+    tenant.init_transactions(cluster).await.expect("gets a transactional id");
     within(client.campaign(&log, "leader")).await.expect("leads");
     let commit = v1::ClaimCursorRequest { log: tenant.log(), cursor: "c".to_owned(), generation: 1, log_id: 0 };
     at_leader(async || CursorsClient::new(tenant.link.clone()).claim_cursor(commit.clone()).await).await;
