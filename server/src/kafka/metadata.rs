@@ -18,7 +18,7 @@ use super::failure::{Close, Failure};
 use super::topics;
 use crate::services::GroupHandle;
 
-/// Kafka's own topics. Here they exist only if a client creates them, and others expect to skip them all the same.
+/// Kafka's own topics. Clients take them for granted, and so name them without asking for their creation.
 const INTERNAL_TOPICS: [&str; 2] = ["__consumer_offsets", "__transaction_state"];
 
 /// Kafka's operations on a topic, each as the number of its bit, and the action that allows it.
@@ -50,7 +50,7 @@ pub(super) fn api_versions(header: &RequestHeader) -> Vec<Bytes> {
 
 pub(super) async fn metadata(call: &Call, request: metadata::Request) -> Result<metadata::Response, Close> {
     let _ = call.clock().timeout(REFRESH_WAIT, call.directory.refresh()).await;
-    let may_create = request.allow_auto_topic_creation && Defaults::of(call).creates_on_first_use;
+    let creates_on_first_use = Defaults::of(call).creates_on_first_use;
     let mut found = Vec::new();
     match request.topics.filter(|topics| call.header.version > 0 || !topics.is_empty()) {
         None => found.extend(call.directory.topics().await?.into_iter().map(Ok)),
@@ -60,6 +60,8 @@ pub(super) async fn metadata(call: &Call, request: metadata::Request) -> Result<
                 let name = topic.name.filter(|name| !name.is_empty());
                 let key = name.map_or(TopicKey { name: String::new(), id: topic.topic_id.0 }, TopicKey::from);
                 if seen.insert(key.clone()) {
+                    let may_create = creates_on_first_use
+                        && (request.allow_auto_topic_creation || INTERNAL_TOPICS.contains(&key.name.as_str()));
                     found.push(find_or_create(call, &key, may_create).await.map_err(|failure| (key, failure)));
                 }
             }

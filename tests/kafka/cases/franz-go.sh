@@ -8,8 +8,6 @@ consume() { "$cache/bin/franz-client" consume "$brokers" numbers >"$run/consumed
 
 run_own_tests() {
   local log=$run/franz-go.log
-  # Two tests of patterns expect an internal topic.
-  [ "$broker_kind" = apache ] || create_topic __consumer_offsets
   env -C "$run" KGO_SEEDS="$brokers" KGO_TEST_RF="$replicas" KGO_TEST_RECORDS=5000 KGO_LOG_LEVEL="${KGO_LOG_LEVEL:-none}" \
     "$cache/bin/kgo.test" -test.v -test.timeout "$((2 * PATIENCE))s" -test.parallel 4 \
     -test.run "${FRANZ_TESTS:-TestGroupETL|TestGroupSimple|Txn|Transact|848|Regex}" >"$log" 2>&1 ||
