@@ -293,7 +293,19 @@ impl Scenario {
         } else {
             self.often(chance, &[kind])
         };
-        if chance.random_ratio(1, 4) { self.drowsy() } else { self }
+        self = if chance.random_ratio(1, 4) { self.drowsy() } else { self };
+        match chance.random_range(0..8) {
+            0 => self.throughout(chance, Kind::PeerDuplicate, 1_500),
+            1 => self.throughout(chance, FailingMetadata, 250),
+            _ => self,
+        }
+    }
+
+    /// Replaces all faults by many of one kind, for effects that last only a moment or need a rare message.
+    fn throughout(self, chance: &mut StdRng, kind: Kind, lasts_ms: u64) -> Self {
+        let times = (600..self.timing.chaos_ms).step_by(200);
+        times
+            .fold(Self { chain: Vec::new(), ..self.calm() }, |it, at_ms| it.and(kind, at_ms, lasts_ms, chance.random()))
     }
 
     /// Adds about four faults of these kinds.
