@@ -21,8 +21,10 @@ mod trends;
 mod visit;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use http::header::SET_COOKIE;
 use http::{Method, Request, Response, StatusCode};
 use quipu_cli::doctor::Site;
@@ -70,12 +72,15 @@ impl Console {
     }
 
     /// Answers a request.
-    pub async fn answer(&self, request: Request<Bytes>) -> Response<Bytes> {
-        let checked = guard::check(&request, &self.config.address, self.config.certs.is_some());
-        guard::protected(match (checked, ASSETS.iter().find(|asset| asset.0 == request.uri().path())) {
-            (Err(reason), _) => response(StatusCode::FORBIDDEN, "text/plain; charset=utf-8", reason),
-            (Ok(()), Some((_, kind, text))) => response(StatusCode::OK, kind, *text),
-            (Ok(()), None) => self.page(&request).await,
+    pub fn answer(self: Arc<Self>, request: Request<Bytes>) -> BoxFuture<'static, Response<Bytes>> {
+        // Boxed, so that the pages are compiled here, and not in the program, which waits for the server's crates.
+        Box::pin(async move {
+            let checked = guard::check(&request, &self.config.address, self.config.certs.is_some());
+            guard::protected(match (checked, ASSETS.iter().find(|asset| asset.0 == request.uri().path())) {
+                (Err(reason), _) => response(StatusCode::FORBIDDEN, "text/plain; charset=utf-8", reason),
+                (Ok(()), Some((_, kind, text))) => response(StatusCode::OK, kind, *text),
+                (Ok(()), None) => self.page(&request).await,
+            })
         })
     }
 

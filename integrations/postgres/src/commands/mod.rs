@@ -19,6 +19,7 @@ mod takeover;
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use futures_util::future::LocalBoxFuture;
 use quipu_sdk::{Client, Environment};
 
 pub use arguments::{LogArgument, SourceArgument};
@@ -71,13 +72,20 @@ pub enum PostgresCommand {
 
 impl PostgresCommand {
     /// Runs the command if it needs no Quipu cluster. Otherwise returns `None`, and [`run`](Self::run) applies.
-    pub async fn run_without_cluster(&self, environment: &Environment) -> Option<ExitCode> {
-        let Self::Init(arguments) = self else { return None };
-        Some(arguments.run(environment).await.map_or_else(Failure::report, ExitCode::from))
+    pub fn run_without_cluster<'a>(&'a self, environment: &'a Environment) -> LocalBoxFuture<'a, Option<ExitCode>> {
+        Box::pin(async move {
+            let Self::Init(arguments) = self else { return None };
+            Some(arguments.run(environment).await.map_or_else(Failure::report, ExitCode::from))
+        })
     }
 
     /// Runs the command. Prints a failure to standard error.
-    pub async fn run(self, client: &Client, environment: &Environment) -> ExitCode {
+    pub fn run<'a>(self, client: &'a Client, environment: &'a Environment) -> LocalBoxFuture<'a, ExitCode> {
+        // Boxed, so that the commands are compiled here, and not in each of the two programs.
+        Box::pin(self.execute(client, environment))
+    }
+
+    async fn execute(self, client: &Client, environment: &Environment) -> ExitCode {
         let outcome = match self {
             Self::Receive(arguments) => arguments.run(client, environment).await.map(|()| Exit::Success),
             Self::Fetch(arguments) => arguments.run(client).await,

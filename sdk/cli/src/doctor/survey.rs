@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use quipu_sdk::{
     Client, ClusterStatus, ConsumerGroupSummary, Environment, GroupSummary, InspectNodeResponse, LogContent, LogId,
@@ -107,7 +107,17 @@ impl Survey {
     ///
     /// # Errors
     /// If no node reports its status.
-    pub async fn take(client: &Client, environment: &Environment, site: &Site, scope: &Scope) -> Result<Self, Failure> {
+    pub fn take<'a>(
+        client: &'a Client,
+        environment: &'a Environment,
+        site: &'a Site,
+        scope: &'a Scope,
+    ) -> BoxFuture<'a, Result<Self, Failure>> {
+        // Boxed, so that it is compiled once, and not in each crate that awaits it.
+        Box::pin(Self::gather(client, environment, site, scope))
+    }
+
+    async fn gather(client: &Client, environment: &Environment, site: &Site, scope: &Scope) -> Result<Self, Failure> {
         let status = client.status().await?;
         let parts = &Parts { scope, environment, unchecked: Mutex::default() };
         let (down, up): (Vec<_>, Vec<_>) = status.nodes.iter().partition(|node| node.state == NodeState::Down);

@@ -76,7 +76,7 @@ pub(super) async fn backups(visit: &Visit<'_>) -> Answer {
 }
 
 async fn survey(visit: &Visit<'_>) -> Result<Survey, Failure> {
-    Box::pin(Survey::take(visit.client, &visit.session.environment, visit.site, &visit.session.scope)).await
+    Survey::take(visit.client, &visit.session.environment, visit.site, &visit.session.scope).await
 }
 
 /// A survey looks closely at the first thousand logs, and briefly at all.

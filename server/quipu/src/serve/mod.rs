@@ -140,10 +140,7 @@ async fn serve(
     let server = Server::start(config, outside).await?;
     if let Some(config) = console {
         let console = Arc::new(Console::new(config, environment.clone()));
-        server.mount(Arc::new(move |request| {
-            let console = Arc::clone(&console);
-            Box::pin(async move { console.answer(request).await })
-        }));
+        server.mount(Arc::new(move |request| Arc::clone(&console).answer(request)));
     }
     // A started node listens. It may wait for a majority, which systemd must not take for a failed
     // start.

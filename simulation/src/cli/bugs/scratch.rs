@@ -86,8 +86,7 @@ impl Scratch {
         self.seed_target()?;
         let mut command = Command::new(self.source.join("scripts/cargo"));
         command.args(["build", "--release", "--offline", "--message-format", "short", "--bin", program]);
-        command.env("QUIPU_HAS_BUGS", "1");
-        command.env("CARGO_PROFILE_RELEASE_DEBUG", "false").env_remove("RUSTC_WORKSPACE_WRAPPER");
+        command.env("QUIPU_HAS_BUGS", "1").env_remove("RUSTC_WORKSPACE_WRAPPER");
         let status = command.env("CARGO_TARGET_DIR", &self.target).current_dir(&self.source).status()?;
         anyhow::ensure!(
             status.success(),
