@@ -6,7 +6,7 @@ use stored::cursor_command::Action;
 
 use super::tests::{NOW, batch, id, producer, run};
 use super::*;
-use crate::types::CursorAnswer;
+use crate::types::{self, BatchOutcome, CursorAnswer};
 
 fn commit(position: u64) -> stored::CommitCursor {
     stored::CommitCursor { position, ..stored::CommitCursor::default() }

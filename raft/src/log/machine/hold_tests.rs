@@ -9,6 +9,7 @@ use super::cursor_tests::{append, carrying, command, of};
 use super::tests::{NOW, batch, id};
 use super::*;
 use crate::log::MAX_HOLDS;
+use crate::types::BatchOutcome;
 
 /// Commit that begins a hold, or that moves the cursor if `hold_ms` is 0.
 pub(in crate::log) fn hold(cursor: &str, position: u64, hold_ms: u64) -> stored::CursorCommand {

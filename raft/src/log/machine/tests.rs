@@ -1,7 +1,8 @@
 use quipu_protocol::batch::{BatchBuilder, Compression, Record};
-use quipu_protocol::{Index, Resolution, Term};
+use quipu_protocol::{Index, Resolution, Term, WriterEpoch};
 
 use super::*;
+use crate::types::{self, BatchOutcome};
 
 pub(super) const NOW: i64 = 1_700_000_000_000;
 const KEY: ReplicaKey = ReplicaKey { group: quipu_protocol::LogId::new(1), replica: quipu_protocol::ReplicaId::new(1) };
