@@ -9,10 +9,11 @@ use std::time::Duration;
 use quipu_protocol::LogId;
 use quipu_raft::Role;
 
+use super::Run;
 use super::judge::JudgeTask;
-use super::{REPLICATED, Run};
 use crate::event::Stop;
 use crate::scenario::LogPlan;
+use crate::scenario::names::REPLICATED;
 
 /// Number of messages or disk operations, one after the other, that have to fit into a heartbeat
 /// interval. A follower waits that long for the last voters, and a lease lasts five or more.
