@@ -4,7 +4,8 @@ use std::error::Error;
 
 use quipu_objects::StoreError;
 use quipu_sdk::{
-    AlterLogError, CheckpointError, CreateLogError, GroupError, NameError, ReadError, RequestError, TopicError,
+    AlterLogError, CheckpointError, CreateLogError, GroupError, LogError, NameError, ReadError, RequestError,
+    TopicError,
 };
 
 /// Error of an operation on backups. Each operation may be repeated, and continues where it was.
@@ -78,4 +79,4 @@ macro_rules! of_cluster {
     )*};
 }
 
-of_cluster!(AlterLogError, CheckpointError, CreateLogError, GroupError, ReadError, RequestError, TopicError);
+of_cluster!(AlterLogError, CheckpointError, CreateLogError, GroupError, LogError, ReadError, RequestError, TopicError);

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quipu_protocol::v1;
-use quipu_sdk::{Client, LogPattern, LogSummary, PartitionOffset};
+use quipu_sdk::{Client, LogError, LogName, LogPattern, LogRef, LogSummary, Offset, OffsetRange, PartitionOffset};
 
 use super::copy::Copier;
 use super::{AT_ONCE, Backups, DATA, MANIFESTS, Progress, marker_of, progress_of, run_of, selects_topic};
@@ -35,6 +35,8 @@ pub struct Created {
     pub backup: Backup,
     /// Size of all objects that the run has written.
     pub written_bytes: u64,
+    /// Offsets that were appended before the run, and that the backup lacks: they wait for an open transaction.
+    pub unstable: BTreeMap<LogName, OffsetRange>,
 }
 
 impl Backups {
@@ -48,6 +50,7 @@ impl Backups {
         };
         let id = self.new_id(manifest.created_at);
         let listed = list(client, options.pattern.as_ref(), &mut manifest).await?;
+        let ends = unstable_ends(client, &listed).await?;
         let (base, logs) = if options.is_full { None } else { self.base(&manifest).await? }.unzip();
         let copier = Copier::new(self, client, &id, logs.unwrap_or_default(), options.is_fast);
         let save = |name: String| {
@@ -87,13 +90,21 @@ impl Backups {
         if !self.exists(&marker_of(&id)).await? {
             return Err(abandoned());
         }
-        let backup = save(id.clone()).await?.summary(id.clone());
+        let saved = save(id.clone()).await?;
         if !self.exists(&marker_of(&id)).await? {
             return self.delete_manifest(&id).await.and(Err(abandoned()));
         }
         self.delete_manifest(&progress_of(&id)).await?;
         self.delete_manifest(&marker_of(&id)).await?;
-        Ok(Created { backup, written_bytes: copier.written_bytes() })
+        let unstable = saved.logs.iter().filter_map(|log| {
+            let (name, end) = ends.get(&log.id).filter(|(_, end)| end.get() > log.state.end)?;
+            Some((name.clone(), OffsetRange::new(Offset::new(log.state.end), *end)))
+        });
+        Ok(Created {
+            unstable: unstable.collect(),
+            backup: saved.summary(id.clone()),
+            written_bytes: copier.written_bytes(),
+        })
     }
 
     async fn copy_all(&self, copier: &Copier<'_>, logs: Vec<LogSummary>) -> Result<(), BackupError> {
@@ -139,6 +150,21 @@ impl Backups {
         let time = humantime::format_rfc3339_millis(time).to_string().replace(['-', ':', '.'], "");
         format!("{time}-{:08x}", self.environment.random.next() >> 32)
     }
+}
+
+/// Returns the name and the end of each log that has an open transaction, by its id.
+async fn unstable_ends(client: &Client, logs: &[LogSummary]) -> Result<BTreeMap<u64, (LogName, Offset)>, BackupError> {
+    let ask = |log: LogSummary| async move {
+        match client.unstable_offsets(LogRef::new(&log.name, log.id)).await {
+            Ok(offsets) if offsets.count() > 0 => Ok(Some((log.id.get(), (log.name, offsets.end())))),
+            Ok(_) | Err(LogError::UnknownLog { .. }) => Ok(None),
+            Err(error) => Err(BackupError::from(error).of_log(&log.name)),
+        }
+    };
+    let logs: Vec<_> =
+        logs.iter().filter(|log| log.config.transactions || log.name.as_partition().is_some()).cloned().collect();
+    let ends: Vec<_> = stream::iter(logs).map(ask).buffer_unordered(AT_ONCE * AT_ONCE).try_collect().await?;
+    Ok(ends.into_iter().flatten().collect())
 }
 
 /// Adds the users, groups and topics to `manifest`, and returns the logs.

@@ -8,6 +8,7 @@ use indicatif::ProgressBar;
 use quipu_backup::{Backup, BackupError, Backups, CreateOptions, Created};
 use quipu_output as output;
 use quipu_sdk::{BackupReport, ByteCount, Client, Environment, LogPattern};
+use serde_json::json;
 
 use crate::failure::{Failure, with_causes};
 
@@ -103,10 +104,24 @@ async fn keep_last(backups: &Backups, mut ids: Vec<String>) -> Result<(), Backup
     Ok(())
 }
 
-fn print(Created { backup, written_bytes }: &Created, json: bool) -> std::io::Result<()> {
+fn print(Created { backup, written_bytes, unstable }: &Created, json: bool) -> std::io::Result<()> {
+    if let Some((log, offsets)) = unstable.iter().max_by_key(|(_, offsets)| offsets.count()) {
+        let others = match unstable.len() as u64 - 1 {
+            0 => String::new(),
+            count => format!(", and the end of {}", output::counted(count, "other log", "other logs")),
+        };
+        crate::report(&format!(
+            "the backup lacks offsets {offsets} of {log}{others}: \
+             they wait for an open transaction, see `quipu transaction list`"
+        ));
+    }
     if json {
         let mut json = super::to_json(backup);
         json["written_bytes"] = (*written_bytes).into();
+        json["unstable"] = unstable
+            .iter()
+            .map(|(log, it)| json!({ "log": log.as_str(), "start": it.start().get(), "end": it.end().get() }))
+            .collect();
         return output::print_json(&json);
     }
     writeln!(

@@ -46,6 +46,10 @@ pub(super) async fn run(arguments: DescribeArguments, client: &Client) -> Result
     writeln!(output, "{}", log.name.to_string().bold())?;
     writeln!(output, "  id       {}", log.id)?;
     writeln!(output, "  config   {}", log.config)?;
+    if log.config.restoring.is_some() {
+        let step = "wait for `quipu restore`, run it again, or delete the log";
+        writeln!(output, "  {}  its restore is incomplete, and it serves no clients: {step}", "warning".yellow())?;
+    }
     if described.age_retention_held {
         let reason = "the clock of its leader's node differs from its peers' or cannot be compared (see quipu status)";
         writeln!(output, "  {}  nothing is trimmed by age: {reason}", "warning".yellow())?;

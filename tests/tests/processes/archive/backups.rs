@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use quipu_sdk::{Offset, PartitionOffset, ReaderConfig, TopicConfig};
+use quipu_sdk::{LogConfig, Offset, PartitionOffset, ReaderConfig, TopicConfig};
 use quipu_tests::postgres::{Commits, Installation, Site};
 use quipu_tests::{Cluster, Command};
 
@@ -87,6 +87,13 @@ async fn backup_and_restore_survive_ten_kills_and_a_second_backup_is_small() {
     quipu(&cluster, store, ["backup", "prune", "--keep", "1"]).succeeds().await;
     finishes_after_kills(&|| quipu(&cluster, store, ["restore", "--prefix", "copy-", "--json"])).await;
     assert!(offsets(&cluster, "copy-orders", ReaderConfig::default()).await.into_iter().eq(0..50_500));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_says_that_its_restore_is_incomplete() {
+    let cluster = Cluster::start(1).await;
+    cluster.create_with("orders", LogConfig { restoring: Some(7), ..LogConfig::default() }).await;
+    cluster.quipu(["log", "describe", "orders"]).succeeds().await.shows("its restore is incomplete");
 }
 
 #[tokio::test(flavor = "multi_thread")]
