@@ -372,6 +372,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
+        for entry in entries.iter().filter(|entry| matches!(entry.payload, EntryPayload::Membership(_))) {
+            replica_point!("membership-appended", self.key, Some(types::entry_id(&entry.log_id)));
+        }
         let traced = self.traces.clone().map(|traces| TracedEntries::of(traces, &entries));
         let entries: Vec<_> = entries.into_iter().map(entry::to_stored).collect();
         let durable = Arc::clone(&self.durable);

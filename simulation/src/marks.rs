@@ -79,6 +79,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("kafka-outcome-unknown", "a batch was answered with REQUEST_TIMED_OUT"),
     ("leader-elected", "a replica saved that it was elected"),
     ("session-renewed", "a coordinator confirmed the heartbeat of a writer session"),
+    ("membership-appended", "a replica began to use a membership, before its disk had it"),
     ("membership-step-failed", "a change of a membership failed"),
     ("markers-repeated", "a participant did not confirm the marker of a transaction"),
     ("overdue-transaction-ended", "a participant ended a transaction after asking its coordinator"),

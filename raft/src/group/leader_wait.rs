@@ -13,7 +13,7 @@ use openraft::{RaftMetrics, ServerState};
 use quipu_protocol::{NodeId, Term};
 
 use super::Group;
-use crate::machine::Machine;
+use crate::machine::{Machine, Raft};
 use crate::types::TypeConfig;
 
 /// Longest time for which requests are held in one term.
@@ -77,6 +77,16 @@ impl<M: Machine> Group<M> {
             _ => metrics.current_leader.is_some() && self.inner.leader_wait.lock().lost != Some(term),
         }
     }
+}
+
+/// Keeps the time of a leader's last message from waking the watchers of the server metrics. Each append changes it.
+pub(super) fn wake_for_roles_only(raft: &Raft) {
+    let mut last = None;
+    raft.server_metrics().wake_only_if(move |it| {
+        let memberships = [&it.membership_config, &it.committed_membership_config].map(|members| *members.log_id());
+        let roles = (it.vote, it.state, it.current_leader, memberships);
+        last.replace(roles) != Some(roles)
+    });
 }
 
 /// Follows the role and the leader of a replica. Does not keep the replica running.

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{VoteRequest, VoteResponse};
+use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::{Instant as _, RaftMetrics, ServerState};
 use parking_lot::Mutex;
 use quipu_protocol::point;
@@ -24,7 +24,7 @@ use quipu_protocol::point;
 use super::barrier::quorum;
 use super::{Group, ProposeError};
 use crate::log_store::vote_of;
-use crate::machine::Machine;
+use crate::machine::{Machine, Raft};
 use crate::types::{self, TypeConfig, Vote};
 
 /// See the module.
@@ -41,6 +41,17 @@ pub(super) struct Lease {
 impl Lease {
     pub(super) fn grant(&self, leader: Vote, now: Duration) {
         *self.granted.lock() = Some((leader, now));
+    }
+}
+
+/// Ends the lease that openraft grants to the last leader of `replica` at its start. It would delay each wake-up by an
+/// election timeout, to protect reads that rely on a lease. Quipu has none.
+pub(super) async fn end_at_start(raft: &Raft, replica: u64) {
+    // The supervisor reports a replica that has stopped.
+    let Ok(vote) = raft.with_raft_state(|state| *state.vote_ref()).await else { return };
+    let leader = vote.leader_id.voted_for;
+    if vote.committed && leader != replica {
+        let _ = raft.handle_transfer_leader(TransferLeaderRequest::new(vote, leader, None)).await;
     }
 }
 
@@ -83,8 +94,14 @@ impl<M: Machine> Group<M> {
 
     /// The refusal of a vote or a pre-vote, if the group has a live leader.
     pub(crate) fn refuse_for_lease(&self, request: &VoteRequest<TypeConfig>) -> Option<VoteResponse<TypeConfig>> {
-        let held = self.inner.journal.replica(self.key()).filter(|_| !request.leadership_transfer)?;
+        let held = self.inner.journal.replica(self.key())?;
         let vote = vote_of(&held.vote.filter(|vote| vote.committed)?);
+        // A leader that campaigns has given up its leadership.
+        if request.leadership_transfer_from == Some(vote)
+            || request.vote.leader_id.voted_for == vote.leader_id.voted_for
+        {
+            return None;
+        }
         let now = self.inner.environment.clock.monotonic();
         let granted = self.inner.lease.granted.lock().filter(|(leader, _)| *leader == vote);
         let since = granted.map(|(_, at)| at).or_else(|| self.followed_at(now))?;

@@ -14,8 +14,8 @@ pub(crate) enum MembershipChange {
         /// Its node.
         node: NodeId,
     },
-    /// Makes these replicas the voters, by joint consensus. Former voters that are not among
-    /// them leave the group.
+    /// Makes these replicas the voters, by joint consensus unless the old and new majorities overlap.
+    /// Former voters that are not among them leave the group.
     SetVoters {
         /// The voters.
         voters: BTreeSet<ReplicaId>,

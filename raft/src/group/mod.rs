@@ -42,7 +42,7 @@ mod succession;
 mod transfer;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -109,7 +109,7 @@ struct Inner<M: Machine> {
     /// Highest commit index in the heartbeats of leaders.
     reported_commit: AtomicU64,
     beats_until_election: u64,
-    is_timer_on: AtomicBool,
+    timers: Mutex<pacing::Timers>,
     /// Kept, because each heartbeat reads them.
     metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     admission: admission::Admission,
@@ -172,8 +172,9 @@ impl<M: Machine> Group<M> {
         let raft = scope(environment, Raft::new(key.replica.get(), config, network, log_store, store))
             .await
             .map_err(|error| StartError::Raft(error.to_string()))?;
-        // The metrics are empty until openraft handles requests. The supervisor reports an error.
-        let _ = scope(environment, raft.with_raft_state(|_| ())).await;
+        // This also waits for openraft's first metrics.
+        scope(environment, lease::end_at_start(&raft, key.replica.get())).await;
+        leader_wait::wake_for_roles_only(&raft);
         let (sender, stopped) = watch::channel(None);
         let supervisor = environment.tasks.spawn("group-supervisor", Box::pin(supervise(raft.clone(), key, sender)));
         let (replica, step) = ((raft.clone(), purges), options.floor_step_bytes);
@@ -200,7 +201,7 @@ impl<M: Machine> Group<M> {
             missed_beats: pacing::MissedBeats::at_start(&options),
             reported_commit: AtomicU64::new(0),
             beats_until_election: options.beats_until_election(),
-            is_timer_on: AtomicBool::new(true),
+            timers: Mutex::default(),
             acks,
             leader_wait: Mutex::default(),
             lease: lease::Lease::default(),

@@ -1,6 +1,6 @@
 //! Replaces the timer of a healthy replica with the heartbeat of its node.
 //!
-//! openraft's own timer wakes each replica several times in a heartbeat interval, and each group at
+//! openraft's own timers wake each replica by itself, and each group at
 //! another moment. A node instead calls [`Group::count_beat`] of all its replicas at once, so that
 //! their heartbeats share messages, and it decides which of them may campaign.
 //!
@@ -21,14 +21,13 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::AppendEntriesResponse;
 use quipu_protocol::{NodeId, ReplicaId};
 use tokio::task::coop::unconstrained;
 
 use super::succession::rank;
 use super::{Group, GroupOptions};
 use crate::machine::Machine;
-use crate::types::{self, RaftLogId, StoredMembership, TypeConfig};
+use crate::types::{self, AppendAnswer, RaftLogId, StoredMembership};
 
 /// Number of beats for which a follower is overdue before its earliest election.
 const TIMER_LEAD_BEATS: u64 = 2;
@@ -48,6 +47,13 @@ pub(crate) enum Standing {
         leader: Option<NodeId>,
         missed: u64,
     },
+}
+
+/// State of openraft's timers for heartbeats and elections.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Timers {
+    are_off: bool,
+    abstains: bool,
 }
 
 /// The last lookup of a leader's node. With many logs, each beat would miss the processor's cache for it.
@@ -77,8 +83,8 @@ impl MissedBeats {
     }
 
     /// Records the replica's answer to a heartbeat or an append. Those of a deposed leader do not count.
-    pub(crate) fn on_answer(&self, answer: &AppendEntriesResponse<TypeConfig>) {
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+    pub(crate) fn on_answer(&self, answer: &AppendAnswer) {
+        if !matches!(answer, AppendAnswer::HigherVote(_)) {
             self.reset();
         }
     }
@@ -167,7 +173,7 @@ impl<M: Machine> Group<M> {
     pub(crate) fn leads_learner(&self, replica: ReplicaId) -> bool {
         let metrics = self.inner.server_metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
-        metrics.state == ServerState::Leader && membership.learner_ids().any(|id| id == replica.get())
+        metrics.state == ServerState::Leader && membership.non_write_voter_ids().any(|id| id == replica.get())
     }
 
     pub(crate) fn leads(&self) -> bool {
@@ -224,10 +230,24 @@ impl<M: Machine> Group<M> {
         }
     }
 
-    /// Each call of openraft would wake the timer's task.
+    /// Lets this replica campaign after a timeout, or keeps it from that until the next call.
+    pub(crate) fn stand_for_elections(&self, stands: bool) {
+        self.switch_timers(|timers| timers.abstains = !stands);
+    }
+
     fn set_timer(&self, is_on: bool) {
-        if self.inner.is_timer_on.swap(is_on, Ordering::Relaxed) != is_on {
-            self.inner.raft.runtime_config().tick(is_on);
+        self.switch_timers(|timers| timers.are_off = !is_on);
+    }
+
+    fn switch_timers(&self, change: impl FnOnce(&mut Timers)) {
+        let mut timers = self.inner.timers.lock();
+        let before = *timers;
+        change(&mut timers);
+        // Each call wakes openraft.
+        if *timers != before {
+            let config = self.inner.raft.runtime_config();
+            config.tick(!timers.are_off);
+            config.elect(!timers.are_off && !timers.abstains);
         }
     }
 
@@ -264,9 +284,9 @@ mod tests {
     fn only_accepted_heartbeats_end_the_missed_beats() {
         let missed = MissedBeats::at_start(&GroupOptions::DEFAULT);
         assert_eq!(missed.on_beat(), 6, "it is overdue with its third beat");
-        missed.on_answer(&AppendEntriesResponse::Success);
+        missed.on_answer(&AppendAnswer::Success);
         assert_eq!([missed.on_beat(), missed.on_beat(), missed.counted()], [0, 1, 1]);
-        missed.on_answer(&AppendEntriesResponse::HigherVote(Vote::new(2, 1)));
+        missed.on_answer(&AppendAnswer::HigherVote(Vote::new(2, 1)));
         assert_eq!(missed.on_beat(), 2);
     }
 

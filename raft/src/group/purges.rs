@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::errors::{RPCError, Unreachable};
-use openraft::raft::StreamAppendResult;
+use openraft::raft::AppendResult;
 use parking_lot::Mutex;
 use quipu_protocol::Index;
 use quipu_protocol::environment::Clock;
@@ -62,8 +62,8 @@ impl PendingPurge {
     /// Returns the answer of a follower, or an error that ends its stream if it delays a purge.
     pub(super) fn check(
         &self,
-        answer: Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>,
-    ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        answer: Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>,
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let Ok(Ok(matching)) = &answer else { return answer };
         let matching = matching.as_ref().map(|matching| matching.index);
         let Some(PurgeRequest { through, since }) = *self.requested.lock() else { return answer };

@@ -3,12 +3,12 @@
 //! openraft changes dozens of watched values for one entry, most of them unobserved. tokio's channel takes eight locks
 //! for each change, to suit thousands of receivers. This one takes none while nobody waits.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock};
 
 use openraft_rt::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
-use parking_lot::{RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 use tokio::task::coop::cooperative;
 
@@ -30,7 +30,10 @@ struct Channel<T> {
     /// A receiver sets it before it reads `version`, and a sender reads it after it has changed that.
     is_awaited: AtomicBool,
     changed: Notify,
+    is_news: OnceLock<Mutex<Filter<T>>>,
 }
+
+type Filter<T> = Box<dyn FnMut(&T) -> bool + Send>;
 
 impl Watch for SmallWatch {
     type Sender<T: Send + Sync> = Sender<T>;
@@ -45,6 +48,7 @@ impl Watch for SmallWatch {
             receivers: AtomicUsize::new(1),
             is_awaited: AtomicBool::new(false),
             changed: Notify::new(),
+            is_news: OnceLock::new(),
         });
         (Sender(Arc::clone(&channel)), Receiver { channel, seen: 0 })
     }
@@ -67,6 +71,9 @@ impl<T: Send + Sync> WatchSender<SmallWatch, T> for Sender<T> {
         if !modify(&mut value) {
             return false;
         }
+        if self.0.is_news.get().is_some_and(|is_news| !is_news.lock()(&value)) {
+            return true;
+        }
         self.0.version.fetch_add(1, SeqCst);
         drop(value);
         if self.0.is_awaited.swap(false, SeqCst) {
@@ -88,6 +95,11 @@ impl<T> Receiver<T> {
     /// Grows with each change of the value.
     pub(crate) fn version(&self) -> u64 {
         self.channel.version.load(SeqCst)
+    }
+
+    /// From now on, all receivers count a new value as a change only if `is_news` accepts it.
+    pub(crate) fn wake_only_if(&self, is_news: impl FnMut(&T) -> bool + Send + 'static) {
+        self.channel.is_news.get_or_init(|| Mutex::new(Box::new(is_news)));
     }
 
     fn new(channel: &Arc<Channel<T>>, seen: u64) -> Self {
@@ -175,6 +187,17 @@ mod tests {
             Suite::test_watch_subscribe().await;
         };
         crate::runtime::scope(&quipu_sdk::system::environment(), all).await;
+    }
+
+    #[test]
+    fn value_that_is_no_news_is_visible_but_no_change() {
+        let (sender, receiver) = SmallWatch::channel(0);
+        receiver.wake_only_if(|value| value % 2 == 0);
+        let after = [1, 2].map(|value| {
+            sender.send(value).unwrap();
+            (*receiver.borrow_watched(), receiver.version())
+        });
+        assert_eq!(after, [(1, 0), (2, 1)]);
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

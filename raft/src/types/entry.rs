@@ -81,7 +81,7 @@ mod tests {
     use super::*;
     use crate::types::RaftLogId;
 
-    fn round_trip(payload: EntryPayload<Command, u64, Member>) {
+    fn round_trip(payload: EntryPayload<Command, Membership>) {
         let entry = Entry { log_id: RaftLogId::new_term_index(3, 7), payload };
         assert_eq!(from_stored(to_stored(entry.clone())).unwrap(), entry);
     }

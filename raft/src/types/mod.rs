@@ -18,6 +18,7 @@ macro_rules! outcomes {
     )+};
 }
 
+mod append_answer;
 pub(crate) mod coordinator_outcomes;
 pub(crate) mod entry;
 mod log_outcomes;
@@ -29,6 +30,7 @@ use quipu_protocol::{NodeId, Offset, OffsetRange, Term};
 use quipu_storage::journal::EntryId;
 
 use crate::runtime::Runtime;
+pub(crate) use append_answer::AppendAnswer;
 
 pub use crate::command::Command;
 pub use log_outcomes::{

@@ -201,9 +201,10 @@ async fn node_that_starts_with_a_clock_a_year_ahead_keeps_and_reports_old_record
     assert!((year..=year + 600_000).contains(&leader.uncounted_ms), "{leader:?}");
     let now = cluster.environment.clock.wall().get() + YEAR_MS;
     assert!((now..=now + 600_000).contains(&leader.trimmed_at), "{leader:?}");
-    let status = cluster.node(1).reports().cluster_status().await;
-    let report = &status.nodes[0];
-    assert!(report.largest_logs[0].uncounted_ms.abs_diff(leader.uncounted_ms) < 600_000, "{report:?}");
+    // The node may have cached this list before the log had started.
+    let largest = async || cluster.node(1).reports().cluster_status().await.nodes.pop()?.largest_logs.pop();
+    let report = cluster.eventually("the log is among the largest", largest).await;
+    assert!(report.uncounted_ms.abs_diff(leader.uncounted_ms) < 600_000, "{report:?}");
 }
 
 /// A producer's batch with one record.

@@ -103,7 +103,7 @@ impl Follower {
         let request = AppendEntriesRequest { vote: leader(), prev_log_id: previous, entries, leader_commit: last };
         let raft = self.group().raft().clone();
         let answer = self.group().scope(async move { raft.append_entries(request).await });
-        assert!(answer.await.unwrap().is_success());
+        assert!(answer.await.unwrap().is_ok());
         self.applies(last.unwrap().index).await;
     }
 

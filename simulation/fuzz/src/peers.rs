@@ -79,7 +79,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         retained: None,
     };
     let candidate = Some(peer::Ballot { term: 3, voted_for: 1, committed: false });
-    let vote = peer::Vote { ballot: candidate, last: Some(id(7)), leadership_transfer: true };
+    let vote = peer::Vote { ballot: candidate, last: Some(id(7)), transfer_from: ballot };
     let snapshot = peer::Snapshot {
         ballot,
         last: Some(id(9)),
@@ -98,9 +98,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let vote = peer::VoteReply { ballot, granted: true, last: None };
     let replies = [
         appended(appended::Outcome::Done(true)),
-        appended(appended::Outcome::Partly(id(8))),
         appended(appended::Outcome::Conflict(true)),
-        appended(appended::Outcome::Nothing(true)),
         reply::Kind::Vote(vote),
         reply::Kind::PreVote(vote),
         reply::Kind::Snapshot(peer::SnapshotReply { ballot }),

@@ -218,17 +218,18 @@ fn committed(replica: &Replica, own: &Progress, append: &peer::Append, said: pee
 /// Lets another replica be elected, and lets the replica follow it.
 async fn follows_a_later_leader(replica: &Replica) {
     let Progress { term, mut last, .. } = Progress::of(replica);
-    let mut term = term + 1;
-    for _ in 0..3 {
+    let (mut term, mut transfer_from) = (term + 1, None);
+    for _ in 0..4 {
         let ballot = Some(peer::Ballot { term, voted_for: LEADER, committed: false });
         // The leader before it agrees, so that no lease has to end first.
-        let vote = peer::Vote { ballot, last: Some(last), leadership_transfer: true };
+        let vote = peer::Vote { ballot, last: Some(last), transfer_from };
         match replica.answer(request::Kind::Vote(vote)).await {
             reply::Kind::Vote(reply) if reply.granted => return takes_an_entry(replica, term, last).await,
             // The replica may have a later term by now.
             reply::Kind::Vote(reply) => {
                 term = reply.ballot.map_or(term, |ballot| ballot.term.max(term)) + 1;
                 last = reply.last.unwrap_or(last);
+                transfer_from = reply.ballot;
             }
             other => panic!("the replica does not vote in term {term}: {other:?}"),
         }
@@ -288,7 +289,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     // Entries that nobody has, of the leader's term and of the one before.
     let commit = |term| Some(peer::EntryId { term, index: RELATIVE + 5 });
     let ahead = [0, 1].map(|term| request::Kind::Append(peer::Append { commit: commit(term), ..append.clone() }));
-    let vote = peer::Vote { ballot: ballot(false), last: here(0), leadership_transfer: false };
+    let vote = peer::Vote { ballot: ballot(false), last: here(0), transfer_from: None };
     let snapshot = peer::Snapshot {
         ballot: ballot(true),
         last: here(5),

@@ -12,8 +12,8 @@ use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption, RaftNetworkFactory,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
 use parking_lot::Mutex;
@@ -96,7 +96,7 @@ impl<T: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for AckClient<T
     }
 }
 
-type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+type Answers<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 impl<T: NetStreamAppend<TypeConfig>> AckClient<T> {
     /// openraft requires that each request is answered, in order. So an answer belongs to the
@@ -131,7 +131,7 @@ impl<T: NetStreamAppend<TypeConfig>> AckClient<T> {
             });
             // Answers to commit notices would only wake openraft.
             let mut last = None;
-            let is_news = move |answer: &Result<StreamAppendResult<TypeConfig>, _>| {
+            let is_news = move |answer: &Result<AppendResult<TypeConfig>, _>| {
                 ready(!matches!(answer, Ok(Ok(matched)) if last.replace(*matched) == Some(*matched)))
             };
             Ok(answers.filter(is_news).boxed())

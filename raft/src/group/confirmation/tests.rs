@@ -2,7 +2,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{NetStreamAppend, RPCOption, RaftNetworkFactory, RaftNetworkV2};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::type_config::alias::SnapshotOf;
 use quipu_protocol::Index;
 
@@ -223,10 +223,10 @@ impl RaftNetworkV2<TypeConfig> for Accepting {
 
     async fn append_entries(
         &mut self,
-        _rpc: AppendEntriesRequest<TypeConfig>,
+        rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        Ok(AppendEntriesResponse::Success)
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        Ok(Ok(rpc.last_log_id()))
     }
 
     async fn vote(

@@ -386,7 +386,7 @@ impl<M: Machine> Shared<M> {
 }
 
 /// Size of a command in bytes; 0 for other entries.
-fn command_bytes(payload: &EntryPayload<types::Command, u64, types::Member>) -> u64 {
+fn command_bytes(payload: &EntryPayload<types::Command, openraft::Membership<u64, types::Member>>) -> u64 {
     if let EntryPayload::Normal(command) = payload { command.length() as u64 } else { 0 }
 }
 

@@ -8,9 +8,7 @@
 //! about.
 
 use bytes::Bytes;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::{Snapshot, SnapshotMeta};
 use prost::Message;
 use quipu_formats::{peer, stored};
@@ -18,7 +16,7 @@ use quipu_protocol::{Index, Term, v1};
 use quipu_storage::journal::{EntryId, LowSpace, ReplicaKey};
 
 use crate::group::{ElectionState, MAX_TERM_STEP};
-use crate::types::{self, RaftLogId, TypeConfig, Vote, entry};
+use crate::types::{self, AppendAnswer, RaftLogId, TypeConfig, Vote, entry};
 
 /// Terms and indexes increase one by one and never reach this.
 const MAX_COUNTER: u64 = 1 << 62;
@@ -183,52 +181,30 @@ pub(crate) fn receive_low_space(low: v1::LowSpace) -> LowSpace {
     LowSpace { free: low.free_bytes, bound: low.needed_bytes }
 }
 
-pub(crate) fn send_appended(response: AppendEntriesResponse<TypeConfig>) -> peer::Appended {
+pub(crate) fn send_appended(response: AppendAnswer) -> peer::Appended {
     use peer::appended::Outcome;
     let outcome = match response {
-        AppendEntriesResponse::Success => Outcome::Done(true),
-        AppendEntriesResponse::PartialSuccess(Some(id)) => Outcome::Partly(sent_id(&id)),
-        AppendEntriesResponse::PartialSuccess(None) => Outcome::Nothing(true),
-        AppendEntriesResponse::Conflict => Outcome::Conflict(true),
-        AppendEntriesResponse::HigherVote(vote) => Outcome::Higher(ballot(&vote)),
+        AppendAnswer::Success => Outcome::Done(true),
+        AppendAnswer::Conflict => Outcome::Conflict(true),
+        AppendAnswer::HigherVote(vote) => Outcome::Higher(ballot(&vote)),
     };
     peer::Appended { outcome: Some(outcome), ..peer::Appended::default() }
 }
 
-pub(crate) fn receive_appended(reply: peer::Appended) -> Result<AppendEntriesResponse<TypeConfig>, Unreadable> {
+pub(crate) fn receive_appended(reply: peer::Appended) -> Result<AppendAnswer, Unreadable> {
     use peer::appended::Outcome;
     Ok(match reply.outcome.ok_or_else(|| unreadable("an answer to an append", "it has no outcome"))? {
-        Outcome::Done(_) => AppendEntriesResponse::Success,
-        Outcome::Partly(id) => AppendEntriesResponse::PartialSuccess(Some(log_id(id)?)),
-        Outcome::Nothing(_) => AppendEntriesResponse::PartialSuccess(None),
-        Outcome::Conflict(_) => AppendEntriesResponse::Conflict,
-        Outcome::Higher(ballot) => AppendEntriesResponse::HigherVote(vote(Some(ballot))?),
+        Outcome::Done(_) => AppendAnswer::Success,
+        Outcome::Conflict(_) => AppendAnswer::Conflict,
+        Outcome::Higher(ballot) => AppendAnswer::HigherVote(vote(Some(ballot))?),
     })
-}
-
-/// Checks the answer to an append that follows `previous` and ends with `last`. openraft panics
-/// at a conflict without a previous entry, and would count entries that it has not sent.
-pub(crate) fn check_appended(
-    response: &AppendEntriesResponse<TypeConfig>,
-    previous: Option<RaftLogId>,
-    last: Option<RaftLogId>,
-) -> Result<(), Unreadable> {
-    let index = |id: Option<RaftLogId>| id.map(|id| id.index);
-    let fits = match response {
-        AppendEntriesResponse::PartialSuccess(id) => {
-            (previous..=last).contains(id) && (index(previous)..=index(last)).contains(&index(*id))
-        }
-        AppendEntriesResponse::Conflict => previous.is_some(),
-        AppendEntriesResponse::Success | AppendEntriesResponse::HigherVote(_) => true,
-    };
-    if fits { Ok(()) } else { Err(unreadable("an answer to an append", "it is about an entry that was not sent")) }
 }
 
 pub(crate) fn send_vote(request: &VoteRequest<TypeConfig>) -> peer::Vote {
     peer::Vote {
         ballot: Some(ballot(&request.vote)),
         last: request.last_log_id.as_ref().map(sent_id),
-        leadership_transfer: request.leadership_transfer,
+        transfer_from: request.leadership_transfer_from.as_ref().map(ballot),
     }
 }
 
@@ -236,7 +212,7 @@ pub(crate) fn receive_vote(request: peer::Vote) -> Result<VoteRequest<TypeConfig
     Ok(VoteRequest {
         vote: vote_of(request.ballot, false)?,
         last_log_id: request.last.map(log_id).transpose()?,
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer_from: request.transfer_from.map(|from| vote(Some(from))).transpose()?,
     })
 }
 
@@ -320,7 +296,7 @@ mod tests {
     fn impossible_terms_and_indexes_are_refused() {
         let ballot = |term| Some(peer::Ballot { term, voted_for: 1, committed: false });
         let last = |term, index| Some(peer::EntryId { term, index });
-        let request = |ballot, last| peer::Vote { ballot, last, leadership_transfer: false };
+        let request = |ballot, last| peer::Vote { ballot, last, transfer_from: None };
         assert!(receive_vote(request(ballot(MAX_COUNTER), last(MAX_COUNTER, MAX_COUNTER))).is_ok());
         for vote in [
             request(ballot(u64::MAX), None),
@@ -337,17 +313,6 @@ mod tests {
         assert!(error.contains("above the bound"), "{error}");
         let answer = Vote::new(MAX_TERM_STEP + 2, 1);
         assert!(check_answer(&answer, 2).is_ok() && check_answer(&answer, 1).is_err());
-    }
-
-    #[test]
-    fn answer_about_an_entry_that_was_not_sent_is_refused() {
-        let id = |term, index| Some(RaftLogId::new_term_index(term, index));
-        let partly = |upto| check_appended(&AppendEntriesResponse::PartialSuccess(upto), id(3, 7), id(4, 9));
-        assert_eq!(partly(id(3, 8)), Ok(()));
-        for outside in [None, id(3, 6), id(3, 10), id(4, 10), id(5, 8)] {
-            assert!(partly(outside).is_err(), "{outside:?}");
-        }
-        assert!(check_appended(&AppendEntriesResponse::Conflict, None, id(1, 1)).is_err());
     }
 
     /// Entries without a command from index 8 on, one of each term.
@@ -398,7 +363,7 @@ mod tests {
             let error = refused.expect_err("refused");
             assert!(error.contains(why), "{error}");
         }
-        let vote = peer::Vote { ballot: ballot(true), last: None, leadership_transfer: false };
+        let vote = peer::Vote { ballot: ballot(true), last: None, transfer_from: None };
         assert!(receive_vote(vote).is_err());
         let snapshot = |last| peer::Snapshot { ballot: ballot(true), last, ..peer::Snapshot::default() };
         assert!(receive_snapshot(snapshot(id(5, 7))).is_ok());

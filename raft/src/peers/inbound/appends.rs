@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt as _};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError};
+use openraft::raft::AppendEntriesRequest;
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::group::Group;
 use crate::machine::Machine;
 use crate::peers::bounds::{MAX_APPEND_BYTES_IN_FLIGHT, payload_bytes};
 use crate::runtime::scope;
-use crate::types::TypeConfig;
+use crate::types::{AppendAnswer, TypeConfig};
 
 type Requests = BoxStream<'static, AppendEntriesRequest<TypeConfig>>;
-type Answers = BoxStream<'static, Result<AppendEntriesResponse<TypeConfig>, String>>;
+type Answers = BoxStream<'static, Result<AppendAnswer, String>>;
 
 /// Handles `requests` in order. Ends when the space becomes low, or is no longer low. The sender
 /// then begins another stream.
@@ -45,14 +45,9 @@ fn pipelined<M: Machine>(group: &Group<M>, requests: Requests) -> Answers {
     });
     let requests = requests.take_while(move |_| std::future::ready(journal.low_space().is_none())).boxed();
     let answers = group.scope(async move { raft.stream_append(requests).boxed() });
-    let answer = move |answer| {
+    let answer = move |answer: Result<_, openraft::errors::Fatal<TypeConfig>>| {
         drop(unanswered.try_recv());
-        match answer {
-            Ok(Ok(_)) => Ok(AppendEntriesResponse::Success),
-            Ok(Err(StreamAppendError::Conflict(_))) => Ok(AppendEntriesResponse::Conflict),
-            Ok(Err(StreamAppendError::HigherVote(vote))) => Ok(AppendEntriesResponse::HigherVote(vote)),
-            Err(fatal) => Err(openraft::errors::Fatal::to_string(&fatal)),
-        }
+        answer.map(AppendAnswer::from).map_err(|fatal| fatal.to_string())
     };
     futures_util::stream::once(answers).flatten().map(answer).boxed()
 }
@@ -67,11 +62,10 @@ fn one_at_a_time<M: Machine>(group: &Group<M>, requests: Requests) -> Answers {
             let mut requests = requests?;
             let request = requests.next().await?;
             let answer = match gate.check::<M>(&request) {
-                Ok(()) => raft.append_entries(request).await.map_err(|error| error.to_string()),
+                Ok(()) => raft.append_entries(request).await.map(AppendAnswer::from).map_err(|error| error.to_string()),
                 Err(why) => Err(why),
             };
-            let goes_on =
-                answer.as_ref().is_ok_and(AppendEntriesResponse::is_success) && gate.journal().low_space().is_some();
+            let goes_on = answer.as_ref().is_ok_and(AppendAnswer::is_success) && gate.journal().low_space().is_some();
             Some((answer, goes_on.then_some(requests)))
         })
     });

@@ -13,8 +13,7 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use openraft::ChangeMembers;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, Precondition, SnapshotResponse, TransferLeaderRequest, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, Precondition, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use parking_lot::Mutex;
 use quipu_formats::peer::{Claim, Heartbeat, Refusal, Retained, Sleep, refusal as refused};
@@ -29,17 +28,17 @@ use crate::machine::Machine;
 use crate::peers::bounds::UNKNOWN_GROUP_WAIT;
 use crate::peers::framing::convert::RaftSnapshot;
 use crate::peers::refusal;
-use crate::types::{self, Member, TypeConfig, Vote};
+use crate::types::{self, AppendAnswer, Member, TypeConfig, Vote};
 
 /// Interface of a local replica for its peers, whatever its state machine.
 pub(crate) trait Endpoint: Send + Sync {
     /// Handles a single append, which is a heartbeat.
-    fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> ReplyFuture<AppendEntriesResponse<TypeConfig>>;
+    fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> ReplyFuture<AppendAnswer>;
     /// Handles appends in order, pipelined. Ends after the first one that fails.
     fn append_all(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
-    ) -> BoxStream<'static, Result<AppendEntriesResponse<TypeConfig>, String>>;
+    ) -> BoxStream<'static, Result<AppendAnswer, String>>;
     fn vote(&self, request: VoteRequest<TypeConfig>) -> ReplyFuture<VoteResponse<TypeConfig>>;
     fn pre_vote(&self, request: VoteRequest<TypeConfig>) -> ReplyFuture<VoteResponse<TypeConfig>>;
     fn install(&self, vote: Vote, snapshot: RaftSnapshot) -> ReplyFuture<SnapshotResponse<TypeConfig>>;
@@ -106,13 +105,13 @@ fn refused_as_malformed<T: Send + 'static>(why: String) -> ReplyFuture<T> {
 }
 
 impl<M: Machine> Endpoint for Group<M> {
-    fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> ReplyFuture<AppendEntriesResponse<TypeConfig>> {
+    fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> ReplyFuture<AppendAnswer> {
         if let Err(why) = self.admission().check_append(&request) {
             return refused_as_malformed(why);
         }
         let (raft, missed_beats) = (self.raft().clone(), self.missed_beats());
         Box::pin(self.scope(async move {
-            let answer = raft.append_entries(request).await.map_err(|error| error.to_string());
+            let answer = raft.append_entries(request).await.map(AppendAnswer::from).map_err(|error| error.to_string());
             answer.inspect(|answer| missed_beats.on_answer(answer))
         }))
     }
@@ -120,7 +119,7 @@ impl<M: Machine> Endpoint for Group<M> {
     fn append_all(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
-    ) -> BoxStream<'static, Result<AppendEntriesResponse<TypeConfig>, String>> {
+    ) -> BoxStream<'static, Result<AppendAnswer, String>> {
         let admission = self.admission().clone();
         // The stream ends here, and the sender begins another stream.
         let requests = requests.take_while(move |request| {
@@ -280,7 +279,7 @@ impl<M: Machine> Endpoint for Group<M> {
     }
 
     fn stand_for_elections(&self, stands: bool) {
-        self.raft().runtime_config().elect(stands);
+        Self::stand_for_elections(self, stands);
     }
 
     fn election_state(&self) -> ReplyFuture<ElectionState> {

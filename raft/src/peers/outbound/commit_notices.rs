@@ -62,7 +62,7 @@ impl CommitNotices {
         let (uncovered, next) = (self.waiting.take(), Combined { append, replaces });
         if let Some(last) = next.append.entries.last() {
             self.is_in_change = matches!(&last.payload, EntryPayload::Membership(members)
-                if members.get_joint_config().len() > 1 || members.learner_ids().next().is_some());
+                if members.get_joint_config().len() > 1 || members.non_write_voter_ids().next().is_some());
             self.is_after_command = matches!(last.payload, EntryPayload::Normal(_));
             self.is_busy = self.first_at.take().map_or(self.is_busy, |at| now <= at + MAX_DELAY);
             return [uncovered, Some(next)];

@@ -9,9 +9,7 @@
 //! If the replica's node was restarted in between, the appends cannot have changed their order.
 //! Its disk has then lost entries that it acknowledged.
 
-use openraft::raft::AppendEntriesResponse;
-
-use crate::types::{RaftLogId, TypeConfig};
+use crate::types::{AppendAnswer, RaftLogId};
 
 /// Last entry that a replica is known to have, and the start of its node in which it reported
 /// that.
@@ -24,7 +22,7 @@ pub(in crate::peers) struct Matched {
 /// An answer to an append, and the start of the node that sent it; 0 if unknown.
 #[derive(Debug)]
 pub(in crate::peers) struct AppendReply {
-    pub(in crate::peers) response: AppendEntriesResponse<TypeConfig>,
+    pub(in crate::peers) response: AppendAnswer,
     pub(in crate::peers) boot: u64,
 }
 
@@ -53,16 +51,15 @@ impl Matched {
         previous: Option<RaftLogId>,
         last: Option<RaftLogId>,
         answered: AppendReply,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, Contradiction> {
+    ) -> Result<AppendAnswer, Contradiction> {
         let AppendReply { response, boot } = answered;
         match &response {
-            AppendEntriesResponse::Success => self.acknowledged(last, boot),
-            AppendEntriesResponse::PartialSuccess(upto) => self.acknowledged(*upto, boot),
-            AppendEntriesResponse::Conflict if self.last.is_some() && previous <= self.last => {
+            AppendAnswer::Success => self.acknowledged(last, boot),
+            AppendAnswer::Conflict if self.last.is_some() && previous <= self.last => {
                 let restarted = self.boot != 0 && boot != 0 && boot != self.boot;
                 return Err(if restarted { Contradiction::Reverted { boot } } else { Contradiction::Reordered });
             }
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => {}
+            AppendAnswer::Conflict | AppendAnswer::HigherVote(_) => {}
         }
         Ok(response)
     }
@@ -83,7 +80,7 @@ mod tests {
         Some(RaftLogId::new_term_index(1, index))
     }
 
-    fn in_boot(boot: u64, response: AppendEntriesResponse<TypeConfig>) -> AppendReply {
+    fn in_boot(boot: u64, response: AppendAnswer) -> AppendReply {
         AppendReply { response, boot }
     }
 
@@ -91,33 +88,33 @@ mod tests {
     fn conflict_about_an_acknowledged_entry_is_recognized_as_reordered() {
         let mut matched = Matched::default();
         let mut check = |previous, last, response| matched.check(previous, last, in_boot(7, response));
-        assert!(check(id(46), id(47), AppendEntriesResponse::Success).is_ok());
+        assert!(check(id(46), id(47), AppendAnswer::Success).is_ok());
         let overtook = Contradiction::Reordered;
-        assert_eq!(check(id(47), id(48), AppendEntriesResponse::Conflict).unwrap_err(), overtook);
-        assert_eq!(check(id(40), id(41), AppendEntriesResponse::Conflict).unwrap_err(), overtook);
+        assert_eq!(check(id(47), id(48), AppendAnswer::Conflict).unwrap_err(), overtook);
+        assert_eq!(check(id(40), id(41), AppendAnswer::Conflict).unwrap_err(), overtook);
         // A replica may refuse an append if it never had the entry before.
-        assert!(check(id(48), id(49), AppendEntriesResponse::Conflict).is_ok());
-        assert!(check(id(48), id(50), AppendEntriesResponse::PartialSuccess(id(49))).is_ok());
-        assert_eq!(check(id(48), id(49), AppendEntriesResponse::Conflict).unwrap_err(), overtook);
+        assert!(check(id(48), id(49), AppendAnswer::Conflict).is_ok());
+        assert!(check(id(48), id(49), AppendAnswer::Success).is_ok());
+        assert_eq!(check(id(48), id(49), AppendAnswer::Conflict).unwrap_err(), overtook);
     }
 
     #[test]
     fn conflict_from_a_replica_without_acknowledgements_is_accepted() {
         let mut matched = Matched::default();
         let mut check = |previous, last, response| matched.check(previous, last, in_boot(7, response));
-        assert!(check(id(3), id(4), AppendEntriesResponse::Conflict).is_ok());
-        assert!(check(None, None, AppendEntriesResponse::Success).is_ok());
-        assert!(check(id(0), id(4), AppendEntriesResponse::Conflict).is_ok());
+        assert!(check(id(3), id(4), AppendAnswer::Conflict).is_ok());
+        assert!(check(None, None, AppendAnswer::Success).is_ok());
+        assert!(check(id(0), id(4), AppendAnswer::Conflict).is_ok());
     }
 
     #[test]
     fn replica_that_lacks_acknowledged_entries_after_a_restart_has_lost_them() {
         let mut matched = Matched::default();
-        assert!(matched.check(id(46), id(47), in_boot(7, AppendEntriesResponse::Success)).is_ok());
-        let conflict = matched.check(id(47), id(48), in_boot(8, AppendEntriesResponse::Conflict));
+        assert!(matched.check(id(46), id(47), in_boot(7, AppendAnswer::Success)).is_ok());
+        let conflict = matched.check(id(47), id(48), in_boot(8, AppendAnswer::Conflict));
         assert_eq!(conflict.unwrap_err(), Contradiction::Reverted { boot: 8 });
         // 0 is an unknown start.
-        let conflict = matched.check(id(47), id(48), in_boot(0, AppendEntriesResponse::Conflict));
+        let conflict = matched.check(id(47), id(48), in_boot(0, AppendAnswer::Conflict));
         assert_eq!(conflict.unwrap_err(), Contradiction::Reordered);
     }
 }

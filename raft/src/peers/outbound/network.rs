@@ -14,8 +14,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use parking_lot::Mutex;
 use prost::Message;
@@ -34,7 +34,7 @@ use crate::peers::framing::StreamKind;
 use crate::peers::framing::buffers::Buffers;
 use crate::peers::framing::convert::{self, RaftSnapshot};
 use crate::peers::framing::pieces::Flow;
-use crate::types::{Member, TypeConfig, Vote};
+use crate::types::{AppendAnswer, Member, TypeConfig, Vote};
 
 type RpcError = RPCError<TypeConfig>;
 
@@ -179,8 +179,7 @@ impl ReplicaLink {
         let is_unread = Arc::clone(&self.is_unread);
         let reply = self.send(self.stream_kind, FlowKind::Append, request::Kind::Append(append));
         let failed = self.failed(RPCTypes::AppendEntries);
-        let (term, previous) = (request.vote.leader_id.term, request.prev_log_id);
-        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+        let term = request.vote.leader_id.term;
         async move {
             match reply.await {
                 Ok(reply::Kind::Appended(appended)) => {
@@ -194,8 +193,7 @@ impl ReplicaLink {
                     is_unread.store(appended.is_unread, Ordering::Relaxed);
                     let boot = appended.boot;
                     let response = convert::receive_appended(appended).map_err(|error| unreachable(&error))?;
-                    convert::check_appended(&response, previous, last).map_err(|error| unreachable(&error))?;
-                    if let AppendEntriesResponse::HigherVote(vote) = &response {
+                    if let AppendAnswer::HigherVote(vote) = &response {
                         convert::check_answer(vote, term).map_err(|error| unreachable(&error))?;
                     }
                     Ok(AppendReply { response, boot })
@@ -290,15 +288,16 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        Ok(self.append(&rpc, 0).await?.response)
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
+        let answer = self.append(&rpc, 0).await?.response;
+        answer.into_result(rpc.prev_log_id, rpc.last_log_id()).map_err(|error| unreachable(&error))
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>, RpcError>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + openraft::OptionalSend + Unpin + 'static,
     {
@@ -436,7 +435,7 @@ where
     }
 
     /// Returns the next answer. A failure is the last one.
-    async fn next(state: Option<Self>) -> Option<(Result<StreamAppendResult<TypeConfig>, RpcError>, Option<Self>)> {
+    async fn next(state: Option<Self>) -> Option<(Result<AppendResult<TypeConfig>, RpcError>, Option<Self>)> {
         let mut state = state?;
         if let Some(sent) = state.answered.take() {
             return Some(state.answer(sent));
@@ -484,13 +483,13 @@ where
     fn send(&mut self, Combined { append: request, replaces }: Combined) {
         let bytes = request.entries.iter().map(payload_bytes).sum();
         let previous = request.prev_log_id;
-        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+        let last = request.last_log_id();
         self.bytes += bytes;
         let answer = self.link.append(&request, self.pipeline);
         self.under_way.push_back(answer.map(move |answer| Sent { previous, last, bytes, replaces, answer }).boxed());
     }
 
-    fn answer(mut self, sent: Sent) -> (Result<StreamAppendResult<TypeConfig>, RpcError>, Option<Self>) {
+    fn answer(mut self, sent: Sent) -> (Result<AppendResult<TypeConfig>, RpcError>, Option<Self>) {
         // A failure ends the stream, so that it needs only one answer.
         if sent.replaces > 0 && sent.answer.as_ref().is_ok_and(|answered| answered.response.is_success()) {
             quipu_protocol::point!("commit-notice-replaced");
@@ -509,12 +508,15 @@ where
         });
         match answer {
             Ok(response) => {
-                // Appends after a partial success or a failure were refused as well.
+                // Appends after a failure were refused as well.
                 let goes_on = response.is_success();
                 if let Some(last) = sent.last.filter(|_| goes_on) {
                     self.spare.on_acknowledged(self.link.to, last.index, self.link.is_unread.load(Ordering::Relaxed));
                 }
-                (Ok(response.into_stream_result(sent.previous, sent.last)), goes_on.then_some(self))
+                (
+                    response.into_result(sent.previous, sent.last).map_err(|error| unreachable(&error)),
+                    goes_on.then_some(self),
+                )
             }
             Err(error) => (Err(error), None),
         }

@@ -27,6 +27,10 @@ impl Rules {
                 group.established_at.entry(id.term).or_insert(now);
                 group.on_committed(replica, id, point.term)
             }
+            ("membership-appended", Some(id)) => {
+                group.memberships.entry(id.term).and_modify(|newest| *newest = id.max(*newest)).or_insert(id);
+                Ok(())
+            }
             ("session-renewed", _) => {
                 let successor = group
                     .established_at
@@ -128,7 +132,11 @@ impl Group {
 
     fn has_majority(&self, id: EntryId, holds: impl Fn(ReplicaId) -> bool) -> bool {
         let Some((set_at, sets)) = self.entries.get(&id).map(|entry| &*entry.membership) else { return false };
-        let agrees = |set: &Vec<u64>| set.iter().filter(|it| holds(ReplicaId::new(**it))).count() * 2 > set.len();
+        // A leader counts by its newest membership. A majority of one voter less, or more, may be half of these voters.
+        let is_replaced = sets.len() == 1 && self.memberships.get(&id.term).is_some_and(|newest| *newest > id);
+        let agrees = |set: &Vec<u64>| {
+            set.iter().filter(|it| holds(ReplicaId::new(**it))).count() * 2 + usize::from(is_replaced) > set.len()
+        };
         // Once a joint membership is committed, its leader may go on with one set before any disk shows that.
         if Some(*set_at) <= self.committed { sets.iter().any(agrees) } else { sets.iter().all(agrees) }
     }

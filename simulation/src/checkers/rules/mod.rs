@@ -49,6 +49,8 @@ struct Group {
     /// Time of the first commit in each term.
     established_at: BTreeMap<Term, Duration>,
     replicas: BTreeMap<ReplicaId, Replica>,
+    /// Newest membership that a replica has begun to use in each term.
+    memberships: BTreeMap<Term, EntryId>,
     /// Times at which changes of the membership have failed.
     failed_steps: Vec<Duration>,
 }

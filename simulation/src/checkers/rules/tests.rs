@@ -107,3 +107,16 @@ fn snapshots_of_one_entry_are_equal_and_have_its_membership() {
     assert_eq!(second(snapshot(&[1, 2, 3], 8)), ["stored-states-follow-the-entries"]);
     assert_eq!(second(snapshot(&[1, 2], 7)), ["stored-states-follow-the-entries"]);
 }
+
+#[test]
+fn half_of_the_voters_commit_only_after_the_leader_has_appended_another_membership() {
+    let four =
+        || Change::Entries(vec![Entry { id: id(1, 2), voters: Some(vec![vec![1, 2, 3, 4]]), ..Entry::default() }]);
+    let violations = [id(1, 2), id(2, 4), id(1, 4)].map(|newest| {
+        let story = Story::new().stores(2, entry(id(1, 1), 0));
+        let story =
+            (1..=2).fold(story, |story, replica| story.stores(replica, four()).stores(replica, entry(id(1, 3), 0)));
+        story.reaches(1, "membership-appended", newest, 1).reaches(1, "commit-advanced", id(1, 3), 1).1.len()
+    });
+    assert_eq!(violations, [1, 1, 0]);
+}

@@ -938,7 +938,7 @@ pub struct Appended {
     /// The receiver's Introduction.boot.
     #[prost(uint64, tag = "90")]
     pub boot: u64,
-    #[prost(oneof = "appended::Outcome", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "appended::Outcome", tags = "1, 3, 4")]
     pub outcome: ::core::option::Option<appended::Outcome>,
 }
 /// Nested message and enum types in `Appended`.
@@ -948,18 +948,12 @@ pub mod appended {
         /// All entries are durable.
         #[prost(bool, tag = "1")]
         Done(bool),
-        /// Entries up to this one are durable.
-        #[prost(message, tag = "2")]
-        Partly(super::EntryId),
         /// `previous` is not in the receiver's log.
         #[prost(bool, tag = "3")]
         Conflict(bool),
         /// The receiver has seen a higher ballot.
         #[prost(message, tag = "4")]
         Higher(super::Ballot),
-        /// No entry is durable.
-        #[prost(bool, tag = "5")]
-        Nothing(bool),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -968,9 +962,9 @@ pub struct Vote {
     pub ballot: ::core::option::Option<Ballot>,
     #[prost(message, optional, tag = "2")]
     pub last: ::core::option::Option<EntryId>,
-    /// True if the leader has requested this election, to transfer its leadership.
-    #[prost(bool, tag = "3")]
-    pub leadership_transfer: bool,
+    /// Set if the leader with this ballot has requested the election, to transfer its leadership.
+    #[prost(message, optional, tag = "3")]
+    pub transfer_from: ::core::option::Option<Ballot>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VoteReply {
