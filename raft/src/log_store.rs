@@ -38,6 +38,16 @@ pub struct LogStore {
     read_bytes: u64,
     durable: Arc<watch::Sender<Durable>>,
     traces: Option<Traces>,
+    gate: Option<Arc<dyn FlushGate>>,
+}
+
+/// Tells openraft that entries are on stable storage.
+pub(crate) type FlushReport = Box<dyn FnOnce() + Send>;
+
+/// Chooses the moment of each [`FlushReport`].
+pub(crate) trait FlushGate: Send + Sync {
+    /// Makes the report for the entries through `index`, now or later, in the order of the calls.
+    fn on_flushed(&self, index: u64, report: FlushReport);
 }
 
 /// Number of the replica's appends that have reached stable storage; an error once the journal has
@@ -48,12 +58,16 @@ impl LogStore {
     /// Creates the log storage of replica `key`. One read returns at most `read_bytes` of entries,
     /// but at least one entry.
     pub fn new(key: ReplicaKey, journal: Journal, read_bytes: u64) -> Self {
-        Self { key, journal, read_bytes, durable: Arc::new(watch::channel(Ok(0)).0), traces: None }
+        Self { key, journal, read_bytes, durable: Arc::new(watch::channel(Ok(0)).0), traces: None, gate: None }
     }
 
     /// Records spans of traced appends, if `traces` is set.
     pub(crate) fn traced(self, traces: Option<Traces>) -> Self {
         Self { traces, ..self }
+    }
+
+    pub(crate) fn gated(self, gate: Arc<dyn FlushGate>) -> Self {
+        Self { gate: Some(gate), ..self }
     }
 
     pub(crate) fn traces(&self) -> Option<&Traces> {
@@ -378,6 +392,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let traced = self.traces.clone().map(|traces| TracedEntries::of(traces, &entries));
         let entries: Vec<_> = entries.into_iter().map(entry::to_stored).collect();
         let durable = Arc::clone(&self.durable);
+        let gate = self.gate.clone().zip(entries.last().map(|last| last.id.index.get()));
         let done = Box::new(move |outcome: Result<(), JournalError>| {
             durable.send_modify(|durable| match &outcome {
                 Ok(()) => *durable = durable.clone().map(|count| count + 1),
@@ -386,7 +401,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             if let (Some(traced), Ok(())) = (traced, &outcome) {
                 traced.fsynced();
             }
-            callback.io_completed(outcome.map_err(io::Error::other));
+            match (gate, outcome) {
+                (Some((gate, index)), Ok(())) => gate.on_flushed(index, Box::new(|| callback.io_completed(Ok(())))),
+                (_, outcome) => callback.io_completed(outcome.map_err(io::Error::other)),
+            }
         });
         let plug = self.journal.plug();
         self.journal.append(self.key, entries, done);

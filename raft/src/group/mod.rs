@@ -162,7 +162,8 @@ impl<M: Machine> Group<M> {
             return Err(StartError::Damaged(damage));
         }
         let log_store = LogStore::new(key, journal.clone(), options.replication_bytes);
-        let log_store = log_store.traced(Traces::of(key, environment));
+        let spare = Arc::<SpareFollower>::default();
+        let log_store = log_store.traced(Traces::of(key, environment)).gated(Arc::clone(&spare) as _);
         let shared = Shared::open(&log_store, machine, kv, options.save_state_bytes).await?;
         let store = MachineStore::of(Arc::clone(&shared));
         let worker = store.dropped();
@@ -206,7 +207,7 @@ impl<M: Machine> Group<M> {
             leader_wait: Mutex::default(),
             lease: lease::Lease::default(),
             readers: Readers::default(),
-            spare: Arc::default(),
+            spare,
             seen: claims::Seen::default(),
             leader_node: Mutex::default(),
             transfer: Mutex::default(),
@@ -471,6 +472,7 @@ impl<M: Machine> Group<M> {
 
     /// Returns false if the state was not saved.
     async fn stop_and_save(&self) -> bool {
+        self.inner.spare.release();
         // This fails only if openraft's task has already ended.
         let _ = self.scope(self.inner.raft.shutdown()).await;
         let saved = self.inner.shared.settle().await;

@@ -9,6 +9,9 @@
 //! pauses. It resumes together with a later entry, so that the followers compete again. It resumes at once if a commit
 //! is late.
 //!
+//! During a pause, the leader's own fsync wakes no task. openraft learns of it with the answer of a follower, before
+//! which it could commit nothing.
+//!
 //! # Invariant
 //! At most one follower pauses, and no entry is withheld from it for longer than [`MAX_LAG`].
 
@@ -19,16 +22,23 @@ use quipu_protocol::environment::Clock;
 use quipu_protocol::{ReplicaId, point};
 use tokio::sync::Notify;
 
-/// Range of the time for which an entry may be withheld.
-const MIN_LAG: Duration = Duration::from_millis(16);
+use crate::log_store::{FlushGate, FlushReport};
+
+/// A log is busy if its next entry follows a commit within this window, or within so many times the wait of that entry's
+/// appends in their queue.
+const MIN_WINDOW: Duration = Duration::from_millis(16);
+const WINDOW_PER_WAIT: u32 = 32;
+/// An entry may be withheld for so many windows, up to [`MAX_LAG`].
+const LAG_PER_WINDOW: u32 = 4;
 const MAX_LAG: Duration = Duration::from_secs(1);
-/// Within that range, it is so many times the wait of the entry's appends in their queue.
-const LAG_PER_WAIT: u32 = 8;
-/// A commit is late after this part of the lag, or after [`MAX_PATIENCE`].
-const LAG_PER_PATIENCE: u32 = 5;
-const MAX_PATIENCE: Duration = Duration::from_millis(50);
+/// A commit is late after so many times the usual delay, within these bounds.
+const PATIENCE_PER_DELAY: u32 = 4;
+const MIN_PATIENCE: Duration = Duration::from_millis(3);
+const MAX_PATIENCE: Duration = Duration::from_millis(200);
 /// A larger append is worth its cost.
 const SMALL_BYTES: u64 = 256 << 10;
+/// With one more small entry, they fit into one append.
+const MAX_WITHHELD_BYTES: u64 = 768 << 10;
 
 /// Shared by a leader's proposals and its streams of appends.
 #[derive(Default)]
@@ -51,13 +61,19 @@ pub(super) struct NextEntry {
 #[derive(Default)]
 struct Pace {
     last_entry: Option<NextEntry>,
-    /// True if entries are small, and follow each other within the lag.
+    /// Moving average of the time from a proposal to its commit.
+    delay: Duration,
+    /// True if entries are small, and follow each other closely.
     is_busy: bool,
     /// Last index that each follower has acknowledged.
     matched: Vec<(ReplicaId, u64)>,
     /// Entries up to this index say nothing about the speed of the followers.
     withheld_through: u64,
     pause: Option<Pause>,
+    /// Last index on this replica's stable storage.
+    flushed: u64,
+    /// Empty without a pause.
+    flushes: Vec<FlushReport>,
 }
 
 #[derive(Clone, Copy)]
@@ -68,22 +84,30 @@ struct Pause {
 }
 
 impl NextEntry {
+    fn window(&self) -> Duration {
+        self.waited.saturating_mul(WINDOW_PER_WAIT).clamp(MIN_WINDOW, MAX_LAG)
+    }
+
     fn lag(&self) -> Duration {
-        self.waited.saturating_mul(LAG_PER_WAIT).clamp(MIN_LAG, MAX_LAG)
+        MAX_LAG.min(self.window() * LAG_PER_WINDOW)
     }
 }
 
 impl Pace {
+    fn report_flushes(&mut self) {
+        self.flushes.drain(..).for_each(|report| report());
+    }
+
     /// Returns true if the pause has to end with this entry.
     fn on_entry(&mut self, entry: NextEntry) -> bool {
         let gap = self.last_entry.replace(entry).map_or(MAX_LAG, |last| entry.now.saturating_sub(last.now));
-        self.is_busy = gap < entry.lag() && entry.bytes < SMALL_BYTES;
+        self.is_busy = gap < entry.lag().min(self.delay + entry.window()) && entry.bytes < SMALL_BYTES;
         let Some(pause) = &mut self.pause else { return false };
         if pause.withheld_bytes == 0 {
             pause.until = entry.now + entry.lag();
         }
         pause.withheld_bytes += entry.bytes.max(1);
-        !self.is_busy || entry.now + gap >= pause.until || pause.withheld_bytes >= SMALL_BYTES
+        !self.is_busy || entry.now + gap >= pause.until || pause.withheld_bytes >= MAX_WITHHELD_BYTES
     }
 
     /// Returns true if `follower` is the last one to acknowledge a new entry.
@@ -102,12 +126,21 @@ impl SpareFollower {
         if pace.on_entry(entry) {
             self.resume(&mut pace);
         }
-        pace.is_busy.then(|| MAX_PATIENCE.min(entry.lag() / LAG_PER_PATIENCE))
+        pace.is_busy.then(|| (pace.delay * PATIENCE_PER_DELAY).clamp(MIN_PATIENCE, MAX_PATIENCE))
+    }
+
+    /// Records that an entry was committed `delay` after its proposal.
+    pub(crate) fn on_commit(&self, delay: Duration) {
+        let mut pace = self.pace.lock();
+        // It falls faster than it rises, so that one slow commit hardly delays the next.
+        pace.delay =
+            if delay < pace.delay { (pace.delay + delay) / 2 } else { (pace.delay * 3 + delay.min(MAX_PATIENCE)) / 4 };
     }
 
     /// Records an answer of `follower`. Only one that is `unread` may pause.
     pub(crate) fn on_acknowledged(&self, follower: ReplicaId, index: u64, is_unread: bool) {
         let mut pace = self.pace.lock();
+        pace.report_flushes();
         if pace.on_acknowledged(follower, index) && is_unread && pace.is_busy && pace.pause.is_none() {
             point!("spare-follower-paused");
             pace.pause =
@@ -129,6 +162,7 @@ impl SpareFollower {
     }
 
     fn resume(&self, pace: &mut Pace) {
+        pace.report_flushes();
         if pace.pause.take().is_some() {
             pace.withheld_through = pace.matched.iter().map(|(_, matched)| *matched).max().unwrap_or(0);
             self.resumed.notify_waiters();
@@ -144,6 +178,17 @@ impl SpareFollower {
                 Duration::ZERO => return self.resume(&mut self.pace.lock()),
                 left => drop(clock.timeout(left, resumed).await),
             }
+        }
+    }
+}
+
+impl FlushGate for SpareFollower {
+    fn on_flushed(&self, index: u64, report: FlushReport) {
+        let mut pace = self.pace.lock();
+        pace.flushes.push(report);
+        let before = std::mem::replace(&mut pace.flushed, index);
+        if pace.pause.is_none() || pace.matched.iter().any(|(_, matched)| *matched > before) {
+            pace.report_flushes();
         }
     }
 }
@@ -166,8 +211,53 @@ mod tests {
 
     #[test]
     fn slower_follower_of_a_busy_log_gets_entries_together() {
-        assert_eq!(sent_at_once(4, 0, 100, 2), [1, 2, 6, 10]);
+        assert_eq!(sent_at_once(15, 0, 100, 2), [1, 2, 7, 12]);
         assert_eq!(sent_at_once(400, 400, 100, 2), [1, 2, 5, 8, 11]);
+    }
+
+    /// Follower 0 has entry 2, and follower 1 pauses.
+    fn paused() -> SpareFollower {
+        let spare = SpareFollower::default();
+        for index in 1..=2 {
+            spare.on_entry(small_entry());
+            spare.on_flushed(index, Box::new(|| ()));
+            (0..2).for_each(|follower| spare.on_acknowledged(ReplicaId::new(follower), index, true));
+        }
+        spare
+    }
+
+    fn small_entry() -> NextEntry {
+        NextEntry { now: Duration::ZERO, waited: Duration::ZERO, bytes: 1, followers: 2 }
+    }
+
+    #[test]
+    fn own_fsync_is_reported_once_it_can_commit_or_the_pause_ends() {
+        let (spare, (sender, reports)) = (paused(), std::sync::mpsc::channel());
+        let flush = |index| {
+            let sender = sender.clone();
+            spare.on_flushed(index, Box::new(move || sender.send(index).unwrap()));
+        };
+        let reported = || reports.try_iter().collect::<Vec<u64>>();
+        flush(3);
+        assert!(reported().is_empty());
+        spare.on_acknowledged(ReplicaId::new(0), 4, true);
+        assert_eq!(reported(), [3]);
+        flush(5);
+        flush(6);
+        assert_eq!(reported(), [5], "the first one lets entry 4 commit");
+        spare.on_stream_end(ReplicaId::new(0));
+        flush(7);
+        assert_eq!(reported(), [6, 7]);
+    }
+
+    #[test]
+    fn patience_follows_the_delay_of_commits() {
+        let spare = paused();
+        let patience_ms = [10_000, 10, 0].map(|delay_ms| {
+            (0..64).for_each(|_| spare.on_commit(Duration::from_millis(delay_ms)));
+            spare.on_entry(small_entry()).unwrap().as_millis()
+        });
+        assert_eq!(patience_ms, [200, 40, 3]);
     }
 
     #[test]

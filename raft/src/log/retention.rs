@@ -11,7 +11,7 @@ use tokio::sync::{Notify, watch};
 
 use super::machine::Retention;
 use super::machine::retention::CHECK_INTERVAL;
-use crate::group::{Group, Role};
+use crate::group::Group;
 use crate::log::commands::Commands;
 use crate::log::{Hold, LogMachine};
 use crate::types::{LogReply, Trimmed};
@@ -39,7 +39,7 @@ pub(super) async fn enforce(
             _ = &mut stopped => return,
             () = due => {}
         }
-        if group.status().role != Role::Leader {
+        if !group.leads() {
             continue;
         }
         let config = *settings.borrow();

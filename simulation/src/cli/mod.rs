@@ -3,7 +3,6 @@
 //! Only this module uses wall clocks, processes and files. Simulated runs do not.
 
 mod bugs;
-mod memory;
 mod one;
 mod outcome;
 mod output;

@@ -179,7 +179,8 @@ impl Pool {
             command.arg("--commit").arg(commit);
         }
         command.envs(self.bug.iter().map(|bug| (BUG_VARIABLE, bug)));
-        super::memory::use_huge_pages(&mut command);
+        // A run keeps its memory until it ends. That saves nearly all page faults.
+        command.env("MIMALLOC_PURGE_DELAY", "-1");
         let words = File::create(self.file(number, "words"))?;
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(words);
         let child = command.spawn().with_context(|| format!("cannot start {}", self.program.display()))?;

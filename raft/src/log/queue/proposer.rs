@@ -129,7 +129,9 @@ impl Proposer {
         Some(async move {
             let reply = reply.await;
             if let Some(round) = round.filter(|_| is_typical && reply.is_ok()) {
-                round.end_committed(clock.monotonic().saturating_sub(now));
+                let delay = clock.monotonic().saturating_sub(now);
+                group.spare().on_commit(delay);
+                round.end_committed(delay);
             }
             if let Some(traced) = traced {
                 traced.answered(reply.as_ref().err().map(ToString::to_string));

@@ -13,20 +13,26 @@
 //! middle of a change of the membership, because the next step follows.
 //!
 //! If nobody reads from the follower, the notice of a command waits without a limit. The next heartbeat of the
-//! node has the commit index, too.
+//! node has the commit index, too. Small appends leave it to that heartbeat as well, so that the follower applies
+//! many entries at once.
 
 use std::time::Duration;
 
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 
-use crate::types::TypeConfig;
+use crate::peers::bounds::payload_bytes;
+use crate::types::{RaftLogId, TypeConfig};
 
 /// Longest time for which a notice waits.
 const MAX_DELAY: Duration = Duration::from_millis(1);
 
 /// The same between two steps of a change of the membership.
 const MAX_DELAY_IN_CHANGE: Duration = Duration::from_millis(50);
+
+/// Limits of what an unread follower receives without a newer commit index. It has to apply them before it can lead.
+const MAX_UNTOLD_ENTRIES: usize = 64;
+const MAX_UNTOLD_BYTES: usize = 256 << 10;
 
 type Append = AppendEntriesRequest<TypeConfig>;
 
@@ -52,6 +58,27 @@ pub(super) struct CommitNotices {
     /// Time of the first notice after the last entries.
     first_at: Option<Duration>,
     waiting: Option<Combined>,
+    told: Told,
+}
+
+/// The last commit index that entries have carried, and what was sent since.
+#[derive(Default)]
+struct Told {
+    commit: Option<RaftLogId>,
+    entries: usize,
+    bytes: usize,
+}
+
+impl Told {
+    fn on_entries(&mut self, append: &mut Append, may_wait: bool) {
+        self.entries += append.entries.len();
+        self.bytes += append.entries.iter().map(payload_bytes).sum::<usize>();
+        if may_wait && self.entries < MAX_UNTOLD_ENTRIES && self.bytes < MAX_UNTOLD_BYTES {
+            append.leader_commit = self.commit;
+        } else {
+            *self = Self { commit: append.leader_commit, ..Self::default() };
+        }
+    }
 }
 
 impl CommitNotices {
@@ -59,11 +86,13 @@ impl CommitNotices {
     pub(super) fn on_append(&mut self, append: Append, now: Duration) -> [Option<Combined>; 2] {
         let covers = |it: &mut Combined| it.append.prev_log_id == append.prev_log_id && it.append.vote == append.vote;
         let replaces = self.waiting.take_if(covers).map_or(0, |replaced| replaced.replaces + 1);
-        let (uncovered, next) = (self.waiting.take(), Combined { append, replaces });
+        let (uncovered, mut next) = (self.waiting.take(), Combined { append, replaces });
         if let Some(last) = next.append.entries.last() {
             self.is_in_change = matches!(&last.payload, EntryPayload::Membership(members)
                 if members.get_joint_config().len() > 1 || members.non_write_voter_ids().next().is_some());
-            self.is_after_command = matches!(last.payload, EntryPayload::Normal(_));
+            let follows_command =
+                std::mem::replace(&mut self.is_after_command, matches!(last.payload, EntryPayload::Normal(_)));
+            self.told.on_entries(&mut next.append, follows_command && self.awaits_heartbeat());
             self.is_busy = self.first_at.take().map_or(self.is_busy, |at| now <= at + MAX_DELAY);
             return [uncovered, Some(next)];
         }
@@ -143,6 +172,22 @@ mod tests {
         assert_eq!(notices.deadline(), Some(Duration::from_millis(2)));
         assert_eq!(notices.flush().map(|it| it.replaces), Some(1));
         assert_eq!(sent(&mut notices, 2_100, 2, 0), [(0, 0)]);
+    }
+
+    #[test]
+    fn unread_follower_is_told_of_commits_after_many_entries_and_a_reader_at_once() {
+        let mut notices = CommitNotices::default();
+        let is_told = |index: &u64| {
+            notices.is_unread = *index < 149;
+            let id = |index| RaftLogId::new_term_index(1, index);
+            let entries =
+                vec![openraft::Entry::new(id(index + 1), EntryPayload::Normal(types::Command::encode(&7_u32)))];
+            let commit = Some(id(*index));
+            let append = Append { vote: Vote::new(1, 1), prev_log_id: commit, entries, leader_commit: commit };
+            let [_, sent] = notices.on_append(append, Duration::ZERO);
+            sent.unwrap().append.leader_commit == commit
+        };
+        assert_eq!((0..=150).filter(is_told).collect::<Vec<_>>(), [0, 64, 128, 149, 150]);
     }
 
     #[test]

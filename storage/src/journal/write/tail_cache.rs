@@ -23,6 +23,9 @@ const ENTRY_COST: u64 = size_of::<Recent>() as u64;
 /// Memory overhead of an append, in bytes.
 const APPEND_COST: u64 = size_of::<(ReplicaKey, Ticket)>() as u64;
 
+/// A replica rarely has so many entries that are not durable.
+const USUALLY_STAGED: usize = 8;
+
 /// Position of an operation in the order of staging.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::journal) struct Ticket(u64);
@@ -63,7 +66,12 @@ impl Tail {
     /// The last entry whose ticket, and those of all before it, is `synced` or
     /// older.
     pub(in crate::journal) fn durable(&self, synced: Ticket) -> Option<EntryId> {
-        let durable = self.recent.partition_point(|recent| recent.ticket <= synced);
+        let is_durable = |recent: &Recent| recent.ticket <= synced;
+        // A binary search would miss the processor's cache at each step.
+        if let Some(recent) = self.recent.iter().rev().take(USUALLY_STAGED).find(|recent| is_durable(recent)) {
+            return Some(recent.entry.id);
+        }
+        let durable = self.recent.partition_point(is_durable);
         match durable.checked_sub(1) {
             Some(last) => Some(self.recent[last].entry.id),
             None => self.base,
