@@ -24,7 +24,7 @@ pub(super) async fn enforce(
     kv: Arc<dyn Kv>,
     (clock, commands, is_due): (Arc<dyn Clock>, Commands, Arc<Notify>),
 ) {
-    let stopped = group.stopped();
+    let (stopped, mut roles) = (group.stopped(), group.watch_roles());
     let mut stopped = std::pin::pin!(stopped);
     loop {
         let due = async {
@@ -32,6 +32,7 @@ pub(super) async fn enforce(
                 // The settings cannot change any more.
                 std::future::pending::<()>().await;
             }
+            while !group.leads() && roles.changed().await {}
             let _ = clock.timeout(CHECK_INTERVAL, is_due.notified()).await;
         };
         tokio::select! {

@@ -8,8 +8,10 @@
 //! ```
 //!
 //! openraft refers to its runtime by type, so it cannot be given an environment as a value.
-//! Therefore the seed and the starter of tasks are task-locals. Timers and most channels are tokio's.
+//! Therefore the seed and the starter of tasks are task-locals. Timers are tokio's.
 
+mod in_flight;
+mod mpsc;
 mod watch;
 
 use std::future::Future;
@@ -24,6 +26,8 @@ use openraft_rt_tokio::TokioRuntime;
 use quipu_protocol::environment::{Environment, Spawn, Task};
 use tokio::sync::oneshot;
 use tokio::task::JoinError;
+
+pub(crate) use in_flight::InFlight;
 
 /// tokio's runtime for openraft, with tasks and random numbers that come from
 /// an [`Environment`]. Everything that calls into openraft has to run inside
@@ -55,7 +59,7 @@ impl AsyncRuntime for EnvironmentTasks {
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
-    type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
+    type Mpsc = mpsc::SmallMpsc;
     type Watch = watch::SmallWatch;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::stream::{FuturesUnordered, StreamExt};
 use quipu_formats::stored;
 use quipu_formats::stored::log_command::Command;
 use quipu_protocol::environment::Clock;
@@ -20,6 +19,7 @@ use crate::log::producers::Newcomers;
 use crate::log::{AppendError, Appended, CommandError, LogMachine};
 use crate::participant::MAX_OPEN_TRANSACTIONS;
 use crate::rounds::Round;
+use crate::runtime::InFlight;
 use crate::traces::{Proposal, Traces};
 use crate::types::{BatchOutcome, CommandOutcome, LogReply, Outcome as _};
 
@@ -38,7 +38,7 @@ impl Proposer {
     pub(in crate::log) async fn run(self) {
         let Self { queue, group, journal, clock, .. } = &self;
         let options = queue.options();
-        let mut in_flight = FuturesUnordered::new();
+        let mut in_flight = InFlight::new();
         let (window, mut bytes_in_flight) = (journal.window_bytes(), 0);
         let mut stopped = std::pin::pin!(group.stopped());
         let mut patience = clock.sleep(options.patience);
@@ -49,7 +49,7 @@ impl Proposer {
             let full = in_flight.len() >= options.entries_in_flight || bytes_in_flight >= window;
             tokio::select! {
                 biased;
-                Some(bytes) = in_flight.next() => bytes_in_flight -= bytes,
+                Some(bytes) = in_flight.any() => bytes_in_flight -= bytes,
                 reason = &mut stopped => {
                     queue.close(reason);
                     break;
@@ -59,7 +59,7 @@ impl Proposer {
                     let bytes: u64 = taken.iter().map(QueuedAppend::bytes).sum();
                     if let Some(answered) = self.propose(taken, round, &mut turn).await {
                         bytes_in_flight += bytes;
-                        in_flight.push(answered.map(move |()| bytes));
+                        in_flight.push(Box::pin(answered.map(move |()| bytes)));
                     }
                 }
                 () = &mut patience, if full || (!in_flight.is_empty() && group.lacks_majority()) => {
@@ -69,7 +69,7 @@ impl Proposer {
             }
         }
         // Waits for the answers to the entries in flight.
-        while in_flight.next().await.is_some() {}
+        while in_flight.any().await.is_some() {}
     }
 
     /// Returns the appends of the next entry, or refuses them.

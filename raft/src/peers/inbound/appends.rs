@@ -3,18 +3,19 @@
 use std::sync::Arc;
 
 use futures_util::stream::BoxStream;
-use futures_util::{StreamExt, TryStreamExt as _};
+use futures_util::{FutureExt as _, StreamExt, TryStreamExt as _};
 use openraft::raft::AppendEntriesRequest;
-use tokio::sync::{Semaphore, mpsc};
+use quipu_storage::journal::Journal;
 
 use crate::group::Group;
-use crate::machine::Machine;
+use crate::machine::{Machine, Raft};
 use crate::peers::bounds::{MAX_APPEND_BYTES_IN_FLIGHT, payload_bytes};
-use crate::runtime::scope;
+use crate::runtime::{InFlight, scope};
 use crate::types::{AppendAnswer, TypeConfig};
 
 type Requests = BoxStream<'static, AppendEntriesRequest<TypeConfig>>;
-type Answers = BoxStream<'static, Result<AppendAnswer, String>>;
+type Answer = Result<AppendAnswer, String>;
+type Answers = BoxStream<'static, Answer>;
 
 /// Handles `requests` in order. Ends when the space becomes low, or is no longer low. The sender
 /// then begins another stream.
@@ -30,26 +31,82 @@ pub(super) fn handle<M: Machine>(group: &Group<M>, requests: Requests) -> Answer
 /// Appends overlap up to the journal's window: only writing them shows that the space is low.
 fn pipelined<M: Machine>(group: &Group<M>, requests: Requests) -> Answers {
     let (raft, journal) = (group.raft().clone(), group.space_gate().journal().clone());
-    let most = usize::try_from(journal.window_bytes()).unwrap_or(usize::MAX).min(MAX_APPEND_BYTES_IN_FLIGHT);
-    let window = Arc::new(Semaphore::new(most));
-    let (admit, mut unanswered) = mpsc::unbounded_channel();
-    let requests = requests.then(move |request| {
-        let bytes = request.entries.iter().map(payload_bytes).sum::<usize>().min(most);
-        let permits = Arc::clone(&window).acquire_many_owned(u32::try_from(bytes).expect("a few megabytes"));
-        let admit = admit.clone();
-        async move {
-            // Nobody waits for the answers if the receiver is gone.
-            let _ = admit.send(permits.await);
-            request
-        }
-    });
-    let requests = requests.take_while(move |_| std::future::ready(journal.low_space().is_none())).boxed();
-    let answers = group.scope(async move { raft.stream_append(requests).boxed() });
-    let answer = move |answer: Result<_, openraft::errors::Fatal<TypeConfig>>| {
-        drop(unanswered.try_recv());
-        answer.map(AppendAnswer::from).map_err(|fatal| fatal.to_string())
+    let window = usize::try_from(journal.window_bytes()).unwrap_or(usize::MAX).min(MAX_APPEND_BYTES_IN_FLIGHT);
+    let pipeline = Pipeline {
+        raft,
+        journal,
+        requests,
+        has_ended: false,
+        waiting: None,
+        unanswered: InFlight::new(),
+        bytes: 0,
+        window,
     };
-    futures_util::stream::once(answers).flatten().map(answer).boxed()
+    let answers = futures_util::stream::unfold(Some(Box::new(pipeline)), |pipeline| async {
+        let mut pipeline = pipeline?;
+        let answer = pipeline.next_answer().await?;
+        let goes_on = answer.as_ref().is_ok_and(AppendAnswer::is_success);
+        Some((answer, goes_on.then_some(pipeline)))
+    });
+    answers.boxed()
+}
+
+/// Unlike openraft's `stream_append`, it needs no task.
+struct Pipeline {
+    raft: Raft,
+    journal: Journal,
+    requests: Requests,
+    has_ended: bool,
+    /// The next request and its size, until the window has room for it.
+    waiting: Option<(AppendEntriesRequest<TypeConfig>, usize)>,
+    unanswered: InFlight<dyn Future<Output = (Answer, usize)> + Send>,
+    /// Size of `unanswered`. Invariant: `bytes <= window`.
+    bytes: usize,
+    window: usize,
+}
+
+impl Pipeline {
+    async fn next_answer(&mut self) -> Option<Answer> {
+        loop {
+            if let Some((request, bytes)) = self.waiting.take_if(|(_, bytes)| self.bytes + *bytes <= self.window) {
+                self.begin(request, bytes);
+            }
+            tokio::select! {
+                biased;
+                request = self.requests.next(), if !self.has_ended && self.waiting.is_none() => match request {
+                    Some(request) => {
+                        let bytes = request.entries.iter().map(payload_bytes).sum::<usize>().min(self.window);
+                        self.waiting = Some((request, bytes));
+                    }
+                    None => self.has_ended = true,
+                },
+                Some((answer, bytes)) = self.unanswered.oldest() => {
+                    self.bytes -= bytes;
+                    return Some(answer);
+                }
+                else => return None,
+            }
+        }
+    }
+
+    fn begin(&mut self, request: AppendEntriesRequest<TypeConfig>, bytes: usize) {
+        if self.journal.low_space().is_some() {
+            self.has_ended = true;
+            return;
+        }
+        let raft = self.raft.clone();
+        let mut call = async move { (append(&raft, request).await, bytes) }.boxed();
+        // The first poll passes the request to openraft.
+        if let Some(answered) = (&mut call).now_or_never() {
+            call = std::future::ready(answered).boxed();
+        }
+        self.bytes += bytes;
+        self.unanswered.push(call);
+    }
+}
+
+pub(super) async fn append(raft: &Raft, request: AppendEntriesRequest<TypeConfig>) -> Answer {
+    raft.append_entries(request).await.map(AppendAnswer::from).map_err(|error| error.to_string())
 }
 
 /// Appends do not overlap, so that each one finds the space that the others have left.
@@ -62,7 +119,7 @@ fn one_at_a_time<M: Machine>(group: &Group<M>, requests: Requests) -> Answers {
             let mut requests = requests?;
             let request = requests.next().await?;
             let answer = match gate.check::<M>(&request) {
-                Ok(()) => raft.append_entries(request).await.map(AppendAnswer::from).map_err(|error| error.to_string()),
+                Ok(()) => append(&raft, request).await,
                 Err(why) => Err(why),
             };
             let goes_on = answer.as_ref().is_ok_and(AppendAnswer::is_success) && gate.journal().low_space().is_some();

@@ -111,8 +111,7 @@ impl<M: Machine> Endpoint for Group<M> {
         }
         let (raft, missed_beats) = (self.raft().clone(), self.missed_beats());
         Box::pin(self.scope(async move {
-            let answer = raft.append_entries(request).await.map(AppendAnswer::from).map_err(|error| error.to_string());
-            answer.inspect(|answer| missed_beats.on_answer(answer))
+            appends::append(&raft, request).await.inspect(|answer| missed_beats.on_answer(answer))
         }))
     }
 

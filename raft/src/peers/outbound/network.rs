@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use futures_util::stream::{self, FuturesOrdered};
-use futures_util::{FutureExt, Stream, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt, stream};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
@@ -34,6 +33,7 @@ use crate::peers::framing::StreamKind;
 use crate::peers::framing::buffers::Buffers;
 use crate::peers::framing::convert::{self, RaftSnapshot};
 use crate::peers::framing::pieces::Flow;
+use crate::runtime::InFlight;
 use crate::types::{AppendAnswer, Member, TypeConfig, Vote};
 
 type RpcError = RPCError<TypeConfig>;
@@ -306,7 +306,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
             StreamKind::Data => {
                 let link = &*self;
                 let appends = Appends::new(link, input.then(|request| link.paced(request)).boxed());
-                let answers: BoxStream<'s, _> = Box::pin(stream::unfold(Some(appends), Appends::next));
+                let answers: BoxStream<'s, _> = Box::pin(stream::unfold(Some(Box::new(appends)), Appends::next));
                 Box::pin(async move { Ok(answers) })
             }
         }
@@ -394,7 +394,7 @@ struct Appends<'s, S> {
     input: Option<S>,
     notices: CommitNotices,
     spare: Arc<SpareFollower>,
-    under_way: FuturesOrdered<futures_util::future::BoxFuture<'static, Sent>>,
+    under_way: InFlight<dyn Future<Output = Sent> + Send>,
     bytes: usize,
     /// An answered append that comes after notices which are not answered yet.
     answered: Option<Sent>,
@@ -416,7 +416,7 @@ where
 {
     fn new(link: &'s ReplicaLink, input: S) -> Self {
         let pipeline = link.peers.next_pipeline.fetch_add(1, Ordering::Relaxed);
-        let (notices, under_way) = (CommitNotices::default(), FuturesOrdered::new());
+        let (notices, under_way) = (CommitNotices::default(), InFlight::new());
         Self {
             link,
             pipeline,
@@ -435,7 +435,7 @@ where
     }
 
     /// Returns the next answer. A failure is the last one.
-    async fn next(state: Option<Self>) -> Option<(Result<AppendResult<TypeConfig>, RpcError>, Option<Self>)> {
+    async fn next(state: Option<Box<Self>>) -> Option<(Result<AppendResult<TypeConfig>, RpcError>, Option<Box<Self>>)> {
         let mut state = state?;
         if let Some(sent) = state.answered.take() {
             return Some(state.answer(sent));
@@ -454,7 +454,7 @@ where
                 || (state.under_way.len() < MAX_APPENDS_IN_FLIGHT && state.bytes < MAX_APPEND_BYTES_IN_FLIGHT);
             tokio::select! {
                 biased;
-                Some(sent) = state.under_way.next() => {
+                Some(sent) = state.under_way.oldest() => {
                     state.bytes -= sent.bytes;
                     return Some(state.answer(sent));
                 }
@@ -486,10 +486,10 @@ where
         let last = request.last_log_id();
         self.bytes += bytes;
         let answer = self.link.append(&request, self.pipeline);
-        self.under_way.push_back(answer.map(move |answer| Sent { previous, last, bytes, replaces, answer }).boxed());
+        self.under_way.push(answer.map(move |answer| Sent { previous, last, bytes, replaces, answer }).boxed());
     }
 
-    fn answer(mut self, sent: Sent) -> (Result<AppendResult<TypeConfig>, RpcError>, Option<Self>) {
+    fn answer(mut self: Box<Self>, sent: Sent) -> (Result<AppendResult<TypeConfig>, RpcError>, Option<Box<Self>>) {
         // A failure ends the stream, so that it needs only one answer.
         if sent.replaces > 0 && sent.answer.as_ref().is_ok_and(|answered| answered.response.is_success()) {
             quipu_protocol::point!("commit-notice-replaced");
