@@ -353,10 +353,27 @@ impl<M: Machine> Group<M> {
 
     /// Waits until the age of the state is known.
     pub(crate) async fn wait_for_age(&self) {
+        self.wait_until_age(|as_of| as_of.is_some()).await;
+    }
+
+    /// Lets a follower that nobody has read catch up to `max_age`, or to this moment. Gives up if its leader is silent.
+    pub(crate) async fn catch_up_for_first_reader(&self, max_age: Duration) {
+        let (clock, readers) = (&self.inner.environment.clock, &self.inner.readers);
+        let (asked, _reader) = (clock.monotonic(), readers.wait());
+        let is_done = |as_of| !readers.are_new() || as_of >= Some(asked.min(clock.monotonic().saturating_sub(max_age)));
+        while readers.are_new()
+            && let Some(left) =
+                self.last_heartbeat().map(|at| (at + self.inner.quorum_timeout).saturating_sub(clock.monotonic()))
+            && !left.is_zero()
+            && clock.timeout(left, self.wait_until_age(is_done)).await.is_err()
+        {}
+    }
+
+    async fn wait_until_age(&self, is_done: impl Fn(Option<Duration>) -> bool) {
         let (mut applied, mut acks) = (self.applied(), self.inner.acks.changes());
         loop {
             let heartbeat = self.inner.heartbeats.notified();
-            if self.staleness().as_of.is_some() {
+            if is_done(self.staleness().as_of) {
                 return;
             }
             // The senders exist as long as this replica.

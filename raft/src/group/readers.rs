@@ -6,10 +6,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// Number of beats after a read, or after the start, for which the next read is expected.
 const EXPECTED_BEATS: u64 = 8;
 
+/// Number of beats in which a leader adapts to a first reader.
+const NEW_BEATS: u64 = 16;
+
 /// Counts the beats since the last read of one replica.
 #[derive(Default)]
 pub(crate) struct Readers {
     beats: Arc<AtomicU64>,
+    /// Beats that are left of [`NEW_BEATS`].
+    new_for: AtomicU64,
     is_internal: AtomicBool,
 }
 
@@ -20,7 +25,14 @@ pub(crate) struct WaitingReader {
 
 impl Readers {
     pub(crate) fn on_read(&self) {
-        self.beats.store(0, Ordering::Relaxed);
+        if self.beats.swap(0, Ordering::Relaxed) >= EXPECTED_BEATS {
+            self.new_for.store(NEW_BEATS, Ordering::Relaxed);
+        }
+    }
+
+    /// True if the replica may lag only because nobody has read it until lately.
+    pub(super) fn are_new(&self) -> bool {
+        self.new_for.load(Ordering::Relaxed) > 0
     }
 
     pub(crate) fn wait(&self) -> WaitingReader {
@@ -29,6 +41,7 @@ impl Readers {
     }
 
     pub(super) fn on_beat(&self) {
+        let _ = self.new_for.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
         if Arc::strong_count(&self.beats) == 1 {
             self.beats.fetch_add(1, Ordering::Relaxed);
         }
@@ -63,5 +76,8 @@ mod tests {
         assert!(!absent_after(100));
         drop(waiting);
         assert_eq!([absent_after(EXPECTED_BEATS - 1), absent_after(1)], [false, true]);
+        assert!(!readers.are_new());
+        let _first = readers.wait();
+        assert!(readers.are_new() && !absent_after(NEW_BEATS) && !readers.are_new());
     }
 }

@@ -47,6 +47,27 @@ async fn follower_proves_its_freshness_until_it_is_isolated() {
 }
 
 #[tokio::test]
+async fn first_reader_waits_for_an_unread_follower_unless_that_is_cut_off() {
+    let cluster = Cluster::new(3).with_stable_leaders().found().await;
+    cluster.create_orders(3).await;
+    let ((leader, _), name) = (cluster.leader("orders").await, log_name("orders"));
+    let followers = cluster.replicas("orders").await.into_iter().filter(|(node, _)| *node != leader);
+    for ((node, replica), is_cut_off) in followers.zip([false, true]) {
+        // Each takes more than a heartbeat. After eight, a replica counts as unread.
+        for _ in 0..10 {
+            cluster.fresh_as_of_now(&replica).await;
+        }
+        let handle = cluster.node(node).local_log(&name, None).await.expect("a local replica");
+        if is_cut_off {
+            cluster.wires.cut(&address(node));
+        }
+        let asked = cluster.now();
+        cluster.within("the first reader is answered", handle.catch_up(Duration::ZERO)).await;
+        assert_eq!(handle.staleness().as_of >= Some(asked), !is_cut_off);
+    }
+}
+
+#[tokio::test]
 async fn isolated_leader_does_not_report_itself_as_fresh() {
     let cluster = Cluster::new(3).with_stable_leaders().found().await;
     cluster.create_orders(3).await;

@@ -91,6 +91,7 @@ impl ReadConditions {
     ) -> Result<quipu_raft::Staleness, v1::Error> {
         let Some(max_age_ms) = self.max_age_ms else { return Ok(replica.staleness()) };
         replica.keep_awake().await;
+        replica.catch_up(Duration::from_millis(max_age_ms)).await;
         let before = replica.staleness();
         let v1::Staleness { leader_end, age_ms } = of(shared, before);
         if age_ms.is_some_and(|age| age <= max_age_ms) {

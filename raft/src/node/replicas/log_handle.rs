@@ -1,6 +1,7 @@
 //! Reads from a local replica while its log falls asleep and wakes up.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quipu_protocol::{LogId, Offset, Timestamp, point};
 use quipu_storage::journal::ReplicaKey;
@@ -222,6 +223,13 @@ impl LogHandle {
         let timing = &self.replicas.context.config().group;
         let deadline = replica.activity().started() + timing.election_max;
         let _ = clock.timeout(deadline.saturating_sub(clock.monotonic()), replica.group().wait_for_age()).await;
+    }
+
+    /// Waits for some heartbeats if the replica is older than `max_age` only because nobody has read it.
+    pub async fn catch_up(&self, max_age: Duration) {
+        if let Source::Running(replica) = &self.source {
+            Box::pin(replica.group().catch_up_for_first_reader(max_age)).await;
+        }
     }
 
     async fn wake(&mut self) -> Option<LogReplica> {
