@@ -95,6 +95,12 @@ pub trait Disk: Send + Sync + 'static {
     /// Removes the file at `path`; durable once its directory was synced.
     fn remove(&self, path: &str) -> io::Result<()>;
 
+    /// Like [`remove`](Self::remove), for a large file on which no operation waits. Its blocks may be freed in the
+    /// background, so that writes do not wait for that. They count as free at once.
+    fn remove_gradually(&self, path: &str) -> io::Result<()> {
+        self.remove(path)
+    }
+
     /// Removes the empty directory at `path`; durable once its parent was synced.
     fn remove_directory(&self, path: &str) -> io::Result<()>;
 

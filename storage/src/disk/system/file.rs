@@ -90,6 +90,10 @@ impl OpenFile {
         Ok(Self { path, file, requested: access, direct, warning: Arc::clone(warning) })
     }
 
+    pub(super) fn path(&self) -> &str {
+        &self.path
+    }
+
     pub(super) fn access(&self) -> Access {
         if self.direct.load(Ordering::Relaxed) { Access::Direct } else { Access::Buffered }
     }

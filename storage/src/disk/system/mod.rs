@@ -12,6 +12,7 @@
 
 mod file;
 mod lanes;
+mod removals;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
@@ -24,6 +25,7 @@ use parking_lot::{Mutex, RwLock};
 
 use self::file::{DirectIoWarning, OpenFile};
 use self::lanes::{Lanes, Work};
+use self::removals::Removals;
 use super::request::{check_file_path, check_path, check_position, check_read_length, check_rename, failed, invalid};
 use super::{Access, AlignedBuffer, Completion, Disk, FileId, Lane, Operation};
 
@@ -38,6 +40,7 @@ pub struct SystemDisk {
     /// Serializes the creation of directories: making them durable takes several steps.
     making_directories: Mutex<()>,
     lanes: Lanes,
+    removals: Removals,
     capacity: Option<u64>,
     /// Only kept open: closing it releases the directory.
     _lock: File,
@@ -100,6 +103,7 @@ impl SystemDisk {
             open: RwLock::default(),
             making_directories: Mutex::new(()),
             lanes: Lanes::start().map_err(refused)?,
+            removals: Removals::start().map_err(refused)?,
             capacity: None,
             _lock: lock,
         })
@@ -116,7 +120,7 @@ impl SystemDisk {
     fn space(&self) -> io::Result<Option<(u64, u64)>> {
         match self.capacity {
             Some(total) => Ok(Some((total.saturating_sub(bytes_below(&self.root)?), total))),
-            None => space_of(&self.root),
+            None => space_of(&self.root, self.removals.pending_bytes()),
         }
     }
 
@@ -161,12 +165,13 @@ const MIN_FREE_INODES: u64 = 16;
 
 /// Free and total bytes of the file system with `root`. `None` if it reports no size, as some
 /// network and FUSE file systems do. Without inodes for new files, no byte counts as free.
-fn space_of(root: &Path) -> io::Result<Option<(u64, u64)>> {
+/// `pending_bytes` are about to be freed.
+fn space_of(root: &Path, pending_bytes: u64) -> io::Result<Option<(u64, u64)>> {
     let space = rustix::fs::statvfs(root).map_err(|error| failed("measure the free space of", "", error.into()))?;
     // `f_bavail` counts the blocks for unprivileged processes, in units of the fragment size.
     let [free, total] = [space.f_bavail, space.f_blocks].map(|blocks| blocks.saturating_mul(space.f_frsize));
     let lacks_inodes = space.f_files > 0 && space.f_favail < MIN_FREE_INODES;
-    Ok((total > 0).then_some((if lacks_inodes { 0 } else { free }, total)))
+    Ok((total > 0).then_some((if lacks_inodes { 0 } else { free.saturating_add(pending_bytes).min(total) }, total)))
 }
 
 /// See [`Disk::bytes_below`]. Files may be removed meanwhile.
@@ -243,6 +248,17 @@ impl Disk for SystemDisk {
     fn remove(&self, path: &str) -> io::Result<()> {
         check_file_path(path)?;
         fs::remove_file(self.absolute(path)).map_err(|error| failed("remove", path, error))
+    }
+
+    fn remove_gradually(&self, path: &str) -> io::Result<()> {
+        check_file_path(path)?;
+        let file = File::options().write(true).open(self.absolute(path));
+        self.remove(path)?;
+        let is_open = self.open.read().files.values().any(|file| file.path() == path);
+        if !is_open && let Ok(file) = file {
+            self.removals.push(file);
+        }
+        Ok(())
     }
 
     fn remove_directory(&self, path: &str) -> io::Result<()> {

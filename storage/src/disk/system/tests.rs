@@ -185,3 +185,24 @@ fn panicking_task_fails_alone_but_a_panicking_completion_ends_its_lane() {
     assert!(run(Lane::Background, Box::new(|| ())).is_err());
     assert!(run(Lane::Commit, Box::new(|| ())).is_ok(), "another lane broke");
 }
+
+#[test]
+fn gradual_removal_shrinks_only_files_that_are_not_open() {
+    let directory = on_disk();
+    let disk = open(&directory);
+    let [kept, closed] = ["kept", "closed"].map(|path| {
+        let file = disk.create(path, Access::Buffered).unwrap();
+        disk.write_at(file, 0, &AlignedBuffer::zeroed(4096)).unwrap();
+        file
+    });
+    disk.close(closed);
+    let observer = File::open(directory.path().join("closed")).unwrap();
+    for path in ["kept", "closed"] {
+        disk.remove_gradually(path).unwrap();
+    }
+    assert_eq!(disk.list("").unwrap(), [LOCK_FILE]);
+    while disk.removals.pending_bytes() > 0 {
+        std::thread::yield_now();
+    }
+    assert_eq!([disk.length(kept).unwrap(), observer.metadata().unwrap().len()], [4096, 0]);
+}

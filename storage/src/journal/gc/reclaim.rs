@@ -85,6 +85,7 @@ impl Shared {
         state.segments.remove(&old.id);
         state.counters.recycled_segments += 1;
         let (spares, lacks_spare) = (state.committer.spares(), self.lacks_spare(&state));
+        let needs_space = state.low_space.is_some() || state.no_space.is_some();
         // On a nearly full or quiet disk no file is kept for reuse.
         let is_tight = state.low_space.is_some()
             || matches!(background.gc.round, Round::Dead { .. })
@@ -103,7 +104,8 @@ impl Shared {
             point!("segment-recycled");
             self.spare_ready(file);
         } else {
-            self.disk.remove(&segment::path(old.id))?;
+            let path = segment::path(old.id);
+            if needs_space { self.disk.remove(&path) } else { self.disk.remove_gradually(&path) }?;
             point!("segment-removed");
             if self.lock().low_space.is_some() {
                 // Its space may be free only once the removal is durable.
