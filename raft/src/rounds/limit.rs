@@ -14,9 +14,9 @@
 use std::time::Duration;
 
 /// Enough entries to keep one thread busy.
-const ENTRIES_PER_THREAD: usize = 4;
+const ENTRIES_PER_THREAD: usize = 6;
 /// A wave is this part of the queue. A larger one would leave the entries of the others no time to grow.
-const WAITING_PER_ADMITTED: usize = 3;
+const WAITING_PER_ADMITTED: usize = 2;
 const WAVE_PER_THREAD: usize = 48;
 const PIPELINED_PER_THREAD: usize = 2;
 pub(super) const MAX_ENTRIES: usize = 1_024;
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn limit_follows_the_delay_but_hardly_that_of_a_queue() {
         let mut limit = Limit::new(1);
-        let after = [(1, false), (15, true), (60, true), (60, false), (1, true)].map(|(delay_ms, has_queue)| {
+        let after = [(1, false), (21, true), (60, true), (60, false), (1, true)].map(|(delay_ms, has_queue)| {
             limit.on_commit(Duration::from_millis(delay_ms));
             if has_queue {
                 limit.on_wait();
@@ -116,6 +116,6 @@ mod tests {
             (0..10 * WINDOW_BEATS).for_each(|_| limit.on_beat(false));
             limit.entries()
         });
-        assert_eq!(after, [4, 5, 20, 80, 4]);
+        assert_eq!(after, [6, 7, 20, 80, 6]);
     }
 }

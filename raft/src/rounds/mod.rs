@@ -229,7 +229,7 @@ mod tests {
             waiting.retain_mut(|turn| turn.now_or_never().map(|round| rounds.push(round)).is_none());
             rounds.len()
         };
-        assert_eq!([4, 3, 4, 3].map(&mut in_flight_with), [4, 20, 4, 14]);
+        assert_eq!([6, 5, 6, 5].map(&mut in_flight_with), [6, 30, 6, 17]);
     }
 
     #[test]
@@ -241,7 +241,7 @@ mod tests {
             budget.on_beat();
             take_all(&budget).len()
         });
-        assert_eq!(room, [0, 48, 4]);
+        assert_eq!(room, [0, 48, 6]);
     }
 
     #[test]
