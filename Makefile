@@ -117,7 +117,7 @@ profile: build ## draw a flame graph of three nodes during BENCH (default: "appe
 
 .PHONY: optimized
 optimized: set-up
-	@echo "The first optimized build takes about 7 minutes on two cores."
+	@echo "The first optimized build takes about 30 minutes on two cores."
 	$(CARGO) build --profile dist --features quipu/cloud --bin quipu --bin quipu-postgres
 
 .PHONY: set-up
