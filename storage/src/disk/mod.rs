@@ -96,7 +96,7 @@ pub trait Disk: Send + Sync + 'static {
     fn remove(&self, path: &str) -> io::Result<()>;
 
     /// Like [`remove`](Self::remove), for a large file on which no operation waits. Its blocks may be freed in the
-    /// background, so that writes do not wait for that. They count as free at once.
+    /// background, so that writes do not wait for that. Until then they count as used.
     fn remove_gradually(&self, path: &str) -> io::Result<()> {
         self.remove(path)
     }

@@ -120,7 +120,7 @@ impl SystemDisk {
     fn space(&self) -> io::Result<Option<(u64, u64)>> {
         match self.capacity {
             Some(total) => Ok(Some((total.saturating_sub(bytes_below(&self.root)?), total))),
-            None => space_of(&self.root, self.removals.pending_bytes()),
+            None => space_of(&self.root),
         }
     }
 
@@ -165,13 +165,12 @@ const MIN_FREE_INODES: u64 = 16;
 
 /// Free and total bytes of the file system with `root`. `None` if it reports no size, as some
 /// network and FUSE file systems do. Without inodes for new files, no byte counts as free.
-/// `pending_bytes` are about to be freed.
-fn space_of(root: &Path, pending_bytes: u64) -> io::Result<Option<(u64, u64)>> {
+fn space_of(root: &Path) -> io::Result<Option<(u64, u64)>> {
     let space = rustix::fs::statvfs(root).map_err(|error| failed("measure the free space of", "", error.into()))?;
     // `f_bavail` counts the blocks for unprivileged processes, in units of the fragment size.
     let [free, total] = [space.f_bavail, space.f_blocks].map(|blocks| blocks.saturating_mul(space.f_frsize));
     let lacks_inodes = space.f_files > 0 && space.f_favail < MIN_FREE_INODES;
-    Ok((total > 0).then_some((if lacks_inodes { 0 } else { free.saturating_add(pending_bytes).min(total) }, total)))
+    Ok((total > 0).then_some((if lacks_inodes { 0 } else { free }, total)))
 }
 
 /// See [`Disk::bytes_below`]. Files may be removed meanwhile.

@@ -189,7 +189,9 @@ fn panicking_task_fails_alone_but_a_panicking_completion_ends_its_lane() {
 #[test]
 fn gradual_removal_shrinks_only_files_that_are_not_open() {
     let directory = on_disk();
-    let disk = open(&directory);
+    let (removals, waiting) = Removals::without_thread();
+    let mut disk = open(&directory);
+    disk.removals = removals;
     let [kept, closed] = ["kept", "closed"].map(|path| {
         let file = disk.create(path, Access::Buffered).unwrap();
         disk.write_at(file, 0, &AlignedBuffer::zeroed(4096)).unwrap();
@@ -201,8 +203,6 @@ fn gradual_removal_shrinks_only_files_that_are_not_open() {
         disk.remove_gradually(path).unwrap();
     }
     assert_eq!(disk.list("").unwrap(), [LOCK_FILE]);
-    while disk.removals.pending_bytes() > 0 {
-        std::thread::yield_now();
-    }
+    Removals::free_all(waiting.try_iter());
     assert_eq!([disk.length(kept).unwrap(), observer.metadata().unwrap().len()], [4096, 0]);
 }
