@@ -7,6 +7,9 @@ use parking_lot::Mutex;
 use quipu_protocol::Offset;
 use quipu_protocol::environment::Clock;
 
+/// A replica that is used so long after its start was not woken for a single request.
+const LASTING_USE: Duration = Duration::from_secs(5);
+
 /// Last use of one replica.
 pub(crate) struct Activity {
     clock: Arc<dyn Clock>,
@@ -19,9 +22,17 @@ pub(crate) struct Activity {
 #[derive(Default)]
 struct Usage {
     last: Option<Duration>,
-    last_sleep: Option<(Duration, Offset)>,
+    last_sleep: Option<Duration>,
+    end_at_start: Offset,
     is_closed: bool,
     has_campaigned: bool,
+}
+
+impl Usage {
+    fn is_written_often(&self, started: Duration, limit: Duration, end: Offset) -> bool {
+        let slept_briefly = self.last_sleep.is_some_and(|length| length < limit);
+        end > self.end_at_start && (slept_briefly || self.last >= Some(started + LASTING_USE))
+    }
 }
 
 /// Counts as use of a replica until it is dropped.
@@ -39,16 +50,17 @@ impl Activity {
         self.started
     }
 
-    /// Returns true if the sleep before this start was shorter than `limit`, and the log, which ends at
-    /// `end`, has grown since.
+    /// Returns true if the log, which ends at `end`, has grown since this start, and has either slept for less than
+    /// `limit` before it, or is in [lasting use](LASTING_USE).
     pub(crate) fn is_written_often(&self, limit: Duration, end: Offset) -> bool {
-        self.usage.lock().last_sleep.is_some_and(|(length, end_then)| length < limit && end > end_then)
+        self.usage.lock().is_written_often(self.started, limit, end)
     }
 
     /// Records the sleep before this start, in which the log ended at `end`. The first start on a node
     /// has none.
     pub(crate) fn set_last_sleep(&self, length: Option<Duration>, end: Offset) {
-        self.usage.lock().last_sleep = length.map(|length| (length, end));
+        let mut usage = self.usage.lock();
+        (usage.last_sleep, usage.end_at_start) = (length, end);
     }
 
     /// Records a request. Returns false if the replica is falling asleep.
@@ -89,5 +101,23 @@ impl Activity {
             return limit;
         }
         usage.last.map_or(Duration::ZERO, |last| (last + limit).saturating_sub(self.clock.monotonic()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_is_written_often_after_a_short_sleep_or_in_lasting_use() {
+        let secs = Duration::from_secs;
+        let is_often = |slept: Option<u64>, used_for: u64, end| {
+            let (last, last_sleep) = (Some(secs(100 + used_for)), slept.map(secs));
+            let usage = Usage { last, last_sleep, end_at_start: Offset::new(7), ..Usage::default() };
+            usage.is_written_often(secs(100), secs(30), Offset::new(end))
+        };
+        assert_eq!([Some(29), Some(30), None].map(|slept| is_often(slept, 4, 8)), [true, false, false]);
+        assert_eq!([Some(30), None].map(|slept| is_often(slept, 5, 8)), [true, true]);
+        assert!(!is_often(Some(1), 60, 7), "it is only read");
     }
 }

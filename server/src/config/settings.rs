@@ -128,7 +128,7 @@ settings! {
         election_timeout_max_ms = "raft.election_timeout_max_ms", Milliseconds, ms(GROUP.election_max), 100 => 120_000,
             "Upper limit of the election timeout. Greater than raft.election_timeout_min_ms.";
         sleep_after_ms = "raft.sleep_after_ms", Milliseconds, ms(NodeConfig::SLEEP_AFTER), 0 => 86_400_000,
-            "A log without appends and linearizable reads for this long sleeps, and uses no CPU time. The next such request waits for an election. While more than 1,024 replicas are awake on the node, the time is at most 1 s, except for logs that were appended to soon after their last sleep. 0 keeps all logs awake.";
+            "A log without appends and linearizable reads for this long sleeps, and uses no CPU time. The next such request waits for an election. While more than 1,024 replicas are awake on the node, the time is at most 1 s, except for logs that are appended to often. 0 keeps all logs awake.";
         max_awake_logs = "raft.max_awake_logs", Count, NodeConfig::MAX_AWAKE_LOGS as u64, 8 => 100_000,
             "With so many replicas awake on the node, each log sleeps that was unused for raft.heartbeat_ms, and a wake-up waits as long for a free place. Raise it if more logs are in use all the time, and the node has the CPU time for their heartbeats.";
         concurrent_wake_ups = "raft.concurrent_wake_ups", Count, NodeConfig::CONCURRENT_WAKE_UPS as u64, 1 => 4_096,

@@ -317,7 +317,7 @@ impl Replicas {
 ///
 /// A log that was written again soon after its last sleep gets the full time. Otherwise logs that are
 /// written in turn would each sleep before their next append, and the wake-ups would make the turns
-/// longer still.
+/// longer still. So does a log in lasting use: a short pause of its writer must not cost an election.
 fn idle_limit(config: &NodeConfig, awake: usize, is_written_often: bool) -> Option<Duration> {
     let longest = if awake >= config.sleep.max_awake_logs {
         config.group.heartbeat
