@@ -160,7 +160,13 @@ impl Readiness {
         };
         let should_vote =
             catalog.view(|it| it.nodes().get(&self.context.config().node).is_none_or(|node| node.catalog_voter));
-        if should_vote && !catalog.status().membership.is_settled_voter(catalog.key().replica) {
+        let (membership, own) = (catalog.status().membership, catalog.key().replica);
+        // A drain passes the vote to another node. Until that has it, the lost replica counts for majorities.
+        let has_lost_voter = membership
+            .replicas
+            .iter()
+            .any(|(id, node)| self.context.is_me(*node) && *id < own && membership.is_voter(*id));
+        if has_lost_voter || (should_vote && !membership.is_settled_voter(own)) {
             return Some(problem(LogId::CATALOG, JOINING));
         }
         (!has_caught_up).then(|| GroupProblem { votes: true, ..problem(LogId::CATALOG, RETURNING) })
