@@ -189,8 +189,12 @@ impl GroupHistory {
             Some(replica) if replica.unsure || Some(replica.node) == lost => true,
             Some(replica) => replica.status.durable.is_some_and(|durable| durable.index >= at.index),
         };
-        let durable = voters.iter().filter(|voter| holds(voter)).count();
-        if durable * 2 > voters.len() {
+        let has_majority =
+            |voters: &BTreeSet<ReplicaId>| 2 * voters.iter().filter(|voter| holds(voter)).count() > voters.len();
+        // A leader counts by its newest membership, which this replica may not have yet.
+        let memberships = self.replicas.values().map(|replica| &replica.status.membership);
+        let mut newer = memberships.filter(|it| it.set_at.is_some_and(|id| id.term == at.term && id.index > at.index));
+        if has_majority(voters) || newer.any(|it| it.voters.iter().all(has_majority)) {
             return None;
         }
         let each: Vec<String> = voters

@@ -336,6 +336,29 @@ fn commit_that_only_a_minority_has_fsynced_is_found() {
 }
 
 #[test]
+fn commit_may_count_by_a_membership_that_only_the_leader_has() {
+    let without = |removed: u64| {
+        let status = |mut status: GroupStatus| {
+            status.membership.voters = vec![(1..=4).map(ReplicaId::new).collect()];
+            status
+        };
+        let mut changing =
+            GroupStatus { committed: follower(1, at(1, 2)).committed, applied: None, ..status(leader(1, at(1, 3))) };
+        changing.membership.voters[0].remove(&ReplicaId::new(removed));
+        (changing.membership.set_at, changing.membership_committed) = (changing.last, false);
+        let mut group = Group::default();
+        group.holds(1, &[1, 1, 1]).holds(2, &[1, 1]).holds(3, &[1]).holds(4, &[1]).sees(1, 1, changing);
+        for (node, last) in [(2, 2), (3, 1), (4, 1)] {
+            group.sees(node, 1, status(follower(1, at(1, last))));
+        }
+        group.is_judged_durable(None);
+        group
+    };
+    without(4).keeps_all();
+    without(2).breaks("committed-is-durable-on-a-majority");
+}
+
+#[test]
 fn damaged_disk_counts_as_if_it_had_the_committed_entries() {
     let mut group = Group::default();
     group.holds(1, &[1, 1]).holds(2, &[1]).holds(3, &[1]);
