@@ -126,6 +126,7 @@ pub const ALL: &[(&str, &str)] = &[
         "readers-leave-a-hung-disk",
         "While only the disk of a leader hangs, records are appended, and reach a waiting reader.",
     ),
+    ("a-leader-outlasts-a-pause", "A leader stays if its followers are paused for a little more than its lease."),
     ("killed-leader-is-replaced-early", "Without other faults, a killed leader is replaced before its lease ends."),
     ("sleeping-replicas-catch-up", "After the faults, every replica gets all committed entries without any request."),
     (

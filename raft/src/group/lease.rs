@@ -7,10 +7,12 @@
 //! |---|---|
 //! | a follower has accepted a claim within the lease | it refuses votes |
 //! | a majority has followed a leader within the lease | it refuses votes, and renews openraft's lease for a command |
-//! | no majority has | it refuses commands, and is silent half of the time |
+//! | no majority has | it refuses commands |
+//! | it has asked in vain for two leases | it is silent for two, then asks again |
 //!
 //! The silence lets its remaining followers vote. Otherwise a partition that cuts only some links could leave the
-//! group without a leader forever.
+//! group without a leader forever. A silent leader cannot learn that its majority is back, so that a delay which its
+//! followers tolerate must not start a silence.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -32,10 +34,34 @@ use crate::types::{self, TypeConfig, Vote};
 pub(super) struct Lease {
     /// Leader and time of the last accepted claim.
     granted: Mutex<Option<(Vote, Duration)>>,
-    /// Last term in which this replica led without an answer of a majority, and since when.
-    unanswered: Mutex<(u64, Duration)>,
+    unanswered: Mutex<Unanswered>,
     /// True if no majority had answered for half of the lease at the last beat.
     is_in_doubt: AtomicBool,
+}
+
+/// What a leader knows of its majority.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Followed {
+    At(Duration),
+    NeverIn { term: u64 },
+}
+
+/// Measures for how long a leader has had no news of its majority.
+#[derive(Default)]
+struct Unanswered {
+    known: Option<Followed>,
+    last_beat: Duration,
+    waited: Duration,
+}
+
+impl Unanswered {
+    /// Returns the wait so far. Most of a pause of this node does not count: it has asked nobody meanwhile.
+    fn on_beat(&mut self, now: Duration, followed: Followed, lease: Duration) -> Duration {
+        let passed = now.saturating_sub(std::mem::replace(&mut self.last_beat, now)).min(lease / 4);
+        let is_news = self.known.replace(followed) != Some(followed);
+        self.waited = if is_news { Duration::ZERO } else { self.waited + passed };
+        self.waited
+    }
 }
 
 impl Lease {
@@ -56,24 +82,20 @@ pub(super) async fn end_at_start(raft: &Raft, replica: u64) {
 }
 
 /// Each silence lasts for the lease of the followers, and for their longest election timeout.
-fn is_silent(majority_age: Duration, lease: Duration) -> bool {
-    majority_age.checked_sub(lease).is_some_and(|over| (over.as_nanos() / (2 * lease).as_nanos()).is_multiple_of(2))
+fn is_silent(waited: Duration, lease: Duration) -> bool {
+    !(waited.as_nanos() / (2 * lease).as_nanos()).is_multiple_of(2)
 }
 
 impl<M: Machine> Group<M> {
     /// Checks the majority of a leader at a beat. It has followed at `confirmed`, if that is known.
     pub(super) fn check_quorum(&self, now: Duration, confirmed: Option<Duration>) {
-        let since = confirmed.or_else(|| self.followed_at(now)).unwrap_or_else(|| {
-            let term = self.inner.metrics.borrow_watched().current_term;
-            let mut unanswered = self.inner.lease.unanswered.lock();
-            if unanswered.0 != term {
-                *unanswered = (term, now);
-            }
-            unanswered.1
-        });
-        let (age, lease) = (now.saturating_sub(since), self.inner.quorum_timeout);
-        self.inner.lease.is_in_doubt.store(age >= lease / 2, Ordering::Relaxed);
-        self.inner.acks.set_silent(is_silent(age, lease).then(|| self.inner.metrics.borrow_watched().current_term));
+        let term = || self.inner.metrics.borrow_watched().current_term;
+        let followed = confirmed.or_else(|| self.followed_at(now));
+        let followed = followed.map_or_else(|| Followed::NeverIn { term: term() }, Followed::At);
+        let lease = self.inner.quorum_timeout;
+        let waited = self.inner.lease.unanswered.lock().on_beat(now, followed, lease);
+        self.inner.lease.is_in_doubt.store(waited >= lease / 2, Ordering::Relaxed);
+        self.inner.acks.set_silent(is_silent(waited, lease).then(term));
     }
 
     /// True if this replica's majority was overdue at its last beat as a leader.
@@ -151,6 +173,17 @@ mod tests {
     #[test]
     fn leader_without_a_majority_alternates_between_silence_and_heartbeats() {
         let silent = |ms| is_silent(Duration::from_millis(ms), Duration::from_secs(1));
-        assert_eq!([999, 1_000, 2_999, 3_000, 4_999, 5_000].map(silent), [false, true, true, false, false, true]);
+        assert_eq!([1_999, 2_000, 3_999, 4_000, 5_999, 6_000].map(silent), [false, true, true, false, false, true]);
+    }
+
+    #[test]
+    fn wait_ends_with_a_late_answer_and_leaves_out_an_own_pause() {
+        let ms = Duration::from_millis;
+        let mut unanswered = Unanswered::default();
+        let mut waited = |now, followed| unanswered.on_beat(ms(now), followed, ms(1_000)).as_millis();
+        assert_eq!([450, 600, 9_000].map(|now| waited(now, Followed::At(ms(0)))), [0, 150, 400]);
+        assert_eq!(waited(9_150, Followed::At(ms(450))), 0);
+        let in_terms = [(9_300, 2), (9_450, 2), (9_600, 3)].map(|(now, term)| waited(now, Followed::NeverIn { term }));
+        assert_eq!(in_terms, [0, 150, 0]);
     }
 }

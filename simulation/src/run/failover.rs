@@ -1,5 +1,5 @@
 //! Kills a leader at the end of a run, and checks that its groups do not wait for timeouts. Some runs
-//! let the disk of a leader hang before.
+//! let the disk of a leader hang before, or pause its followers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,6 +20,8 @@ use crate::scenario::names::REPLICATED;
 const STEPS: u64 = 8;
 /// One of so many seeds lets a disk hang, which takes several seconds.
 const SEEDS_PER_HUNG_DISK: u64 = 4;
+/// One of so many seeds pauses the followers.
+const SEEDS_PER_PAUSE: u64 = 4;
 /// Time for two appends and their delivery while a disk hangs, with several timeouts of calls.
 const HUNG_DISK_LIMIT: Duration = Duration::from_secs(60);
 /// Longest pause of a node between two attempts to connect to a peer.
@@ -58,6 +60,9 @@ impl Run<'_> {
         }
         // Links were cut and reset just before. A follower notices the kill only if its leader has connected again.
         self.until(MAX_BACKOFF + lease, |_| false);
+        if self.scenario.seed % SEEDS_PER_PAUSE == 1 && self.is_whole() {
+            self.check_paused_followers(lease);
+        }
         let Some(node) = self.leaders().into_iter().next().filter(|_| self.is_whole()) else { return };
         let mut leaderless = self.groups_led_by(|leader| leader == node);
         if !self.scenario.keeps_logs_awake() {
@@ -72,6 +77,27 @@ impl Run<'_> {
         if !replaced {
             let details = format!("{lease:?} after the kill of node {node}, groups {leaderless:?} have no leader");
             self.violated("killed-leader-is-replaced-early", details);
+        }
+    }
+
+    /// Pauses all nodes but the catalog's leader for a little more than its `lease`, as an overload may.
+    fn check_paused_followers(&mut self, lease: Duration) {
+        let follows = |node: &u64| !self.groups_led_by(|leader| leader == *node).contains(&LogId::CATALOG);
+        let running = self.cluster.nodes.values().filter(|node| node.is_up()).map(|node| node.number);
+        let followers: Vec<u64> = running.filter(follows).collect();
+        let before = self.always.leaders().remove(&LogId::CATALOG);
+        for node in &followers {
+            self.cluster.pause(*node);
+        }
+        self.until(lease * 5 / 4, |_| false);
+        for node in &followers {
+            self.cluster.resume(*node);
+        }
+        self.until(MAX_BACKOFF + 2 * lease, |_| false);
+        let after = self.always.leaders().remove(&LogId::CATALOG);
+        if after != before {
+            let details = format!("{before:?} led the catalog, and after a pause of nodes {followers:?} {after:?}");
+            self.violated("a-leader-outlasts-a-pause", details);
         }
     }
 
