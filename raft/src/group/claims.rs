@@ -26,7 +26,7 @@ use smallvec::SmallVec;
 use tokio::task::coop::unconstrained;
 
 use super::Group;
-use super::confirmation::{AckTracker, Request};
+use super::confirmation::{AckTracker, Request, Silence};
 use crate::machine::Machine;
 use crate::points::replica_point;
 use crate::types::{self, Vote};
@@ -80,8 +80,8 @@ impl<M: Machine> Group<M> {
         let accepted = self.accepted_by_all(&last);
         let confirmed = accepted.or_else(|| self.quorum_as_of(now));
         // Nobody is late while nobody has been asked.
-        self.check_quorum(now, accepted.map(|_| now).or(confirmed));
-        if self.is_stopped() || self.inner.acks.is_silent() || self.is_transferring() {
+        let silence = self.check_quorum(now, accepted.map(|_| now).or(confirmed));
+        if self.is_stopped() || silence == Some(Silence::ToAll) || self.is_transferring() {
             return true;
         }
         let Some(majority_as_of) = confirmed else { return false };
@@ -95,6 +95,9 @@ impl<M: Machine> Group<M> {
         }
         (last.made_at, last.version) = (now, version);
         for &(node, claim) in &last.to {
+            if silence.is_some() && self.inner.acks.is_silent_to(Term::new(claim.term), claim.to) {
+                continue;
+            }
             let acks = Arc::clone(&self.inner.acks);
             send(PendingClaim { node, claim: Claim { end, ..claim }, majority_as_of, acks, request });
         }

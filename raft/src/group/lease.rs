@@ -8,11 +8,13 @@
 //! | a follower has accepted a claim within the lease | it refuses votes |
 //! | a majority has followed a leader within the lease | it refuses votes, and renews openraft's lease for a command |
 //! | no majority has | it refuses commands |
-//! | it has asked in vain for two leases | it is silent for two, then asks again |
+//! | it has asked in vain for two leases | it is silent to the followers that it reaches, and to the others half of the time |
 //!
 //! The silence lets its remaining followers vote. Otherwise a partition that cuts only some links could leave the
-//! group without a leader forever. A silent leader cannot learn that its majority is back, so that a delay which its
-//! followers tolerate must not start a silence.
+//! group without a leader forever. The others may hear it too, while their answers are lost or late.
+//!
+//! The silence ends as soon as enough of the others answer to make a majority with those that it had reached. A leader
+//! that asks nobody cannot learn that, so that a delay which its followers tolerate must not start a silence.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -21,9 +23,10 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::{Instant as _, RaftMetrics, ServerState};
 use parking_lot::Mutex;
-use quipu_protocol::point;
+use quipu_protocol::{Term, point};
 
 use super::barrier::quorum;
+use super::confirmation::Silence;
 use super::{Group, ProposeError};
 use crate::log_store::vote_of;
 use crate::machine::{Machine, Raft};
@@ -81,21 +84,27 @@ pub(super) async fn end_at_start(raft: &Raft, replica: u64) {
     }
 }
 
-/// Each silence lasts for the lease of the followers, and for their longest election timeout.
-fn is_silent(waited: Duration, lease: Duration) -> bool {
-    !(waited.as_nanos() / (2 * lease).as_nanos()).is_multiple_of(2)
+/// Each phase lasts for the lease of the followers, and for their longest election timeout.
+fn silence(waited: Duration, lease: Duration, majority_as_of: Option<Duration>) -> Option<Silence> {
+    match waited.as_nanos() / (2 * lease).as_nanos() {
+        0 => None,
+        phase if phase.is_multiple_of(2) => Some(Silence::ToReached { majority_as_of }),
+        _ => Some(Silence::ToAll),
+    }
 }
 
 impl<M: Machine> Group<M> {
     /// Checks the majority of a leader at a beat. It has followed at `confirmed`, if that is known.
-    pub(super) fn check_quorum(&self, now: Duration, confirmed: Option<Duration>) {
+    pub(super) fn check_quorum(&self, now: Duration, confirmed: Option<Duration>) -> Option<Silence> {
         let term = || self.inner.metrics.borrow_watched().current_term;
-        let followed = confirmed.or_else(|| self.followed_at(now));
-        let followed = followed.map_or_else(|| Followed::NeverIn { term: term() }, Followed::At);
+        let majority_as_of = confirmed.or_else(|| self.followed_at(now));
+        let followed = majority_as_of.map_or_else(|| Followed::NeverIn { term: term() }, Followed::At);
         let lease = self.inner.quorum_timeout;
         let waited = self.inner.lease.unanswered.lock().on_beat(now, followed, lease);
         self.inner.lease.is_in_doubt.store(waited >= lease / 2, Ordering::Relaxed);
-        self.inner.acks.set_silent(is_silent(waited, lease).then(term));
+        let silence = silence(waited, lease, majority_as_of);
+        self.inner.acks.set_silence(silence.map(|it| (Term::new(term()), it)));
+        silence
     }
 
     /// True if this replica's majority was overdue at its last beat as a leader.
@@ -151,7 +160,7 @@ impl<M: Machine> Group<M> {
         }
         if is_due {
             point!("lease-renewed-by-claims");
-            self.inner.acks.set_silent(None);
+            self.inner.acks.set_silence(None);
             self.inner.acks.answer_heartbeats_since(Some(followed_at));
             let mut metrics = self.inner.metrics.clone();
             let renewed = async {
@@ -172,8 +181,9 @@ mod tests {
 
     #[test]
     fn leader_without_a_majority_alternates_between_silence_and_heartbeats() {
-        let silent = |ms| is_silent(Duration::from_millis(ms), Duration::from_secs(1));
-        assert_eq!([1_999, 2_000, 3_999, 4_000, 5_999, 6_000].map(silent), [false, true, true, false, false, true]);
+        let after = |ms| silence(Duration::from_millis(ms), Duration::from_secs(1), None);
+        let [all, reached] = [Silence::ToAll, Silence::ToReached { majority_as_of: None }].map(Some);
+        assert_eq!([1_999, 2_000, 3_999, 4_000, 5_999, 6_000].map(after), [None, all, all, reached, reached, all]);
     }
 
     #[test]

@@ -55,3 +55,26 @@ async fn leader_stays_if_only_one_follower_cannot_connect_to_it() {
     }
     assert_eq!(cluster.leader("orders").await.1.group().status().term, term);
 }
+
+#[tokio::test]
+async fn only_node_that_reaches_a_majority_takes_over_all_logs() {
+    let cluster = Cluster::new(5).sleeping_after(None).found().await;
+    // More than campaign at a time.
+    let logs: Vec<_> = (0..60).map(|number| format!("log-{number}")).collect();
+    for log in &logs {
+        cluster.create(1, log, v1::LogConfig { replicas: Some(5), ..v1::LogConfig::default() }).await;
+        let end = cluster.append(log, "first").await.end();
+        for node in cluster.ids() {
+            cluster.catches_up(node, log, end).await;
+        }
+    }
+    for (one, other) in [(1, 3), (1, 4), (1, 5), (3, 4), (3, 5), (4, 5)] {
+        cluster.wires.cut_between(&address(one), &address(other));
+    }
+    let take_over = async {
+        for log in &logs {
+            cluster.append(log, "second").await;
+        }
+    };
+    cluster.within("node 2 leads all logs", take_over).await;
+}

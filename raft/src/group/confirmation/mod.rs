@@ -39,7 +39,7 @@ mod network;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -54,10 +54,20 @@ pub(super) use network::AckNetwork;
 pub(super) struct AckTracker {
     clock: Arc<dyn Clock>,
     state: watch::Sender<Acks>,
-    /// Term in which no heartbeats are sent; 0 for none. See [`lease`](super::lease).
-    silent_in: AtomicU64,
+    /// Applies to the leader of that term.
+    silence: Mutex<Option<(Term, Silence)>>,
     /// A heartbeat needs no message if its replica has followed at this moment or later.
     answered_since: Mutex<Option<Duration>>,
+}
+
+/// The followers that get no heartbeats. See [`lease`](super::lease).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Silence {
+    ToAll,
+    /// Those that have followed later than a majority did, if one ever has.
+    ToReached {
+        majority_as_of: Option<Duration>,
+    },
 }
 
 /// State of an [`AckTracker`].
@@ -97,17 +107,20 @@ impl AckTracker {
         Self {
             clock,
             state: watch::channel(Acks::default()).0,
-            silent_in: AtomicU64::new(0),
+            silence: Mutex::default(),
             answered_since: Mutex::default(),
         }
     }
 
-    pub(super) fn set_silent(&self, term: Option<u64>) {
-        self.silent_in.store(term.unwrap_or(0), Ordering::Relaxed);
+    pub(super) fn set_silence(&self, silence: Option<(Term, Silence)>) {
+        *self.silence.lock() = silence;
     }
 
-    pub(super) fn is_silent(&self) -> bool {
-        self.silent_in.load(Ordering::Relaxed) != 0
+    pub(super) fn is_silent_to(&self, term: Term, replica: u64) -> bool {
+        let Some((_, silence)) = self.silence.lock().filter(|(of, _)| *of == term) else { return false };
+        let Silence::ToReached { majority_as_of } = silence else { return true };
+        let answers = self.state.borrow();
+        answers.term == term && answers.latest_of(replica).map(|request| request.sent) > majority_as_of
     }
 
     /// Lets the answers to requests from `since` on stand in for those to openraft's heartbeats. They do not count again.

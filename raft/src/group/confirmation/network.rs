@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::future::ready;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use futures_util::{Stream, StreamExt, stream};
 use openraft::base::{BoxFuture, BoxStream};
@@ -84,8 +83,10 @@ impl<T: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for AckClient<T
         Box::pin(async move {
             // openraft passes one heartbeat at a time.
             let mut input = input;
-            let heartbeat =
-                input.next().await.filter(|it| it.vote.leader_id.term != self.acks.silent_in.load(Ordering::Relaxed));
+            let heartbeat = input
+                .next()
+                .await
+                .filter(|it| !self.acks.is_silent_to(Term::new(it.vote.leader_id.term), self.replica));
             match heartbeat {
                 Some(it) if self.acks.has_answered(Term::new(it.vote.leader_id.term), self.replica) => {
                     Ok(stream::iter([Ok(Ok(it.prev_log_id))]).boxed())

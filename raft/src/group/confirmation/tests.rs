@@ -1,3 +1,5 @@
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use bytes::Bytes;
 use futures_util::StreamExt;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
@@ -270,4 +272,20 @@ async fn follower_that_delays_a_purge_still_gets_heartbeats() {
         answered.push(answers.next().await.is_some_and(|answer| answer.is_ok()));
     }
     assert_eq!(answered, [false, true]);
+}
+
+#[test]
+fn silence_spares_the_followers_whose_answers_would_renew_the_majority() {
+    let (clock, acks) = leader();
+    let five = voters([&[1, 2, 3, 4, 5]]);
+    let majority = || acks.majority_as_of(clock.monotonic(), in_term(5, &five));
+    let silent = |term| [2, 3, 4, 5].map(|replica| acks.is_silent_to(Term::new(term), replica));
+    answers(&acks, &[2, 3, 4]);
+    clock.set(1_900);
+    answers(&acks, &[2]);
+    acks.set_silence(Some((Term::new(5), Silence::ToReached { majority_as_of: majority() })));
+    assert_eq!([silent(5), silent(6)], [[true, false, false, false], [false; 4]]);
+    clock.set(5_000);
+    answers(&acks, &[5]);
+    assert_eq!(majority(), Some(MS(1_900)), "this news ends the silence");
 }
