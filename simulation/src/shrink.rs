@@ -190,6 +190,7 @@ fn logs_of(job: &mut Job) -> [Option<&mut usize>; 2] {
         | Job::Tail { log, .. }
         | Job::End { log, .. }
         | Job::Barrier { log, .. }
+        | Job::BarrierAtEachNode { log, .. }
         | Job::Late { log, .. }
         | Job::Hold { log, .. }
         | Job::Checkpoints { log, .. }

@@ -146,6 +146,13 @@ pub enum Job {
         /// Longest pause between two steps, in milliseconds.
         pause_ms: u64,
     },
+    /// Requests barriers from every node, so that a deposed leader is still asked when the SDK has moved on.
+    BarrierAtEachNode {
+        /// Index of the log in the scenario.
+        log: usize,
+        /// Longest pause between two requests to a node, in milliseconds.
+        pause_ms: u64,
+    },
     /// Sends each append several times, through several nodes, with the same producer and sequence.
     Repeat {
         /// Index of the log in the scenario.

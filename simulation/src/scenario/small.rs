@@ -330,11 +330,17 @@ impl Scenario {
         Self { judgement: Judgement::Journals, ..self }
     }
 
-    /// Splits five replicas for most of the run, so that a deposed leader may keep a follower.
+    /// Splits five replicas for most of the run, so that a deposed leader may keep a follower. It falls silent about when
+    /// its successor is elected, unless it is paused meanwhile.
     fn splitting_five(mut self, chance: &mut StdRng) -> Self {
         (self.nodes, self.logs[0].replicas) = (5, 5);
         self.clients[0].jobs.extend([Job::Repeat { log: 0, pause_ms: 100 }, Job::Barrier { log: 0, pause_ms: 20 }]);
-        self.and(Kind::Partition, 300, 2_200, chance.random())
+        self.clients[1].jobs.push(Job::BarrierAtEachNode { log: 0, pause_ms: 100 });
+        self = self.and(Kind::Partition, 300, 2_200, chance.random());
+        if chance.random_ratio(1, 4) {
+            return self;
+        }
+        self.and(Kind::Pause, 310, chance.random_range(900..1_600), chance.random())
     }
 
     /// Lets appends overlap.

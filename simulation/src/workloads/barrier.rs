@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::{join, join_all};
+use quipu_protocol::transport::{ChannelOptions, channel};
+use quipu_protocol::v1;
+use quipu_protocol::v1::records_client::RecordsClient;
 use quipu_sdk::{Consistency, LogName, NodeId, Offset, ReadFrom, ReaderConfig};
 
 use super::Context;
@@ -12,6 +15,8 @@ use crate::history::{Call, Outcome};
 
 /// Maximum distance from the start of a read to the barrier, in records.
 const BEFORE: u64 = 20;
+/// Timeout of a request to one node. Below its lease, so that a leader without a majority is asked several times.
+const NODE_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// Requests barriers, reads after them on any replica, and asks nodes for the end and age of their
 /// replicas.
@@ -19,6 +24,29 @@ pub(super) async fn run(context: Context, log: usize, pause_ms: u64) {
     let log = context.log(log);
     // A barrier may take long while a leader is cut off, which is just when nodes have to be asked.
     join(local_ends(&context, &log, pause_ms), barriers(&context, &log, pause_ms)).await;
+}
+
+/// Requests barriers from all nodes, whichever of them leads.
+pub(super) async fn at_each_node(context: Context, log: usize, pause_ms: u64) {
+    let log = context.log(log);
+    join_all(context.addresses.iter().map(|address| at_node(&context, address, &log, pause_ms))).await;
+}
+
+async fn at_node(context: &Context, address: &str, log: &LogName, pause_ms: u64) {
+    let channel = channel(&context.environment, address, ChannelOptions::default()).expect("the address of a node");
+    let mut records = RecordsClient::new(channel);
+    while context.is_working() {
+        context.pause(pause_ms).await;
+        let consistency = v1::Consistency::Linearizable.into();
+        let request = v1::OffsetsRequest { log: log.to_string(), consistency, log_id: 0 };
+        let operation = context.invoke(log.as_str(), Call::End);
+        let outcome = match context.environment.clock.timeout(NODE_TIMEOUT, records.offsets(request)).await {
+            Ok(Ok(offsets)) => Outcome::End { end: offsets.into_inner().end },
+            Ok(Err(status)) => Outcome::Failed { why: status.message().to_owned() },
+            Err(_) => Outcome::Failed { why: format!("{address} did not answer within {NODE_TIMEOUT:?}") },
+        };
+        context.complete(operation, outcome);
+    }
 }
 
 async fn local_ends(context: &Context, log: &LogName, pause_ms: u64) {

@@ -323,6 +323,7 @@ async fn do_job(context: Context, job: Job) {
         Job::Receive { log, plan } => Box::pin(wal::run(context, log, plan)).await,
         Job::Promote { log, after_ms } => Box::pin(wal::promote(context, log, after_ms)).await,
         Job::Barrier { log, pause_ms } => barrier::run(context, log, pause_ms).await,
+        Job::BarrierAtEachNode { log, pause_ms } => barrier::at_each_node(context, log, pause_ms).await,
         Job::Late { log, pause_ms } => late::run(context, log, pause_ms).await,
         Job::Trim { log, keep, pause_ms } => trim::run(context, log, keep, pause_ms).await,
         Job::Cursors { log, pause_ms } => cursors::run(context, log, pause_ms).await,
