@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use quipu_protocol::NodeId;
@@ -36,6 +37,8 @@ pub(super) struct SecondProcess {
     recorder: Recorder,
     /// Configuration of the next process. None starts without it.
     next: Mutex<Option<Start>>,
+    /// True if the running process has become a node of the cluster.
+    has_joined: AtomicBool,
 }
 
 struct Start {
@@ -61,6 +64,7 @@ pub(super) fn add(
             medium: Medium::new(number, rules, recorder),
             recorder: recorder.clone(),
             next: Mutex::new(None),
+            has_joined: AtomicBool::new(false),
         });
         let software = Arc::clone(&second);
         sim.host(host_name(number), move || {
@@ -99,6 +103,7 @@ impl SecondProcess {
             return self.recorder.mark(now(), "second-process-refused");
         }
         self.recorder.mark(now(), "second-process-joined");
+        self.has_joined.store(true, Ordering::Relaxed);
         server.failed().await;
     }
 }
@@ -132,9 +137,10 @@ impl Cluster<'_> {
         }
     }
 
-    /// Ends the second process under the number of `node`.
-    pub(crate) fn end_second(&mut self, node: u64) {
+    /// Ends the second process under the number of `node`. Returns true if it had joined the cluster.
+    pub(crate) fn end_second(&mut self, node: u64) -> bool {
         self.sim.crash(host_name(node).as_str());
+        self.second_processes[&node].has_joined.swap(false, Ordering::Relaxed)
     }
 }
 

@@ -291,8 +291,8 @@ impl Run<'_> {
         others.filter_map(|peer| remembers(peer)).collect()
     }
 
-    /// Returns true if the node will meet a peer that knows of the time after the copy. One that was down does not,
-    /// and one that has crashed may have forgotten it.
+    /// Returns true if the node will meet a peer that knows of the time after the copy. One that was down or cut
+    /// off does not, and one that has crashed may have forgotten it.
     pub(super) fn can_be_noticed(&self, copy: &OldCopy) -> bool {
         let witnesses = self.witnesses(copy).len();
         if self.is_calm_around(copy.node) {

@@ -131,7 +131,7 @@ pub(crate) struct OldCopy {
     pub(crate) disk: usize,
     /// Last commit of the node's journal before the copy was made.
     pub(crate) commit: u64,
-    /// The peers that served then, each with its boot number.
+    /// The peers that served then, each with its boot number. Empty if another fault may have kept the node from them.
     pub(crate) peers: Vec<(u64, u64)>,
 }
 
@@ -196,6 +196,13 @@ impl Run<'_> {
             ends_at: now + Duration::from_millis(plan.lasts_ms),
             undo: strike.undo,
         });
+        if self.active.len() > 1 {
+            for undo in self.active.iter_mut().flat_map(|fault| &mut fault.undo) {
+                if let Undo::StartOldCopy { copy, .. } = undo {
+                    copy.peers.clear();
+                }
+            }
+        }
     }
 
     /// Ends the faults that are over; if the run is `healing`, all of them, without their waits.

@@ -108,7 +108,10 @@ impl Run<'_> {
             }
         }
         for original in originals {
-            self.cluster.end_second(original.node);
+            // The number of a removed node is free. With the process that took it, the cluster loses a disk.
+            if self.cluster.end_second(original.node) && self.scenario.has_operator() {
+                self.replace_disk(original.node);
+            }
         }
     }
 
