@@ -32,7 +32,8 @@ mod old_disk;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quipu_formats::peer::{self, Founder, Introduction, JoinReply, Joined, join_reply, refusal};
+use quipu_formats::peer::refusal::Reason;
+use quipu_formats::peer::{self, Founder, Introduction, JoinReply, Joined, Refusal, join_reply};
 use quipu_formats::stored;
 use quipu_protocol::{ClusterId, Incarnation, NodeId};
 
@@ -242,6 +243,7 @@ fn create_cluster(context: &NodeContext, cluster: ClusterId, founders: &Founders
 }
 
 /// Result of a request to join.
+#[derive(Debug)]
 enum JoinOutcome {
     Joined(Joined),
     /// Ask again, for this reason.
@@ -254,15 +256,26 @@ enum JoinOutcome {
 async fn join(context: &NodeContext, via: NodeId, address: &str) -> Result<JoinOutcome, Fatal> {
     match context.peers().join(via, address, JOIN_TIMEOUT).await {
         Ok(JoinReply { outcome: Some(join_reply::Outcome::Joined(joined)) }) => Ok(JoinOutcome::Joined(joined)),
-        Ok(JoinReply { outcome: Some(join_reply::Outcome::Refusal(refusal)) }) => match refusal.reason() {
-            refusal::Reason::OlderDisk | refusal::Reason::OtherCluster | refusal::Reason::Malformed => {
-                Err(Fatal::Refused { by: via, reason: refusal.message })
-            }
-            refusal::Reason::DiskInUse => Ok(JoinOutcome::DiskInUse(refusal.message)),
-            _ => Ok(JoinOutcome::NotNow(refusal.message)),
-        },
+        Ok(JoinReply { outcome: Some(join_reply::Outcome::Refusal(refusal)) }) => {
+            classify_refusal(context.config().node, via, refusal)
+        }
         Ok(JoinReply { outcome: None }) => Ok(JoinOutcome::NotNow("its answer is empty".to_owned())),
         Err(error) => Ok(JoinOutcome::NotNow(error.to_string())),
+    }
+}
+
+/// Fails if the refusal that `node` has received `by` another one is final.
+fn classify_refusal(node: NodeId, by: NodeId, refusal: Refusal) -> Result<JoinOutcome, Fatal> {
+    match refusal.reason() {
+        Reason::OlderDisk | Reason::OtherCluster | Reason::Malformed => {
+            Err(Fatal::Refused { by, reason: refusal.message })
+        }
+        // An earlier request has added the node, and its answer was lost.
+        Reason::Removed => Err(Fatal::Removed { node }),
+        Reason::DiskInUse => Ok(JoinOutcome::DiskInUse(refusal.message)),
+        Reason::NotNow | Reason::NotLeader | Reason::NoSuchReplica | Reason::Stopped | Reason::Unspecified => {
+            Ok(JoinOutcome::NotNow(refusal.message))
+        }
     }
 }
 

@@ -3,7 +3,8 @@ use std::collections::BTreeMap;
 use quipu_formats::peer::{Founder, Introduction, NodeAddress};
 use quipu_protocol::{ClusterId, NodeId};
 
-use super::{Decision, cluster_id, decide, founders_of};
+use super::{Decision, Fatal, JoinOutcome, Reason, classify_refusal, cluster_id, decide, founders_of};
+use crate::peers::refusal;
 
 fn new_node(node: u64, incarnation: u64) -> Introduction {
     let configured = (1..=3).map(|node| NodeAddress { node, address: format!("n{node}:1") }).collect();
@@ -92,4 +93,12 @@ fn another_disk_gives_the_new_cluster_another_id() {
     let before = founders_of(&[founder(1, 10), founder(2, 20)]);
     let after = founders_of(&[founder(1, 10), founder(2, 21)]);
     assert_ne!(cluster_id(&before), cluster_id(&after));
+}
+
+#[test]
+fn node_that_was_removed_stops_asking_to_join() {
+    let (node, by) = (NodeId::new(4), NodeId::new(1));
+    let after = |reason| classify_refusal(node, by, refusal(reason, "why"));
+    assert!(matches!(after(Reason::Removed), Err(Fatal::Removed { node: removed }) if removed == node));
+    assert!(matches!(after(Reason::NotNow), Ok(JoinOutcome::NotNow(_))));
 }
