@@ -8,6 +8,7 @@
 //!   coordinator does not have open. The participant's leader then ends it.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use quipu_formats::stored::{self, EndedTransaction, OpenTransaction};
 use quipu_protocol::point;
@@ -72,6 +73,14 @@ impl Participant {
         }
         self.number_of(key).filter(|number| *number == key.number)?;
         self.open.remove(&producer)
+    }
+
+    /// Forgets the writes before the `offsets` that a log keeps, up to its end.
+    pub(crate) fn limit_to(&mut self, offsets: Range<u64>) {
+        self.open.retain(|_, open| {
+            open.first_offset = open.first_offset.max(offsets.start);
+            offsets.contains(&open.first_offset)
+        });
     }
 
     pub(crate) fn snapshot(&self) -> Option<stored::Participant> {

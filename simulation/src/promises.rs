@@ -310,7 +310,7 @@ pub const ALL: &[(&str, &str)] = &[
     // Of a backup that is restored beside its cluster.
     (
         "a-recovered-copy-stands-alone",
-        "A recovered copy has its own id and addresses, accepts appends at its own ends, and refuses lost positions.",
+        "A recovered copy has its own id and addresses, serves reads and appends, and refuses lost positions.",
     ),
     (
         "no-number-is-issued-twice",

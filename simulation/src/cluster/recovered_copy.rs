@@ -180,8 +180,8 @@ impl RecoveredCopy {
     }
 }
 
-/// Reads the last shared record of `log`, and appends one at its end. A position behind that one, in
-/// the cluster `from`, has to be refused.
+/// Reads the last shared record of `log`, appends one at its end, and reads the first one in the journal. A position
+/// behind the new record, in the cluster `from`, has to be refused.
 async fn use_log(
     client: &Client,
     from: ClusterId,
@@ -200,6 +200,12 @@ async fn use_log(
     // A compacted log needs the key.
     let record = Record { key: Some(HOST.into()), ..producer.record(HOST) };
     let next = producer.append_at(survived.end, vec![record]).await?.end();
+    let described = client.describe_log(&log.name).await?;
+    let first = described.range.start().max(Offset::new(described.archive.map_or(0, |archive| archive.end)));
+    if first < next {
+        let config = ReaderConfig { from: ReadFrom::Offset(first), on_trimmed: OnTrimmed::End, ..Default::default() };
+        client.reader(&log.name, config)?.next().await?;
+    }
     let lost = Position { cluster: from, log: log.id, next };
     match client.reader_at(&log.name, lost, ReaderConfig::default())?.next().await {
         Err(ReadError::Diverged(Divergence::LostInRecovery { .. })) => Ok(()),

@@ -13,13 +13,20 @@ use crate::machine::MachineError;
 use crate::types::LogReply;
 
 impl LogMachine {
-    /// Ends the work of the former cluster's clients, and skips the numbers that they may have.
+    /// Ends the work of the former cluster's clients, and skips the numbers that they may have. Trims the records that
+    /// the recovered replica lacks.
     pub(super) fn recover(&mut self, recovery: &stored::RecoverLog) -> Result<LogReply, MachineError> {
         let number = check_number(recovery.numbered_after)?;
         self.numbered_after = self.numbered_after.max(number);
         self.writer.recover(WriterEpoch::new(number), self.time.by_clock(self.time.now()));
         self.cursors.recover(number, &recovery.ends);
         self.checkpoints.end_uploads();
+        let start = recovery.start.min(self.end.get());
+        if start > self.start.get() {
+            // Open transactions would stop the trim.
+            self.transactions.limit_to(start..self.end.get());
+            self.trim(&stored::Trim { to: start, on_holds: stored::OnHolds::End.into(), past_before: 0 });
+        }
         Ok(LogReply::None)
     }
 
@@ -69,6 +76,6 @@ impl LogMachine {
             (Cursors::from_snapshot(&mut state)?, Writer::from_snapshot(state.writer, Offset::ZERO)?);
         let numbered_after = check_number(import.numbered_after.max(writer.status().epoch.get() + 1))?;
         (self.cursors, self.writer, self.restored_by) = (cursors, writer, import.restored_by);
-        self.recover(&stored::RecoverLog { numbered_after, ends: Vec::new() }).map(drop)
+        self.recover(&stored::RecoverLog { numbered_after, ..Default::default() }).map(drop)
     }
 }

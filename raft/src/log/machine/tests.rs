@@ -346,6 +346,19 @@ fn compacted_records_are_not_readable_even_after_the_start() {
 }
 
 #[test]
+fn recovery_trims_missing_records_even_of_an_open_transaction() {
+    let after_recovery_at = |start| {
+        let mut machine = LogMachine::new();
+        apply(&mut machine, 1, NOW, vec![batch(6, None)]);
+        machine.transactions.on_write(quipu_protocol::v1::TransactionKey::default(), 2);
+        machine.recover(&stored::RecoverLog { start, ..Default::default() }).unwrap();
+        LogMachine::new().install(&machine.snapshot()).expect("the state is valid");
+        (machine.range().start().get(), machine.stable_end().get(), machine.transactions().open().len())
+    };
+    assert_eq!([0, 1, 4, 6, 9].map(after_recovery_at), [(0, 2, 1), (1, 2, 1), (4, 4, 1), (6, 6, 0), (6, 6, 0)]);
+}
+
+#[test]
 fn log_time_never_goes_back() {
     let mut machine = LogMachine::new();
     apply(&mut machine, 1, NOW, vec![batch(1, None)]);

@@ -81,7 +81,8 @@ impl<M: Machine> Shared<M> {
     }
 
     /// Applies all entries in the journal, committed or not, and writes nothing. `look` gets the state
-    /// after those that the journal has as committed. `machine` has applied nothing.
+    /// after those that the journal has as committed. `machine` has applied nothing. The result knows the
+    /// replica's compaction point.
     pub(crate) async fn replay_all<T>(
         machine: M,
         journal: &Journal,
@@ -98,6 +99,9 @@ impl<M: Machine> Shared<M> {
         let committed = Self::advance(&mut state, journal, key, saved, held.committed).await?;
         let looked = look(&state);
         let last = Self::advance(&mut state, journal, key, committed, held.last).await?;
+        if let Some(in_journal) = compaction::load(journal, key).await? {
+            state.compacted(&in_journal.snapshot).map_err(io::Error::other)?;
+        }
         Ok((looked, state, last.map(|last| last.membership).unwrap_or_default()))
     }
 

@@ -29,6 +29,8 @@
 //! - One cluster id names one history. The former cluster may still run, or start again. So no
 //!   entry is written before the directory has left it, and no node starts on a directory whose
 //!   recovery was interrupted. The recovery can be repeated.
+//! - A recovered log can be read from its start. No other replica will send the entry that explains missing records, so
+//!   the recovery trims them.
 //! - No number is issued twice. Ids of logs, replicas, uploads and members, writer epochs, sessions,
 //!   holds and generations continue above [`Catalog::unissued_number`].
 //!
@@ -283,7 +285,8 @@ impl Recovery {
             let key = log.survived.and_then(|_| self.replica_here(catalog, log.id))?;
             let end = |other: &LogId| Some(stored::LogEnd { log: other.get(), end: origin.logs.get(other)?.end.get() });
             let ends = log.cursors_of.iter().filter_map(end).collect();
-            let recovery = stored::RecoverLog { numbered_after: origin.numbered_after, ends };
+            let start = if let Completeness::LacksRecords { before } = log.completeness { before.get() } else { 0 };
+            let recovery = stored::RecoverLog { numbered_after: origin.numbered_after, ends, start };
             Some(self.vote_alone(key, Some(recovery_command(origin.recovered_at, recovery))))
         };
         for some in logs.chunks(AT_ONCE) {

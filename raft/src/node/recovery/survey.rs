@@ -41,6 +41,13 @@ pub enum Completeness {
     /// It had not finished copying the log from the others.
     #[display("resync not finished")]
     Resyncing,
+    /// It has installed a snapshot, but lacks the later entry that trimmed or archived the records in it. A recovery
+    /// trims the log to `before`.
+    #[display("lacks records before {before}")]
+    LacksRecords {
+        /// First offset from which on it has all records.
+        before: Offset,
+    },
     /// It lacks chunks of a checkpoint.
     #[display("checkpoint incomplete")]
     LacksChunks,
@@ -93,7 +100,9 @@ impl Recovery {
                 Err(_) if self.context.journal().damage(key).is_some() => return Ok(copy(Completeness::Damaged, None)),
                 replayed => replayed?,
             };
-        let completeness = if !Membership::of(&membership).is_voter(replica) {
+        let completeness = if state.local_range() != state.range() {
+            Completeness::LacksRecords { before: state.local_range().start() }
+        } else if !Membership::of(&membership).is_voter(replica) {
             Completeness::Resyncing
         } else if !self.chunks.has_all_of(id, state.checkpoints()).await? {
             Completeness::LacksChunks

@@ -1,5 +1,6 @@
 //! Tests of recoveries that are interrupted, or repeated.
 
+use prost::Message as _;
 use quipu_protocol::{Incarnation, Index, LogConfig, Timestamp};
 use quipu_storage::journal::JournalConfig;
 use quipu_storage::{MemoryDisk, MemoryKv};
@@ -94,6 +95,23 @@ async fn interrupted_recovery_leaves_the_directory_unchanged_or_outside_of_its_c
             return;
         }
     }
+}
+
+#[tokio::test]
+async fn replica_with_a_snapshot_but_without_its_trim_is_incomplete_and_continues_after_the_snapshot() {
+    let node = open(&member().await);
+    let mut installed = LogMachine::new();
+    installed.install(&stored::LogState { start: 1, end: 4, ..Default::default() }.encode_to_vec().into()).unwrap();
+    Shared::replace_state(&installed, node.context.journal(), ORDERS, NodeId::new(1)).await.unwrap();
+
+    let refused = node.recover(RecoveryMode::IfComplete).await;
+    let Err(RecoveryError::Incomplete { logs, .. }) = refused else { panic!("{refused:?}") };
+    assert_eq!(logs[0].completeness.to_string(), "lacks records before 4");
+    node.recover(RecoveryMode::EvenIfIncomplete).await.expect("the disk has space");
+    assert_eq!(state::<LogMachine>(&node, ORDERS).await.range().start().get(), 4);
+    let again = node.recover(RecoveryMode::DryRun).await.expect("the journal can be read");
+    assert_eq!(again.logs[0].completeness, Completeness::Complete);
+    node.context.close().await;
 }
 
 #[tokio::test]

@@ -102,6 +102,9 @@ pub struct RecoverLog {
     /// Cursors with a position in one of these logs move back to its end.
     #[prost(message, repeated, tag = "2")]
     pub ends: ::prost::alloc::vec::Vec<LogEnd>,
+    /// The log is trimmed to this offset, because the recovered replica lacks records before it.
+    #[prost(uint64, tag = "3")]
+    pub start: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogEnd {
