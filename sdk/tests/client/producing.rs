@@ -256,7 +256,7 @@ async fn records_share_a_batch_until_the_linger_time_or_a_flush() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn batch_grows_behind_an_unanswered_one_only_on_a_crowded_stream() {
+async fn batch_grows_behind_an_unanswered_one_only_on_a_crowded_stream_and_not_for_long() {
     for (unanswered, sent_behind) in [(500, 1), (512, 0)] {
         let cluster = ScriptedCluster::start(1).await;
         let config = ClientConfig { request_timeout: Duration::from_secs(3600), ..cluster.client_config() };
@@ -273,6 +273,8 @@ async fn batch_grows_behind_an_unanswered_one_only_on_a_crowded_stream() {
         let newcomer = producer(&client, ProducerConfig::default());
         newcomer.send(newcomer.record("first")).await.expect("room").await.expect("acknowledged");
         assert_eq!(cluster.appends(), 2 + unanswered + sent_behind);
+        // The batch before it is never answered.
+        cluster.until(|cluster| cluster.appends() == 3 + unanswered).await;
     }
 }
 

@@ -83,6 +83,8 @@ pub(super) struct SendQueue {
     paused: bool,
     /// True if the stream was crowded when it last asked for a request.
     is_crowded: bool,
+    /// Time at which the stream asks again by itself.
+    asks_at: Option<Duration>,
     /// True if several batches may be in flight on the stream. With sequences, this requires that
     /// one was acknowledged on it.
     is_pipelined: bool,
@@ -143,6 +145,7 @@ impl SendQueue {
             identity: None,
             paused: false,
             is_crowded: false,
+            asks_at: None,
             is_pipelined: true,
             in_flight: 0,
             in_flight_bytes: 0,
@@ -235,25 +238,31 @@ impl SendQueue {
         self.sent.is_empty() && self.ready.is_empty() && self.open_batch.is_empty()
     }
 
-    /// True if [`next`](Self::next) would return a request, now or after the linger time.
+    /// True if [`next`](Self::next) would return a request, or another time than it did last.
     pub(super) fn may_send(&self) -> bool {
+        let has_news = || self.open_batch_due_at().is_some_and(|at| self.asks_at != Some(at));
         !self.paused
             && self.has_turn()
             && (!self.config.idempotent || self.identity.is_some())
             && (self.cursor < self.sent.len()
-                || (self.sent.len() < self.config.in_flight && (!self.ready.is_empty() || self.is_open_batch_due())))
+                || (self.sent.len() < self.config.in_flight && (!self.ready.is_empty() || has_news())))
     }
 
     pub(super) const fn set_crowded(&mut self, is_crowded: bool) {
         self.is_crowded = is_crowded;
     }
 
+    /// Time from which on the open batch may be sent; `None` while it is empty or too small.
+    ///
     /// Behind two batches in flight, the open one grows until it has half of their bytes. So a steady load is
-    /// divided into about three batches, whatever its rate and the latency. On a crowded stream it grows behind any batch.
-    fn is_open_batch_due(&self) -> bool {
-        !self.open_batch.is_empty()
-            && (self.in_flight == 0 || !self.is_crowded)
-            && (self.in_flight < 2 || 2 * self.open_batch.buffer_bytes() >= self.in_flight_bytes)
+    /// divided into about three batches, whatever its rate and the latency. On a crowded stream it grows behind any batch,
+    /// for up to [`CROWDED_LINGER`].
+    fn open_batch_due_at(&self) -> Option<Duration> {
+        let at = self.open_batch.linger_ends_at()?;
+        if self.is_crowded && self.in_flight > 0 {
+            return Some(at.max(self.open_batch.since()? + CROWDED_LINGER));
+        }
+        (self.in_flight < 2 || 2 * self.open_batch.buffer_bytes() >= self.in_flight_bytes).then_some(at)
     }
 
     pub(super) fn needs_identity(&self) -> bool {
@@ -267,6 +276,7 @@ impl SendQueue {
 
     /// Returns the next request for the stream.
     pub(super) fn next(&mut self, now: Duration) -> Next {
+        self.asks_at = None;
         if self.paused || self.needs_identity() || !self.has_turn() {
             return Next::Nothing;
         }
@@ -281,9 +291,9 @@ impl SendQueue {
             return Next::Nothing;
         }
         if self.ready.is_empty() {
-            match self.open_batch.linger_ends_at().filter(|_| self.is_open_batch_due()) {
+            match self.open_batch_due_at() {
                 None => return Next::Nothing,
-                Some(at) if now < at => return Next::At(at),
+                Some(at) if now < at => return Next::At(*self.asks_at.insert(at)),
                 Some(_) => self.close_open_batch(),
             }
         }
@@ -315,6 +325,7 @@ impl SendQueue {
     /// Handles the start of a stream, which has no batches in flight.
     pub(super) fn stream_begins(&mut self, now: Duration) {
         self.progress_at = now;
+        self.asks_at = None;
         self.is_pipelined = !self.config.idempotent;
     }
 
@@ -430,3 +441,7 @@ impl SendQueue {
 /// Slowest transfer that does not count as a stall. A stream gets more time to respond, according
 /// to the bytes in flight.
 const SLOWEST_BYTES_PER_SECOND: usize = 1 << 20;
+
+/// Longest growth of a batch behind others on a crowded stream. Those may still wait for their log's turn on the node,
+/// and then share their entry with it. Otherwise each record of an overloaded log would wait for two turns.
+const CROWDED_LINGER: Duration = Duration::from_millis(250);
