@@ -6,6 +6,7 @@
 mod cluster;
 mod failover;
 mod logs;
+mod overload;
 mod replica;
 mod report;
 mod takeover;
@@ -21,7 +22,7 @@ use quipu_cli::failure::Failure;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Measure many logs, replicated state, failovers, takeovers and TLS.
+/// Measure many logs, overload, replicated state, failovers, takeovers and TLS.
 ///
 /// `quipu bench` measures appends, reads and disks.
 #[derive(Debug, Parser)]
@@ -36,6 +37,7 @@ struct Arguments {
 #[derive(Debug, Subcommand)]
 enum Benchmark {
     Logs(logs::LogsArguments),
+    Overload(overload::OverloadArguments),
     Replica(replica::ReplicaArguments),
     Report(report::ReportArguments),
     Failover(failover::FailoverArguments),
@@ -57,6 +59,9 @@ async fn run(Arguments { benchmark, connection }: Arguments) -> Result<(), Failu
     let environment = &quipu_sdk::system::environment();
     match benchmark {
         Benchmark::Logs(arguments) => logs::run(&arguments, &connection.client(environment)?, environment).await,
+        Benchmark::Overload(arguments) => {
+            overload::run(&arguments, &connection.client(environment)?, environment).await
+        }
         Benchmark::Replica(arguments) => replica::run(&arguments, &connection, environment).await,
         Benchmark::Report(arguments) => report::run(&arguments, &connection.client(environment)?, environment).await,
         Benchmark::Failover(arguments) => failover::run(arguments, environment).await,

@@ -25,6 +25,19 @@ async fn benchmark_of_many_logs_deletes_only_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn overload_benchmark_accounts_for_every_record_and_leaves_no_logs() {
+    let cluster = Cluster::of(1).start().await;
+    let arguments = ["overload", "--logs=5", "--backlog=1024", "--overload-ms=200", "--phase-ms=200", "--json"];
+    let result = bench_of(&cluster, arguments).succeeds().await.json();
+    for phase in ["few_in_flight", "before", "full_backlog", "overload", "afterwards"] {
+        let [offered, shed, records] = ["offered", "shed", "records"].map(|it| result[phase][it].as_u64().expect(it));
+        assert_eq!(offered, shed + records, "{result}");
+    }
+    assert!(result["full_backlog"]["records"].as_u64() >= Some(1), "{result}");
+    assert!(cluster.client().list_logs().await.expect("the logs").is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn replica_benchmark_measures_every_pair_and_leaves_no_logs() {
     let cluster = Cluster::start(1).await;
     let bench =
