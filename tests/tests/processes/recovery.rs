@@ -324,7 +324,43 @@ async fn backup_without_the_chunks_of_a_checkpoint_is_incomplete() {
     let listed = recover_with(node, &["--dry-run"]).await.exits_with(0);
     assert!(listed.text().contains("1 complete log;"), "{listed}");
     fs::remove_dir_all(node.data_directory().join("chunks")).expect("they can be removed");
-    recover_with(node, &["--accept-data-loss"]).await.exits_with(1).mentions("checkpoint incomplete");
+    recover_with(node, &["--accept-data-loss"]).await.exits_with(1).mentions("checkpoint or archive incomplete");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn trim_past_a_lost_archive_lets_new_nodes_copy_the_log() {
+    let cluster = Cluster::start(3).await;
+    let node = cluster.node(1);
+    let create = ["log", "create", "users", "--cleanup-policy=compact", "--max-compaction-lag-ms=1000"];
+    cluster.quipu(create).succeeds().await;
+    cluster.quipu(["append", "users", "--key-separator", "="]).input("a=1\nb=2\n").succeeds().await;
+    eventually("the log has an archive", async || match cluster.describe("users").await.archive {
+        Some(archive) if archive.end == 2 => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+    // Every replica has the archive's entry once it has a later one.
+    cluster.quipu(["append", "users", "--key-separator", "="]).input("c=3\n").succeeds().await;
+    cluster.each_replica_reads("users").await;
+    cluster.kill_all();
+    fs::remove_dir_all(node.data_directory().join("chunks")).expect("they can be removed");
+    let recovered = recover_with(node, &["--accept-data-loss", "--accept-incomplete"]).await;
+    recovered.exits_with(0).shows("checkpoint or archive incomplete");
+
+    node.start().serves().await;
+    at(node, ["log", "trim", "users", "--to", "3"]).succeeds().await;
+    at(node, ["append", "users", "--key-separator", "="]).input("d=4\n").succeeds().await;
+    for other in [2, 3] {
+        cluster.node(other).erase_data().start();
+    }
+    eventually("every node is up", async || {
+        let status = status(node).await;
+        let nodes = status["nodes"].as_array().expect("a list");
+        let up = nodes.iter().filter(|node| node["state"] == "up").count();
+        (up == 3).then_some(()).ok_or_else(|| status.to_string())
+    })
+    .await;
+    at(node, ["read", "users", "--replica", "3"]).succeeds().await.prints("4\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -27,12 +27,18 @@ impl Archives {
     pub(super) async fn pass(&self, log: &LogReplica) -> Result<(), ArchiveError> {
         let mut writer = ArchiveWriter::begin(self, log).await?;
         let committed = async {
-            let old = self.load_index(log.key().group, &writer.before).await?;
+            let old = match self.load_index(log.key().group, &writer.before).await {
+                // Otherwise a lost index would stay forever, and new replicas would wait for it.
+                Err(_) if writer.before.end() <= log.range().start() => None,
+                loaded => Some(loaded?),
+            };
             let credit = GrowthCredit::new(log);
-            Pass { owner: self, log, old: &old, writer: &mut writer, credit }.run().await.map(|()| old)
+            let empty = Index::default();
+            Pass { owner: self, log, old: old.as_ref().unwrap_or(&empty), writer: &mut writer, credit }.run().await?;
+            Ok(old.map(|old| old.extents))
         };
         match committed.await {
-            Ok(old) => self.sweep(log, writer.id, &old.extents, &writer.extents).await,
+            Ok(old) => self.sweep(log, writer.id, old.as_deref(), &writer.extents).await,
             Err(error) => {
                 writer.abort().await;
                 Err(error)

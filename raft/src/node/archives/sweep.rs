@@ -38,23 +38,24 @@ impl Archives {
         format!("logs/{}", self.context.peers().cluster().unwrap_or_default())
     }
 
-    /// Deletes the objects that are unused since `pass` has committed the extents `new` instead of `old`.
+    /// Deletes the objects that are unused since `pass` has committed the extents `new` instead of `old`,
+    /// which may be unknown.
     pub(super) async fn sweep(
         &self,
         log: &LogReplica,
         pass: CheckpointId,
-        old: &[Extent],
+        old: Option<&[Extent]>,
         new: &[Extent],
     ) -> Result<(), ArchiveError> {
         let Some(since) = log.local_checkpoints().unswept_since() else { return Ok(()) };
         let directory = self.directory_of(log.key().group);
         let own =
             |extent: &Extent| Some(extent.object.as_ref()?.strip_prefix(&directory)?.strip_prefix('/')?.to_owned());
-        let mut unused: BTreeSet<String> =
-            match since < pass || new.is_empty() || pass.get().is_multiple_of(PASSES_PER_LISTING) {
-                true => self.store()?.list(&directory).await?,
-                false => old.iter().filter_map(own).collect(),
-            };
+        let needs_listing = since < pass || new.is_empty() || pass.get().is_multiple_of(PASSES_PER_LISTING);
+        let mut unused: BTreeSet<String> = match old.filter(|_| !needs_listing) {
+            Some(old) => old.iter().filter_map(own).collect(),
+            None => self.store()?.list(&directory).await?,
+        };
         let used: BTreeSet<String> = new.iter().filter_map(own).collect();
         let has_ended = |name: &str| {
             name.split_once('-').and_then(|(id, _)| id.parse().ok()).is_some_and(|id: u64| id <= pass.get())

@@ -48,8 +48,8 @@ pub enum Completeness {
         /// First offset from which on it has all records.
         before: Offset,
     },
-    /// It lacks chunks of a checkpoint.
-    #[display("checkpoint incomplete")]
+    /// It lacks chunks of a checkpoint, or of its archive.
+    #[display("checkpoint or archive incomplete")]
     LacksChunks,
     /// It has damaged entries.
     #[display("damaged")]
