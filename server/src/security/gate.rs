@@ -63,6 +63,8 @@ impl Accepted {
         };
         let registration = security.connections.register(connection.peer_address(), port);
         let client = Arc::clone(&registration.client);
+        // The time for the login applies instead, and its end is counted.
+        let connection = connection.close_if_silent_until(Box::pin(pending()));
         let (gate, shaking) = (Box::new(Gate::new(Box::new(connection), registration)), Arc::clone(&client));
         let handshake = async move {
             let accepted = security.connections.tls().accept(gate, shaking.from, protocol).await;

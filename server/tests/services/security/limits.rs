@@ -36,6 +36,14 @@ async fn connection_is_closed_unless_it_logs_in_in_time() {
 }
 
 #[tokio::test]
+async fn silent_connection_lasts_until_its_login_timeout_and_is_counted() {
+    let cluster = Cluster::start_with(&[1], &[("security.login_timeout_ms", 30_000)]).await;
+    let mut silent = cluster.plaintext().connect("node:1").await;
+    let _ = cluster.hurry(silent.read_to_end(&mut Vec::new())).await;
+    assert_eq!(cluster.metric(CLOSED).await, 1);
+}
+
+#[tokio::test]
 async fn thousand_slow_connections_displace_each_other_and_no_client() {
     const SLOW: u64 = 1_000;
     const LIMIT: u64 = 100;
