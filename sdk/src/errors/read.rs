@@ -35,8 +35,8 @@ pub enum ReadError {
     /// The saved position at which the reader was to begin is not one of this log.
     #[error("the saved position does not fit the log: {0}")]
     Diverged(Divergence),
-    /// The cluster has no node with this id.
-    #[error("the cluster has no node {node}")]
+    /// The cluster has no node with this id, or that node has not joined it yet.
+    #[error("the cluster has no node {node}, or it has not joined yet")]
     UnknownNode {
         /// The id.
         node: NodeId,

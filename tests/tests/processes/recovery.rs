@@ -85,6 +85,7 @@ async fn commands_for_a_restored_backup_never_reach_its_original() {
     let (restored, from) = (status(test.node(1)).await, status(original.node(1)).await);
     assert!(restored["cluster"] != from["cluster"] && restored["recovered_from"] == from["cluster"], "{restored}");
     assert!(original.nodes().iter().all(|node| !restored.to_string().contains(node.address())), "{restored}");
+    let _ = at(test.node(1), ["doctor"]).run().await.exits_with(1).shows("node 2 has not joined the cluster");
     at(test.node(1), ["append", "orders"]).input("test\n").succeeds().await;
     test.start_all().await;
     test.is_whole("orders", 3, &Default::default()).await;

@@ -32,6 +32,10 @@ pub(super) fn check(survey: &Survey, site: &Site) -> Vec<Finding> {
 fn outage(node @ NodeStatus { id, address, .. }: &NodeStatus, survey: &Survey, site: &Site) -> Option<Finding> {
     let restart = filled(&site.restart_command, node);
     Some(match survey.outages.get(id)? {
+        Outage::NotJoined => Problem.of("missing-node", id, format!("node {id} has not joined the cluster")).advice(
+            "After a recovery, start it with an empty data directory. If it is not to return, see quipu node remove.",
+            "quipu node list",
+        ),
         Outage::Dead => Problem.of("dead-node", id, format!("node {id} is down: its process does not run")).advice(
             format!("{address} refuses connections. The end of the node's log says why. Stop no other node."),
             restart,

@@ -53,6 +53,8 @@ pub struct Survey {
 /// Reason why the peers of a node get no answer.
 #[derive(Clone, Debug)]
 pub(super) enum Outage {
+    /// The cluster knows no address of it, as after a recovery.
+    NotJoined,
     Dead,
     LostDirectory,
     Frozen,
@@ -190,6 +192,9 @@ async fn old_transaction(client: &Client) -> Result<Option<HeldUp>, Failure> {
 
 /// Connects to a node that is down. The kernel accepts a connection even for a process that is stopped.
 async fn outage(node: &NodeStatus, environment: &Environment, site: &Site) -> Outage {
+    if node.address.is_empty() {
+        return Outage::NotJoined;
+    }
     let connected = environment.clock.timeout(PROBE_TIMEOUT, environment.network.connect(&node.address)).await;
     let mut connection = match connected.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
         Ok(connection) => connection,
