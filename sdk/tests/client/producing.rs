@@ -257,7 +257,7 @@ async fn records_share_a_batch_until_the_linger_time_or_a_flush() {
 
 #[tokio::test(start_paused = true)]
 async fn batch_grows_behind_an_unanswered_one_only_on_a_crowded_stream_and_not_for_long() {
-    for (unanswered, sent_behind) in [(500, 1), (512, 0)] {
+    for (unanswered, pause_ms, sent_behind) in [(500, 0, 1), (512, 0, 0), (512, 250, 1)] {
         let cluster = ScriptedCluster::start(1).await;
         let config = ClientConfig { request_timeout: Duration::from_secs(3600), ..cluster.client_config() };
         let client = Client::new(config, cluster.environment()).expect("a good configuration");
@@ -268,8 +268,12 @@ async fn batch_grows_behind_an_unanswered_one_only_on_a_crowded_stream_and_not_f
             drop(enqueue(member, "a").await);
         }
         cluster.until(|cluster| cluster.appends() == 1 + unanswered).await;
+        tokio::time::advance(Duration::from_millis(pause_ms)).await;
         drop(crowd[0].send(crowd[0].record("behind")).await.expect("room"));
+        let clock = cluster.environment().clock;
+        let since = clock.monotonic();
         cluster.until(|cluster| cluster.appends() == 1 + unanswered + sent_behind).await;
+        assert!(clock.monotonic() < since + Duration::from_millis(100), "the batch has waited, in paused time");
         let newcomer = producer(&client, ProducerConfig::default());
         newcomer.send(newcomer.record("first")).await.expect("room").await.expect("acknowledged");
         assert_eq!(cluster.appends(), 2 + unanswered + sent_behind);

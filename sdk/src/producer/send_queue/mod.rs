@@ -85,6 +85,8 @@ pub(super) struct SendQueue {
     is_crowded: bool,
     /// Time at which the stream asks again by itself.
     asks_at: Option<Duration>,
+    /// Time of the last request.
+    sent_at: Duration,
     /// True if several batches may be in flight on the stream. With sequences, this requires that
     /// one was acknowledged on it.
     is_pipelined: bool,
@@ -146,6 +148,7 @@ impl SendQueue {
             paused: false,
             is_crowded: false,
             asks_at: None,
+            sent_at: Duration::ZERO,
             is_pipelined: true,
             in_flight: 0,
             in_flight_bytes: 0,
@@ -256,11 +259,11 @@ impl SendQueue {
     ///
     /// Behind two batches in flight, the open one grows until it has half of their bytes. So a steady load is
     /// divided into about three batches, whatever its rate and the latency. On a crowded stream it grows behind any batch,
-    /// for up to [`CROWDED_LINGER`].
+    /// until that is [`CROWDED_INTERVAL`] old.
     fn open_batch_due_at(&self) -> Option<Duration> {
         let at = self.open_batch.linger_ends_at()?;
         if self.is_crowded && self.in_flight > 0 {
-            return Some(at.max(self.open_batch.since()? + CROWDED_LINGER));
+            return Some(at.max(self.sent_at + CROWDED_INTERVAL));
         }
         (self.in_flight < 2 || 2 * self.open_batch.buffer_bytes() >= self.in_flight_bytes).then_some(at)
     }
@@ -310,6 +313,7 @@ impl SendQueue {
         if self.in_flight == 0 {
             self.progress_at = now;
         }
+        self.sent_at = now;
         let sent = &mut self.sent[position];
         sent.request = self.next_request;
         sent.state = BatchState::InFlight;
@@ -442,6 +446,6 @@ impl SendQueue {
 /// to the bytes in flight.
 const SLOWEST_BYTES_PER_SECOND: usize = 1 << 20;
 
-/// Longest growth of a batch behind others on a crowded stream. Those may still wait for their log's turn on the node,
-/// and then share their entry with it. Otherwise each record of an overloaded log would wait for two turns.
-const CROWDED_LINGER: Duration = Duration::from_millis(250);
+/// Time between the unanswered batches of a log on a crowded stream. They share an entry if the first still waits for
+/// its log's turn on the node. If the second waited for the answer, each record of an overloaded log would take two turns.
+const CROWDED_INTERVAL: Duration = Duration::from_millis(250);
