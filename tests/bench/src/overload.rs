@@ -1,8 +1,8 @@
 //! `quipu-bench overload`: many logs under twice the load that the cluster can take, and afterwards.
 //!
 //! ```text
-//!   few in flight ─► half of that rate ─► full backlog ─► twice that rate ─► half of the first rate
-//!                    normal latency       capacity        the rest is shed   time until the latency is normal
+//!   few in flight ─► a share of that rate ─► full backlog ─► twice that rate ─► that share again
+//!                    normal latency          capacity        the rest is shed   time until the latency is normal
 //! ```
 //!
 //! At a fixed rate, a latency counts from the moment at which its record was due.
@@ -36,7 +36,7 @@ const NORMAL_WINDOWS: usize = 4;
 /// Measure overload, and the recovery from it.
 ///
 /// Creates a topic, and sends each record of 1 KiB to the next partition. Measures the rate with
-/// 1,024 records in flight, the latency at half of that rate, and the rate with a full backlog. Then
+/// 1,024 records in flight, the latency at a share of that rate, and the rate with a full backlog. Then
 /// it offers twice that rate, and returns to the low one.
 ///
 /// The latency is normal again once the medians of four windows in a row are at most twice the
@@ -55,6 +55,9 @@ pub(crate) struct OverloadArguments {
     /// Number of unacknowledged records beyond which the client sheds new ones, from 1024 to 1000000.
     #[arg(long, value_name = "N", default_value_t = 32_768, value_parser = clap::value_parser!(u32).range(1_024..=1_000_000))]
     backlog: u32,
+    /// Load before and after the overload, in percent of the rate with 1,024 records in flight, from 1 to 100.
+    #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100))]
+    normal_percent: u32,
     /// Length of the overload, in milliseconds, from 40 to 3600000.
     #[arg(long, value_name = "MS", default_value_t = 60_000, value_parser = clap::value_parser!(u64).range(40..=3_600_000))]
     overload_ms: u64,
@@ -173,13 +176,14 @@ async fn measure(
         records += writer.offer("waking up", Load::InFlight(FEW_IN_FLIGHT), length, 1).await?.acknowledged;
     }
     let few = writer.offer("few in flight", Load::InFlight(FEW_IN_FLIGHT), length, 1).await?.rate();
+    let normal = Load::PerSecond(few * f64::from(arguments.normal_percent) / 100.0);
     writer.drain().await?;
-    writer.offer("before", Load::PerSecond(few / 2.0), length, 1).await?;
+    writer.offer("before", normal, length, 1).await?;
     writer.drain().await?;
     let terms_before = terms(topic, client).await?;
     let capacity = writer.offer("full backlog", Load::InFlight(backlog), length, 1).await?.rate();
     writer.offer("overload", Load::PerSecond(2.0 * capacity), Duration::from_millis(arguments.overload_ms), 1).await?;
-    writer.offer("afterwards", Load::PerSecond(few / 2.0), length, WINDOWS).await?;
+    writer.offer("afterwards", normal, length, WINDOWS).await?;
     writer.drain().await?;
     let changed = terms(topic, client).await?.into_iter().zip(terms_before).filter(|(now, before)| now != before);
     Ok((writer.phases.split_off(1), changed.count() as u64))
