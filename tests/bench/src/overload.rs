@@ -42,6 +42,9 @@ const NORMAL_WINDOWS: usize = 4;
 /// The latency is normal again once the medians of four windows in a row are at most twice the
 /// earlier median, or at most the earlier p90. A window is a 40th of a phase.
 ///
+/// An acknowledgement counts for the phase in which it arrives. Phases of less than several seconds
+/// therefore show the backlog of the phase before.
+///
 /// The topic is named bench-RANDOM. It stays if the command fails or is stopped.
 #[derive(Debug, Args)]
 #[command(after_help = "\

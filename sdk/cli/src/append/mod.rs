@@ -44,14 +44,15 @@ const MAX_WAITING: usize = 100_000;
 ///
 /// Each line becomes one record. Its value is the line without the line feed: carriage returns are
 /// kept, and an empty line is an empty value. The last line needs no line feed. Lines are appended
-/// in order, as soon as they are read. The input may be endless; Ctrl-C ends it.
+/// in order, as soon as they are read. Reading pauses 100,000 lines after the oldest one that is not
+/// acknowledged. The input may be endless; Ctrl-C ends it.
 ///
 /// A record is acknowledged after a majority of the log's replicas has fsynced it. When all records
 /// are acknowledged, this prints `appended N records at FIRST..END`. If nodes fail meanwhile,
 /// appends are retried, and each record is stored once.
 ///
-/// If a line is rejected, the command ends with exit code 1: all earlier lines are stored, and no
-/// later one. The error names the line to continue from.
+/// If a line is rejected, the command ends with exit code 1: all earlier lines are stored. A log
+/// has no later one, and the error names the line to continue from. For a topic, see below.
 ///
 /// The same happens if the file changes while it is read, or if COMMAND fails. An unfinished last line
 /// is not stored then. A pipe does not show that its writer has failed.
@@ -61,7 +62,8 @@ const MAX_WAITING: usize = 100_000;
 ///
 /// In a topic, a record's key selects its partition, as in Kafka's Java client. Records without a
 /// key change the partition after each 16 KiB. Order is kept within each partition only: after a
-/// failed line, later ones may be stored in other partitions. The error counts them.
+/// failed line, later ones may be stored in other partitions. The error counts them. Appending the
+/// rest of the input again stores them twice.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
