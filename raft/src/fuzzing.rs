@@ -55,8 +55,7 @@ impl Replica {
             cluster_id: CLUSTER.get(),
             ..peer::Introduction::default()
         };
-        let commits = journal.last_commit();
-        let peers = Peers::new(environment.clone(), deadlines, clock, commits, me, BTreeMap::new());
+        let peers = Peers::new(environment.clone(), deadlines, clock, &journal, me, BTreeMap::new());
         let founders = (1..=3).map(|number| (ReplicaId::new(number), NodeId::new(number))).collect();
         group::bootstrap(&journal, KEY, &founders).await.expect("the first entry is written");
         let network = GroupNetwork::new(Arc::clone(&peers), KEY.group, KEY.replica);
@@ -136,7 +135,12 @@ pub fn request(body: &[u8]) -> bool {
     let Ok(request) = peer::Request::decode(body) else { return false };
     match request.kind {
         None => false,
-        Some(request::Kind::Sleep(_) | request::Kind::Wake(_) | request::Kind::NodeHeartbeat(_)) => true,
+        Some(
+            request::Kind::Sleep(_)
+            | request::Kind::Wake(_)
+            | request::Kind::CheckCandidate(_)
+            | request::Kind::NodeHeartbeat(_),
+        ) => true,
         Some(request::Kind::Append(append)) => {
             let pipeline = append.pipeline;
             // openraft has no field for the heartbeat.

@@ -35,6 +35,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("background-read-delayed", "a background read waited, because its node replicated appends"),
     ("balance-step", "the balancing began a move, or changed a preferred leader"),
     ("campaign-dropped", "a candidate dropped its campaign before that had returned"),
+    ("candidate-vetoed", "a restarted replica withheld its vote, because a third voter had a newer log or was late"),
     ("catalog-copy-lags", "a node could not answer because its copy of the catalog was too old"),
     ("certificate-expired", "a certificate expired while a connection used it"),
     ("checkpoint-commit-postponed", "a commit of a checkpoint had to be repeated, because replicas needed more time"),

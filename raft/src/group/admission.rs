@@ -70,7 +70,10 @@ impl Admission {
                 false => self.journal.entry_id(self.key, sent.index).ok().flatten(),
             };
             if let Some(own) = own.filter(|own| *own != sent) {
-                return Err(format!("the sender's log has {sent} where this replica has applied {own}"));
+                let group = self.key.group;
+                return Err(format!(
+                    "in group {group}, the sender's log has {sent} where this replica has applied {own}"
+                ));
             }
         }
         Ok(())

@@ -354,6 +354,12 @@ impl DiskHistory {
         self.journals.get(&disk).is_some_and(|journal| journal.last_message.load(Ordering::Relaxed) >= micros(since))
     }
 
+    /// Time of the last message from any disk of `node`.
+    pub(crate) fn last_message(&self, node: NodeId) -> Option<Duration> {
+        let journals = self.nodes.get(&node)?.starts.keys().filter_map(|disk| self.journals.get(disk));
+        journals.map(|journal| Duration::from_micros(journal.last_message.load(Ordering::Relaxed))).max()
+    }
+
     /// Last commit that any disk of `node` has reported.
     pub(crate) fn reported_commit(&self, node: NodeId) -> Option<u64> {
         let disks = self.nodes.get(&node)?.starts.keys();

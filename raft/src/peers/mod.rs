@@ -43,7 +43,7 @@ use quipu_formats::peer::{Introduction, Refusal};
 use quipu_protocol::environment::Environment;
 use quipu_protocol::{BootCount, ClusterId, Incarnation, NodeId};
 use quipu_storage::identity::FORMAT_VERSION;
-use quipu_storage::journal::{LastCommit, PeerCommit, ReplicaKey};
+use quipu_storage::journal::{Journal, LastCommit, PeerCommit, ReplicaKey};
 use tokio::sync::{Notify, SetOnce, watch};
 use tonic::transport::Channel;
 
@@ -59,6 +59,7 @@ use disk_history::{DiskHistory, LostCommits};
 use framing::readings::ReportedClocks;
 use inbound::load;
 use outbound::link::Link;
+use outbound::vetoes::Vetoes;
 
 pub(crate) use disk_history::{DiskReports, check_starts, refusal};
 pub(crate) use framing::pieces::{Arrived, Incoming};
@@ -91,6 +92,7 @@ pub(crate) struct Peers {
     me: RwLock<Introduction>,
     addresses: RwLock<BTreeMap<NodeId, String>>,
     disk_history: Mutex<DiskHistory>,
+    vetoes: Mutex<Vetoes>,
     links: Mutex<BTreeMap<(NodeId, StreamKind), Link>>,
     /// Connections for unary calls, by address, each with the node that it is for.
     channels: Mutex<BTreeMap<String, (Option<NodeId>, Channel)>>,
@@ -114,21 +116,23 @@ impl Peers {
         environment: Environment,
         deadlines: Deadlines,
         clock: NodeClock,
-        journal: LastCommit,
+        journal: &Journal,
         me: Introduction,
         addresses: BTreeMap<NodeId, String>,
     ) -> Arc<Self> {
         if addresses.keys().any(|node| node.get() != me.node) {
             clock.expect_peers();
         }
+        let terms = journal.replicas().into_iter().filter_map(|key| Some((key, journal.vote(key)?.term)));
         Arc::new(Self {
+            vetoes: Mutex::new(Vetoes::new(deadlines.control, terms)),
             space: PeerSpace::new(Arc::clone(&environment.clock), deadlines.data),
             copy_pace: CopyPace::default(),
             registry: Registry::new(Arc::clone(&environment.clock)),
             environment,
             deadlines,
             clock,
-            journal,
+            journal: journal.last_commit(),
             boot: me.boot,
             me: RwLock::new(me),
             addresses: RwLock::new(addresses),

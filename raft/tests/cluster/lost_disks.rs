@@ -220,6 +220,37 @@ async fn peer_that_was_restarted_still_refuses_a_disk_restored_from_a_snapshot()
     ends_as_an_old_disk(&cluster, 2).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_that_no_peer_notices_elects_no_leader_without_an_acknowledged_record() {
+    let mut cluster = Cluster::founded(3).await;
+    cluster.create(1, "orders", v1::LogConfig::default()).await;
+    cluster.append("orders", "first").await;
+    let leader = cluster.leader("orders").await.0;
+    let (holder, laggard) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.kill(laggard);
+    let snapshot = cluster.snapshot(leader);
+    cluster.append("orders", "second").await;
+    cluster.kill(leader);
+    cluster.put_disk(leader, snapshot);
+    // The holder forgets the leader's commits, both in memory and on its disk.
+    cluster.kill(holder);
+    cluster.start(holder).await;
+    for (disk, _) in cluster.node(holder).journal().peer_commits() {
+        cluster.node(holder).journal().remove_peer(disk);
+    }
+    cluster.node(holder).shutdown().await;
+    cluster.kill(holder);
+
+    for id in [holder, laggard, leader] {
+        cluster.start(id).await;
+    }
+    cluster.all_ready().await;
+    let end = cluster.append("orders", "third").await.end();
+    for (node, replica) in cluster.replicas("orders").await {
+        assert_eq!(cluster.read_all(&replica, end).await, ["first", "second", "third"], "on node {node}");
+    }
+}
+
 /// Adds a process to run on a copy of node 2's disk. The copy is made after node 2 has reported
 /// all its commits to a peer, which therefore cannot tell the copy from the original.
 async fn add_process_on_a_copy(cluster: &mut Cluster) -> u64 {

@@ -187,7 +187,7 @@ fn placed(replica: &Replica, kind: request::Kind) -> request::Kind {
             }
             request::Kind::NodeHeartbeat(heartbeat)
         }
-        other @ (request::Kind::Sleep(_) | request::Kind::Wake(_)) => other,
+        other @ (request::Kind::Sleep(_) | request::Kind::Wake(_) | request::Kind::CheckCandidate(_)) => other,
     }
 }
 

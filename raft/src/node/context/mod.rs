@@ -108,7 +108,7 @@ impl NodeContext {
             environment.clone(),
             deadlines(&config),
             NodeClock::among_peers(Arc::clone(&environment.clock), config.max_clock_skew),
-            journal.last_commit(),
+            &journal,
             introduction(&config, &identity, boot),
             addresses(&config, &identity),
         );

@@ -26,6 +26,7 @@ impl Components {
     /// Starts the tasks of the node.
     pub(crate) fn spawn_tasks(self: &Arc<Self>) {
         self.watch_journal();
+        self.replicas.answer_peers();
         self.context.spawn("peer-commits", Arc::clone(self).save_peer_commits());
         self.context.spawn("heartbeats", Arc::clone(&self.replicas).run_beats());
         self.context.spawn("disk-watch", Arc::clone(&self.leadership).watch_disk());
@@ -67,7 +68,7 @@ impl Components {
         self.checkpoints.spawn_tasks();
         self.context.spawn("archives", Arc::clone(self.replicas.archives()).run());
         self.context.spawn("transactions", Arc::clone(&self.transactions).run());
-        self.replicas.allow_wake_ups();
+        self.replicas.spawn_checks();
         self.replicas.comparisons().spawn_tasks();
         if self.context.identity().boot_count <= 1 {
             // A new disk has missed nothing: its replicas are founders of new groups, or join.

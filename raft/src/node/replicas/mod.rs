@@ -43,7 +43,7 @@ use std::time::Duration;
 use quipu_formats::peer::Sleep;
 use quipu_protocol::Term;
 use quipu_protocol::environment::BoxFuture;
-use quipu_storage::journal::ReplicaKey;
+use quipu_storage::journal::{EntryId, ReplicaKey};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::RoundBudget;
@@ -55,7 +55,7 @@ use crate::node::comparisons::Comparisons;
 use crate::node::context::NodeContext;
 use crate::node::leadership::Leadership;
 use crate::node::reconcile_queue::ReconcileQueue;
-use crate::node::table::ReplicaTable;
+use crate::node::table::{LogState, ReplicaTable};
 use crate::peers::SleepControl;
 use admission::WakeAdmission;
 
@@ -121,9 +121,13 @@ impl Replicas {
         &self.archives
     }
 
-    /// Lets peers wake sleeping replicas, and starts the task that checks them for work.
-    pub(crate) fn allow_wake_ups(self: &Arc<Self>) {
+    /// Lets peers address replicas that do not run, also before the catalog is known.
+    pub(crate) fn answer_peers(self: &Arc<Self>) {
         self.context.peers().registry().set_sleep_control(Arc::<Self>::downgrade(self));
+    }
+
+    /// Starts the task that checks sleeping replicas for work.
+    pub(crate) fn spawn_checks(self: &Arc<Self>) {
         self.context.spawn("sleep-checks", Arc::clone(self).run_checks());
     }
 
@@ -153,5 +157,12 @@ impl SleepControl for Replicas {
 
     fn on_sleep(self: Arc<Self>, key: ReplicaKey, request: Sleep) -> Option<bool> {
         self.answer_sleep(key, request)
+    }
+
+    fn accepts_candidate(&self, key: ReplicaKey, last: Option<EntryId>) -> Option<bool> {
+        let journal = self.context.journal();
+        let has_failed = matches!(self.table.state(key), Some(LogState::Failed { .. }));
+        let can_lead = !has_failed && journal.damage(key).is_none() && journal.stalled().is_none();
+        journal.replica(key).filter(|_| can_lead).map(|own| own.durable.max(own.snapshot) <= last)
     }
 }

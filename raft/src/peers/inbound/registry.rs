@@ -73,6 +73,8 @@ pub(crate) trait Endpoint: Send + Sync {
     fn stamp(&self) -> u64;
     /// Status of the group, as the replica knows it.
     fn status(&self) -> GroupStatus;
+    /// True if the replica has answered a heartbeat since it started.
+    fn has_followed(&self) -> bool;
     /// Upper bound of the time since each replica last followed this one as its leader.
     fn follower_ages(&self) -> BTreeMap<ReplicaId, Duration>;
     /// Changes the group's membership, as its leader. Voters are changed only within `term`.
@@ -225,6 +227,10 @@ impl<M: Machine> Endpoint for Group<M> {
         Self::status(self)
     }
 
+    fn has_followed(&self) -> bool {
+        self.last_heartbeat().is_some()
+    }
+
     fn follower_ages(&self) -> BTreeMap<ReplicaId, Duration> {
         Self::follower_ages(self)
     }
@@ -300,7 +306,7 @@ impl<M: Machine> Endpoint for Group<M> {
     }
 }
 
-/// Interface of a node for messages that wake its replicas or put them to sleep.
+/// Interface of a node for messages to replicas that may be asleep.
 pub(crate) trait SleepControl: Send + Sync {
     /// Starts the replica if it sleeps, and waits until it is registered or cannot be.
     /// `leader_term` is set for messages of a leader.
@@ -309,6 +315,8 @@ pub(crate) trait SleepControl: Send + Sync {
     fn on_wake(self: Arc<Self>, key: ReplicaKey) -> BoxFuture<'static, bool>;
     /// Returns true if the replica can sleep, and `None` if its answer should not count.
     fn on_sleep(self: Arc<Self>, key: ReplicaKey, request: Sleep) -> Option<bool>;
+    /// Returns true if the replica has stored no entry after `last`, and `None` if it could not lead.
+    fn accepts_candidate(&self, key: ReplicaKey, last: Option<EntryId>) -> Option<bool>;
 }
 
 /// The local replicas.

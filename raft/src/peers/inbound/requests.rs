@@ -8,7 +8,7 @@ use quipu_storage::journal::{EntryId, ReplicaKey};
 
 use super::registry::Endpoint;
 use crate::peers::framing::convert;
-use crate::peers::{Peers, refusal};
+use crate::peers::{GroupNetwork, Peers, refusal};
 use crate::points::replica_point;
 
 /// Group, sender and recipient of appends.
@@ -35,6 +35,7 @@ impl Address {
             request::Kind::Vote(_)
             | request::Kind::PreVote(_)
             | request::Kind::Wake(_)
+            | request::Kind::CheckCandidate(_)
             | request::Kind::NodeHeartbeat(_) => None,
         });
         Self {
@@ -55,10 +56,20 @@ impl Address {
     }
 
     /// Returns the recipient's answer to a request that belongs to no lane.
-    pub(super) async fn answer(&self, peers: &Peers, kind: request::Kind) -> Result<reply::Kind, Refusal> {
-        let found = self.find(peers).await;
+    pub(super) async fn answer(&self, peers: &Arc<Peers>, kind: request::Kind) -> Result<reply::Kind, Refusal> {
         let key = ReplicaKey { group: self.group, replica: self.to };
         let control = || peers.registry().sleep_control().ok_or_else(|| stopped("the node has ended".to_owned()));
+        let id = |it: peer::EntryId| EntryId { term: Term::new(it.term), index: Index::new(it.index) };
+        if let request::Kind::CheckCandidate(candidate) = kind {
+            let agrees = control()?.accepts_candidate(key, candidate.last.map(id));
+            return agrees.map(reply::Kind::Agrees).ok_or_else(|| stopped("the replica cannot lead".to_owned()));
+        }
+        let found = self.find(peers).await;
+        if let (request::Kind::Vote(vote) | request::Kind::PreVote(vote), Ok(_)) = (&kind, &found) {
+            let network = GroupNetwork::new(Arc::clone(peers), self.group, self.to);
+            let checked = Box::pin(network.check_candidate(self.from, vote.last.map(id))).await;
+            checked.map_err(|veto| refusal(refused::Reason::NotNow, veto.to_string()))?;
+        }
         match kind {
             request::Kind::Sleep(sleep) => {
                 let agrees = control()?.on_sleep(key, sleep);
@@ -68,7 +79,7 @@ impl Address {
             kind => {
                 let last = if let request::Kind::Vote(vote) = &kind { vote.last } else { None };
                 let reply = answer_one(&*found?, kind).await;
-                announce(key, last.map(|it| EntryId { term: Term::new(it.term), index: Index::new(it.index) }), &reply);
+                announce(key, last.map(id), &reply);
                 Ok(reply)
             }
         }
@@ -123,9 +134,10 @@ async fn try_answer(endpoint: &dyn Endpoint, kind: request::Kind) -> Result<repl
             reply::Kind::TransferLeader(peer::TransferLeaderReply { refused })
         }
         // These are for a node.
-        request::Kind::Sleep(_) | request::Kind::Wake(_) | request::Kind::NodeHeartbeat(_) => {
-            reply::Kind::Agrees(false)
-        }
+        request::Kind::Sleep(_)
+        | request::Kind::Wake(_)
+        | request::Kind::CheckCandidate(_)
+        | request::Kind::NodeHeartbeat(_) => reply::Kind::Agrees(false),
     })
 }
 

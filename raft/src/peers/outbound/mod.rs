@@ -5,3 +5,4 @@ pub(super) mod link;
 mod matched;
 pub(super) mod network;
 mod unary;
+pub(super) mod vetoes;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
+use futures_util::future::{join, try_join_all};
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
@@ -20,10 +21,12 @@ use parking_lot::Mutex;
 use prost::Message;
 use quipu_formats::peer::{self, Reply, Request, reply, request};
 use quipu_protocol::{LogId, NodeId, ReplicaId};
+use quipu_storage::journal::{EntryId, ReplicaKey};
 
 use super::commit_notices::{Combined, CommitNotices};
 use super::link::CallError;
 use super::matched::{AppendReply, Contradiction, Matched};
+use super::vetoes::Veto;
 use crate::group::SpareFollower;
 use crate::peers::Peers;
 use crate::peers::bounds::{
@@ -72,6 +75,51 @@ impl GroupNetwork {
             Ok(reply::Kind::Agrees(agrees)) => Some(agrees),
             Ok(_) | Err(_) => None,
         })
+    }
+
+    /// Checks that this replica's vote may count for a candidate whose log ends with `last`: see
+    /// [`vetoes`](super::vetoes). The `other` replica of the ballot is not asked, because Raft compares its log.
+    pub(in crate::peers) async fn check_candidate(&self, other: ReplicaId, last: Option<EntryId>) -> Result<(), Veto> {
+        let (peers, key) = (&self.peers, ReplicaKey { group: self.group, replica: self.from });
+        let Some(local) = peers.registry().get(self.group) else { return Ok(()) };
+        let (status, has_followed) = (local.endpoint.status(), local.endpoint.has_followed());
+        drop(local);
+        let voters = peers.vetoes.lock().voters_to_ask(key, &status, has_followed, last);
+        let answers = voters.into_iter().filter(|(voter, _)| *voter != other).map(|it| self.ask_for_veto(it, last));
+        try_join_all(answers).await.map(drop).inspect_err(|veto| {
+            quipu_protocol::point!("candidate-vetoed");
+            if peers.vetoes.lock().on_veto(key, peers.environment().clock.monotonic()) {
+                tracing::warn!(group = self.group.get(), reason = %veto, "veto has expired without a leader");
+            }
+        })
+    }
+
+    async fn ask_for_veto(&self, (voter, node): (ReplicaId, NodeId), last: Option<EntryId>) -> Result<(), Veto> {
+        let (peers, key) = (&self.peers, ReplicaKey { group: self.group, replica: self.from });
+        let is_awaited = || {
+            let last_message = peers.disk_history.lock().last_message(node);
+            peers.vetoes.lock().awaits(node, last_message, peers.environment().clock.monotonic())
+        };
+        let link = self.to(voter.get(), &Member { node }, StreamKind::Control);
+        let question = request::Kind::CheckCandidate(peer::CheckCandidate { last: last.map(convert::send_entry_id) });
+        let ask = || link.send(StreamKind::Control, FlowKind::Ballot, question);
+        if !is_awaited() {
+            // This opens the link, which ends the absence of a node that is back.
+            drop(ask());
+            return Ok(());
+        }
+        peers.resume_links(node);
+        match ask().await {
+            Ok(reply::Kind::Agrees(true)) => peers.vetoes.lock().on_accepted(key, voter, last),
+            Ok(_) => return Err(Veto::NewerLog(node)),
+            Err(CallError::Refused(_)) => {}
+            Err(CallError::Unreachable(_)) if Box::pin(peers.is_down(node)).await => {
+                peers.vetoes.lock().on_absent(node);
+            }
+            Err(_) if is_awaited() => return Err(Veto::NoAnswer(node)),
+            Err(_) => {}
+        }
+        Ok(())
     }
 
     fn to(&self, target: u64, member: &Member, stream_kind: StreamKind) -> ReplicaLink {
@@ -159,7 +207,7 @@ impl ReplicaLink {
             let unreadable = |why: String| CallError::Unreachable(format!("node {node}'s reply: {why}"));
             let reply = Reply::decode(reply.await?).map_err(|error| unreadable(error.to_string()))?;
             match reply.kind {
-                Some(reply::Kind::Refusal(refusal)) => Err(CallError::Unreachable(refusal.message)),
+                Some(reply::Kind::Refusal(refusal)) => Err(CallError::Refused(refusal.message)),
                 Some(kind) => Ok(kind),
                 None => Err(unreadable("it is empty".to_owned())),
             }
@@ -241,21 +289,25 @@ impl ReplicaLink {
         self.peers.registry().get(self.group).filter(|local| local.replica == self.from)?.endpoint.retained()
     }
 
-    /// Requests a vote in `term`.
+    /// Requests a vote or a pre-vote.
     async fn ballot(
         &self,
-        term: u64,
-        kind: request::Kind,
+        rpc: &VoteRequest<TypeConfig>,
+        kind: fn(peer::Vote) -> request::Kind,
         option: &RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let reply = self.send(StreamKind::Control, FlowKind::Ballot, kind);
+        let reply = self.send(StreamKind::Control, FlowKind::Ballot, kind(convert::send_vote(rpc)));
         // openraft's deadline for a vote may be shorter than the link's.
         let reply = self.peers.environment().clock.timeout(option.hard_ttl(), reply);
-        match reply.await.unwrap_or(Err(CallError::Timeout(option.hard_ttl()))) {
+        // A candidate votes for itself.
+        let network = GroupNetwork::new(Arc::clone(&self.peers), self.group, self.from);
+        let own_vote = network.check_candidate(self.to, rpc.last_log_id.as_ref().map(crate::types::entry_id));
+        let (reply, own_vote) = join(reply, own_vote).await;
+        match reply.unwrap_or(Err(CallError::Timeout(option.hard_ttl()))) {
             Ok(reply::Kind::Vote(vote) | reply::Kind::PreVote(vote)) => {
                 let response = convert::receive_vote_reply(vote).map_err(|error| unreachable(&error))?;
-                convert::check_answer(&response.vote, term).map_err(|error| unreachable(&error))?;
-                Ok(response)
+                convert::check_answer(&response.vote, rpc.vote.leader_id.term).map_err(|error| unreachable(&error))?;
+                Ok(VoteResponse::new(response.vote, response.last_log_id, response.vote_granted && own_vote.is_ok()))
             }
             Ok(_) => Err(unreachable(&WrongReply)),
             Err(error) => Err(self.failed(RPCTypes::Vote)(error)),
@@ -317,7 +369,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.ballot(rpc.vote.leader_id.term, request::Kind::Vote(convert::send_vote(&rpc)), &option).await
+        self.ballot(&rpc, request::Kind::Vote, &option).await
     }
 
     async fn pre_vote(
@@ -325,7 +377,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.ballot(rpc.vote.leader_id.term, request::Kind::PreVote(convert::send_vote(&rpc)), &option).await
+        self.ballot(&rpc, request::Kind::PreVote, &option).await
     }
 
     async fn full_snapshot(

@@ -730,7 +730,7 @@ pub struct Request {
     /// group waits for that version before it rejects the request.
     #[prost(uint64, tag = "5")]
     pub catalog_version: u64,
-    #[prost(oneof = "request::Kind", tags = "10, 11, 12, 13, 14, 15, 16, 17")]
+    #[prost(oneof = "request::Kind", tags = "10, 11, 12, 13, 14, 15, 16, 17, 18")]
     pub kind: ::core::option::Option<request::Kind>,
 }
 /// Nested message and enum types in `Request`.
@@ -754,6 +754,8 @@ pub mod request {
         /// For the node itself: `group`, `from` and `to` are 0.
         #[prost(message, tag = "17")]
         NodeHeartbeat(super::NodeHeartbeat),
+        #[prost(message, tag = "18")]
+        CheckCandidate(super::CheckCandidate),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -777,7 +779,7 @@ pub mod reply {
         Snapshot(super::SnapshotReply),
         #[prost(message, tag = "14")]
         TransferLeader(super::TransferLeaderReply),
-        /// Answer to Sleep and Wake: false if the replica declines.
+        /// Answer to Sleep, Wake and CheckCandidate: false if the replica declines.
         #[prost(bool, tag = "15")]
         Agrees(bool),
         #[prost(message, tag = "17")]
@@ -1028,6 +1030,13 @@ pub struct Sleep {
 /// Asks a sleeping replica to start and to campaign.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Wake {}
+/// Asks a voter if the log of a candidate is at least as new as its own. Wakes no replica.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckCandidate {
+    /// Last entry of the candidate.
+    #[prost(message, optional, tag = "1")]
+    pub last: ::core::option::Option<EntryId>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LocateRequest {
     #[prost(message, optional, tag = "1")]

@@ -32,13 +32,16 @@ use crate::peers::framing::StreamKind;
 use crate::peers::framing::buffers::Buffers;
 use crate::peers::framing::pieces::Flow;
 
-/// A call got no reply. The peer may have acted on it, unless the error says that it was never
+/// A call has failed. The peer may have acted on it, unless the error says that it was never
 /// sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CallError {
     /// There is no stream to the peer, or it broke.
     #[error("{0}")]
     Unreachable(String),
+    /// The peer has answered with a refusal.
+    #[error("{0}")]
+    Refused(String),
     /// The peer has sent no reply and accepted no data for this long.
     #[error("no reply and no progress for {0:?}")]
     Timeout(Duration),
