@@ -91,6 +91,7 @@ kinds! {
     CertificatesExpire = "certificates-expire", "Connections use certificates that are renewed and then expire.";
     KeysRevoked = "keys-revoked", "Nodes and the administrator get new keys, and the old ones are revoked.";
     AuthorityRotated = "authority-rotated", "A new CA is trusted and signs all certificates, and the old one is retired.";
+    UnnoticedCopy = "unnoticed-copy", "All nodes are killed, and forget the last commits of their peers. One is started on a recent copy of its disk.";
 }
 
 impl Kind {
@@ -105,6 +106,7 @@ impl Kind {
                 | Self::LostWrite
                 | Self::StaleFile
                 | Self::OldDisk
+                | Self::UnnoticedCopy
                 | Self::EmptyDisk
                 | Self::SecondProcess
         )
@@ -144,7 +146,7 @@ impl Kind {
         self.needs_relays()
             || self.needs_scrubs()
             || self.needs_another_cluster()
-            || matches!(self, Self::RecoveredCopy | Self::DeposedLeader)
+            || matches!(self, Self::RecoveredCopy | Self::DeposedLeader | Self::UnnoticedCopy)
             || matches!(self, Self::SecondProcess | Self::Suspend | Self::FailingMetadata | Self::ChunkRot)
             || matches!(self, Self::ClientPause | Self::ClientCutOff | Self::LeaderTransferAll)
             || matches!(self, Self::CertificatesExpire | Self::KeysRevoked | Self::AuthorityRotated)

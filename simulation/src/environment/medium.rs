@@ -6,13 +6,13 @@
 //!            └─▶ the power fails ───────▶ all of it has landed ────────┘
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use quipu_storage::MemoryDisk;
-use quipu_storage::journal::ReplicaKey;
+use quipu_storage::journal::{ReplicaKey, ReplicaState};
 use twox_hash::XxHash3_64;
 
 use crate::checkers::rules::Rules;
@@ -74,6 +74,23 @@ impl Medium {
     pub(crate) fn replicas(&self, disk: &MemoryDisk) -> Option<BTreeSet<ReplicaKey>> {
         let state = self.state.lock();
         (!state.has_lied && !state.unsynced.iter().any(|it| it.is_on(disk))).then(|| state.replicas.clone())
+    }
+
+    /// The replicas with the votes and last entries that a copy of `disk` would have, synced or not.
+    pub(crate) fn written(&self, disk: &MemoryDisk) -> BTreeMap<ReplicaKey, ReplicaState> {
+        let state = self.state.lock();
+        let mut replicas: BTreeMap<_, _> =
+            state.replicas.iter().map(|key| (*key, self.rules.lock().stable(*key).0)).collect();
+        for frame in state.unsynced.iter().filter(|it| it.is_on(disk)).flat_map(|it| &it.commit.frames) {
+            let replica = replicas.entry(frame.key).or_default();
+            match &frame.change {
+                Change::Entries(entries) => replica.last = entries.last().map(|it| it.id),
+                Change::Truncate(last) => replica.last = last.or(replica.purged),
+                Change::Vote(vote) => replica.vote = Some(*vote),
+                _ => {}
+            }
+        }
+        replicas
     }
 
     pub(super) fn on_write(&self, now: Duration, disk: &MemoryDisk, path: String, offset: u64, bytes: &[u8]) {

@@ -141,6 +141,7 @@ pub(super) const FOCUSES: &[Focus] = &[
     focus("stability", 1, 300, |it, _| it.patient()),
     focus("archives", 0, 7_000, |it, chance| it.calm().archiving(chance)),
     focus("transactions", 0, 3_000, Scenario::transacting),
+    focus("unnoticed-copies", 0, 4_000, |it, chance| it.calm().busy(chance, 16).losing_last_writes(chance)),
 ];
 
 /// From this seed on, one in so many has each focus without a weight. A weight would give the seeds of the seeded bugs other scenarios.
@@ -439,6 +440,13 @@ impl Scenario {
     fn moving_during_uploads(mut self, chance: &mut StdRng) -> Self {
         self.logs[0].replicas = pick(chance, &[1, 1, 2]);
         self.with(Self::with_checkpoints).with(Self::with_an_operator)
+    }
+
+    /// Takes acknowledged entries from one of the two nodes that have them.
+    fn losing_last_writes(mut self, chance: &mut StdRng) -> Self {
+        (self.nodes, self.logs[0].replicas) = (3, 3);
+        let (at_ms, lasts_ms) = (chance.random_range(600..1_400), chance.random_range(10..200));
+        self.and(Kind::Kill, 100, 3_500, chance.random()).and(Kind::UnnoticedCopy, at_ms, lasts_ms, chance.random())
     }
 
     /// Adds a fault after all others.

@@ -92,6 +92,16 @@ impl Rules {
         group.store(key.replica, change, self.has_blind_retries).map_err(about(key))
     }
 
+    /// Records that a fault has taken the entries after `last` from a replica. Those that are committed stay so, and
+    /// each later leader needs them.
+    pub(crate) fn on_restored(&mut self, key: ReplicaKey, last: Option<EntryId>) {
+        let group = self.groups.entry(key.group).or_default();
+        let stable = group.replicas.get(&key.replica).and_then(|it| it.state.last);
+        if last.is_some_and(|last| group.leads_to(last, stable)) {
+            group.replicas.entry(key.replica).and_modify(|it| it.state.last = last);
+        }
+    }
+
     /// Checks a state that a replica could restart with.
     pub(crate) fn on_saved(&mut self, key: ReplicaKey, state: &State) -> Result<(), Violation> {
         self.groups.entry(key.group).or_default().check_state(state).map_err(about(key))

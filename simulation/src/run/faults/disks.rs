@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use quipu_protocol::NodeId;
 use quipu_storage::MemoryDisk;
 
-use super::{CopyStatus, Draw, Kind, OldCopy, Strike, Undo};
+use super::{CopyStatus, Draw, Kind, Strike, Undo};
 use crate::environment::kv::{Access, Failing};
 use crate::event::Stop;
 use crate::run::Run;
@@ -15,14 +14,6 @@ use crate::{chunk_files, commits, segments};
 /// Time after which a replica runs again that stopped because of its key-value store: it is
 /// restarted after 1, 2 and 4 s.
 pub(super) const RESTART_TIMEOUT: Duration = Duration::from_secs(6);
-
-/// Commits that a copy may hold beyond the last one that was reported synced: one in
-/// flight, and its mark.
-const UNSYNCED_COMMITS: u64 = 2;
-
-/// Time in which a node on an old copy of its disk has to end by itself. A start waits up to 500 ms
-/// for its peers.
-const CHECK_MS: u64 = 1_500;
 
 impl Run<'_> {
     pub(super) fn strike_disks(&mut self, plan: &FaultPlan, draw: &mut Draw) -> Option<Strike> {
@@ -121,26 +112,7 @@ impl Run<'_> {
                 let strike = Strike::on([node], "the next one of its journal");
                 Some(strike.undone_by(Undo::Disarm(node)).undone_by(Undo::ReplaceDisk(node)))
             }
-            Kind::OldDisk => {
-                let node = draw.one(&up)?;
-                // Half of the copies are made while the node runs. A start with one of those looks
-                // like a restart.
-                let of_running = draw.below(2) == 0;
-                let commit = self.cluster.nodes[&node].server()?.node().journal().last_commit().get();
-                if !of_running {
-                    self.stop_node(node, Stop::Killed);
-                }
-                let peers = self.cluster.nodes.values().filter(|peer| peer.number != node && peer.serves());
-                let peers = peers.map(|peer| (peer.number, peer.boots())).collect();
-                let copy = OldCopy { node, disk: self.copies.len(), commit, peers };
-                self.copies.push(self.cluster.nodes[&node].disk().copy(draw.next()));
-                if !of_running {
-                    self.cluster.start(node);
-                }
-                self.copy_status = CopyStatus::InDoubt(node);
-                let undo = Undo::StartOldCopy { copy, then_ms: CHECK_MS };
-                Some(Strike::on([node], "a copy was made, which comes back when this is over").undone_by(undo))
-            }
+            Kind::OldDisk | Kind::UnnoticedCopy => self.copy_disk(plan.kind, draw.one(&up)?, draw),
             Kind::EmptyDisk => {
                 let node = draw.one(&all)?;
                 self.replace_disk(node);
@@ -276,68 +248,6 @@ impl Run<'_> {
     pub(crate) fn replace_spoiled_tail(&mut self, node: u64) {
         if self.copy_status == CopyStatus::InDoubt(node) && self.cluster.nodes[&node].behaviour.has_spoiled_tail() {
             self.put_empty_disk(node);
-        }
-    }
-
-    /// The peers, each with its boot number, that remember a commit which the copy lacks.
-    pub(super) fn witnesses(&self, copy: &OldCopy) -> Vec<(u64, u64)> {
-        let node = copy.node;
-        let remembers = |peer: &crate::cluster::Node| {
-            let reported = peer.server()?.node().reported_commit(NodeId::new(node))?;
-            // The copy may hold commits that were not reported as synced yet.
-            (peer.is_up() && reported > copy.commit + UNSYNCED_COMMITS).then(|| (peer.number, peer.boots()))
-        };
-        let others = self.cluster.nodes.values().filter(|peer| peer.number != node);
-        others.filter_map(|peer| remembers(peer)).collect()
-    }
-
-    /// Returns true if the node will meet a peer that knows of the time after the copy. One that was down or cut
-    /// off does not, and one that has crashed may have forgotten it.
-    pub(super) fn can_be_noticed(&self, copy: &OldCopy) -> bool {
-        let witnesses = self.witnesses(copy).len();
-        if self.is_calm_around(copy.node) {
-            witnesses > 0 || copy.peers.iter().any(|(peer, boot)| self.cluster.nodes[peer].boots() == *boot)
-        } else {
-            witnesses == self.cluster.nodes.len() - 1
-        }
-    }
-
-    /// Starts a node on the earlier copy of its disk.
-    pub(super) fn start_old_copy(&mut self, copy: &OldCopy) {
-        let node = copy.node;
-        if self.cluster.nodes[&node].is_up() {
-            self.stop_node(node, Stop::Killed);
-        }
-        self.remove_ended();
-        let seed = self.cluster.draw();
-        let target = &self.cluster.nodes[&node];
-        target.set_disk(self.copies[copy.disk].copy(seed));
-        target.lose_metadata();
-        self.cluster.start(node);
-        self.on_old_copy = Some(node);
-    }
-
-    /// Returns true if every peer of `node` can report which commits it has lost.
-    pub(super) fn is_calm_around(&self, node: u64) -> bool {
-        let mut peers = self.cluster.nodes.values().filter(|peer| peer.number != node);
-        self.active.is_empty() && peers.all(|peer| peer.serves())
-    }
-
-    /// Checks that a node on an old copy of its disk does not serve, if a peer that it can reach
-    /// remembers later commits.
-    pub(super) fn judge_old_copy(&mut self, node: u64, witnesses: &[(u64, u64)]) {
-        let was_there = |(peer, boot): &(u64, u64)| {
-            let peer = &self.cluster.nodes[peer];
-            peer.is_up() && peer.boots() == *boot
-        };
-        // Another fault may have separated them.
-        if !self.active.is_empty() || !witnesses.iter().any(was_there) {
-            return;
-        }
-        self.recorder.mark(self.now(), "old-copy-started");
-        if self.cluster.nodes[&node].serves() {
-            let details = format!("node {node} serves, and {witnesses:?} (nodes and starts) remember later commits");
-            self.violated("old-copies-take-no-part", details);
         }
     }
 

@@ -16,6 +16,7 @@ mod copy_status;
 mod disks;
 mod messages;
 mod network;
+mod old_copies;
 mod processes;
 mod replacements;
 
@@ -23,6 +24,7 @@ use std::time::Duration;
 
 use quipu_protocol::access::KeyId;
 
+use self::old_copies::OldCopy;
 use crate::environment::tls::Holder;
 use crate::event::EventKind;
 use crate::fault_kind::Kind;
@@ -100,6 +102,10 @@ pub(crate) enum Undo {
     ReplaceDisk(u64),
     /// Replaces a node's disk by an old copy of it, and `then_ms` later by an empty one.
     StartOldCopy { copy: OldCopy, then_ms: u64 },
+    /// Kills all nodes, so that they forget the commits after a copy.
+    KillWitnesses(OldCopy),
+    /// Starts a node on that copy.
+    StartUnnoticedCopy(OldCopy),
     /// Checks that a node on an old copy of its disk has ended, if one of these peers (node and
     /// boot number) could report later commits.
     CheckOldCopy { node: u64, witnesses: Vec<(u64, u64)> },
@@ -121,18 +127,6 @@ pub(crate) enum Undo {
     Revoke(Vec<KeyId>),
     /// Ends the trust in all CAs before this one.
     RetireBefore(u64),
-}
-
-/// A copy of a node's disk.
-#[derive(Clone, Debug)]
-pub(crate) struct OldCopy {
-    pub(crate) node: u64,
-    /// Index of the copy.
-    pub(crate) disk: usize,
-    /// Last commit of the node's journal before the copy was made.
-    pub(crate) commit: u64,
-    /// The peers that served then, each with its boot number. Empty if another fault may have kept the node from them.
-    pub(crate) peers: Vec<(u64, u64)>,
 }
 
 /// Effect of a fault when it began.
@@ -252,6 +246,9 @@ impl Run<'_> {
                 let undo = vec![Undo::CheckOldCopy { node: copy.node, witnesses }, Undo::ReplaceDisk(copy.node)];
                 self.active.push(ActiveFault { number, kind, ends_at, undo });
             }
+            Undo::KillWitnesses(copy) | Undo::StartUnnoticedCopy(copy) if healing => self.replace_disk(copy.node),
+            Undo::KillWitnesses(copy) => self.kill_witnesses(number, copy),
+            Undo::StartUnnoticedCopy(copy) => self.start_unnoticed_copy(number, &copy),
             Undo::CheckOldCopy { node, witnesses } => self.judge_old_copy(node, &witnesses),
             Undo::CheckScrubbed { node, boot, passes } => self.judge_rot(node, boot, passes),
             Undo::SwapBack(one, other) => self.swap_disks(one, other),
