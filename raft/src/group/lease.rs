@@ -42,7 +42,7 @@ pub(super) struct Lease {
     is_in_doubt: AtomicBool,
 }
 
-/// What a leader knows of its majority.
+/// Last moment at which a majority has followed a leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Followed {
     At(Duration),
@@ -161,7 +161,7 @@ impl<M: Machine> Group<M> {
         if is_due {
             point!("lease-renewed-by-claims");
             self.inner.acks.set_silence(None);
-            self.inner.acks.answer_heartbeats_since(Some(followed_at));
+            self.inner.acks.answer_next_heartbeats(now.saturating_sub(lease));
             let mut metrics = self.inner.metrics.clone();
             let renewed = async {
                 let _ = self.inner.raft.trigger().heartbeat().await;
@@ -169,7 +169,6 @@ impl<M: Machine> Group<M> {
             };
             // Otherwise openraft refuses the command.
             let _ = Box::pin(clock.timeout(lease / 4, renewed)).await;
-            self.inner.acks.answer_heartbeats_since(None);
         }
         Ok(())
     }

@@ -56,8 +56,8 @@ pub(super) struct AckTracker {
     state: watch::Sender<Acks>,
     /// Applies to the leader of that term.
     silence: Mutex<Option<(Term, Silence)>>,
-    /// A heartbeat needs no message if its replica has followed at this moment or later.
-    answered_since: Mutex<Option<Duration>>,
+    /// Replicas whose next heartbeat of that term needs no message.
+    answered_ahead: Mutex<SmallVec<[(Term, u64); 2]>>,
 }
 
 /// The followers that get no heartbeats. See [`lease`](super::lease).
@@ -108,7 +108,7 @@ impl AckTracker {
             clock,
             state: watch::channel(Acks::default()).0,
             silence: Mutex::default(),
-            answered_since: Mutex::default(),
+            answered_ahead: Mutex::default(),
         }
     }
 
@@ -123,14 +123,18 @@ impl AckTracker {
         answers.term == term && answers.latest_of(replica).map(|request| request.sent) > majority_as_of
     }
 
-    /// Lets the answers to requests from `since` on stand in for those to openraft's heartbeats. They do not count again.
-    pub(super) fn answer_heartbeats_since(&self, since: Option<Duration>) {
-        *self.answered_since.lock() = since;
+    /// Lets each replica's answer to a request from `since` on stand in for that to openraft's next heartbeat. It does
+    /// not count again.
+    pub(super) fn answer_next_heartbeats(&self, since: Duration) {
+        let answers = self.state.borrow();
+        let recent = answers.latest.iter().filter(|(_, request)| request.sent >= since);
+        *self.answered_ahead.lock() = recent.map(|(replica, _)| (answers.term, *replica)).collect();
     }
 
-    fn has_answered(&self, term: Term, replica: u64) -> bool {
-        let Some(since) = *self.answered_since.lock() else { return false };
-        self.has_answered_since(since, term, replica)
+    /// Returns true, once, if an earlier answer of `replica` stands in for a heartbeat.
+    fn take_answer(&self, term: Term, replica: u64) -> bool {
+        let mut ahead = self.answered_ahead.lock();
+        ahead.iter().position(|it| *it == (term, replica)).map(|position| ahead.swap_remove(position)).is_some()
     }
 
     /// True if `replica` has accepted a request that the leader of `term` sent at `since` or later.
@@ -168,7 +172,7 @@ impl AckTracker {
 
     /// Returns a mark that comes before all later requests.
     pub(super) fn mark(&self) -> Mark {
-        self.answer_heartbeats_since(None);
+        self.answered_ahead.lock().clear();
         Mark(self.state.borrow().next)
     }
 

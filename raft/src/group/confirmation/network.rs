@@ -88,7 +88,7 @@ impl<T: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for AckClient<T
                 .await
                 .filter(|it| !self.acks.is_silent_to(Term::new(it.vote.leader_id.term), self.replica));
             match heartbeat {
-                Some(it) if self.acks.has_answered(Term::new(it.vote.leader_id.term), self.replica) => {
+                Some(it) if self.acks.take_answer(Term::new(it.vote.leader_id.term), self.replica) => {
                     Ok(stream::iter([Ok(Ok(it.prev_log_id))]).boxed())
                 }
                 heartbeat => self.send(stream::iter(heartbeat), option).await,

@@ -274,6 +274,32 @@ async fn follower_that_delays_a_purge_still_gets_heartbeats() {
     assert_eq!(answered, [false, true]);
 }
 
+#[tokio::test]
+async fn recent_answer_of_each_follower_saves_one_heartbeat_but_not_that_of_a_barrier() {
+    let (clock, acks) = leader();
+    let acks = Arc::new(acks);
+    let mut network =
+        AckNetwork::new(Accepting, Arc::clone(&acks), Arc::new(PendingPurge::new(Arc::clone(&clock) as _)));
+    let mut is_sent_to = async |replica| {
+        let vote = Vote::new_committed(5, 1);
+        let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, leader_commit: None, entries: Vec::new() };
+        let before = acks.state.borrow().next;
+        let mut client = network.new_heartbeat_client(replica, &Member::default()).await;
+        let answers = client.stream_append(futures_util::stream::iter([heartbeat]), RPCOption::new(MS(1000))).await;
+        assert!(matches!(answers.expect("a stream").next().await, Some(Ok(Ok(_)))));
+        acks.state.borrow().next > before
+    };
+    answers(&acks, &[4]);
+    clock.set(900);
+    answers(&acks, &[2, 3, 5]);
+    acks.answer_next_heartbeats(MS(500));
+    for (replica, is_sent) in [(2, false), (2, true), (3, false), (4, true)] {
+        assert_eq!(is_sent_to(replica).await, is_sent, "replica {replica}");
+    }
+    acks.mark();
+    assert!(is_sent_to(5).await);
+}
+
 #[test]
 fn silence_spares_the_followers_whose_answers_would_renew_the_majority() {
     let (clock, acks) = leader();
