@@ -31,7 +31,7 @@ impl Readers {
     }
 
     /// True if the replica may lag only because nobody has read it until lately.
-    pub(super) fn are_new(&self) -> bool {
+    pub(crate) fn are_new(&self) -> bool {
         self.new_for.load(Ordering::Relaxed) > 0
     }
 

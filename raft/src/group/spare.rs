@@ -7,7 +7,7 @@
 //!
 //! A small append costs a follower as much as one with several entries. The follower that acknowledges an entry last
 //! pauses. It resumes together with a later entry, so that the followers compete again. It resumes at once if a commit
-//! is late.
+//! is late, or if a client begins to read a follower.
 //!
 //! During a pause, the leader's own fsync wakes no task. openraft learns of it with the answer of a follower, before
 //! which it could commit nothing.
@@ -28,9 +28,13 @@ use crate::log_store::{FlushGate, FlushReport};
 /// appends in their queue.
 const MIN_WINDOW: Duration = Duration::from_millis(16);
 const WINDOW_PER_WAIT: u32 = 32;
-/// An entry may be withheld for so many windows, up to [`MAX_LAG`].
+/// An entry may be withheld for so many windows, up to [`LONG_LAG`].
 const LAG_PER_WINDOW: u32 = 4;
-const MAX_LAG: Duration = Duration::from_secs(1);
+const LONG_LAG: Duration = Duration::from_secs(1);
+/// That limit grows to so many gaps between two entries, up to [`MAX_LAG`]. Otherwise entries would cost the most when
+/// their turns are rarest, and a node with a backlog would keep it.
+const LAG_PER_GAP: u32 = 4;
+const MAX_LAG: Duration = Duration::from_secs(4);
 /// A commit is late after so many times the usual delay, within these bounds.
 const PATIENCE_PER_DELAY: u32 = 4;
 const MIN_PATIENCE: Duration = Duration::from_millis(3);
@@ -61,6 +65,8 @@ pub(super) struct NextEntry {
 #[derive(Default)]
 struct Pace {
     last_entry: Option<NextEntry>,
+    /// Time for which that entry may be withheld.
+    lag: Duration,
     /// Moving average of the time from a proposal to its commit.
     delay: Duration,
     /// True if entries are small, and follow each other closely.
@@ -88,8 +94,8 @@ impl NextEntry {
         self.waited.saturating_mul(WINDOW_PER_WAIT).clamp(MIN_WINDOW, MAX_LAG)
     }
 
-    fn lag(&self) -> Duration {
-        MAX_LAG.min(self.window() * LAG_PER_WINDOW)
+    fn lag(&self, gap: Duration) -> Duration {
+        gap.saturating_mul(LAG_PER_GAP).clamp(LONG_LAG, MAX_LAG).min(self.window() * LAG_PER_WINDOW)
     }
 }
 
@@ -101,10 +107,11 @@ impl Pace {
     /// Returns true if the pause has to end with this entry.
     fn on_entry(&mut self, entry: NextEntry) -> bool {
         let gap = self.last_entry.replace(entry).map_or(MAX_LAG, |last| entry.now.saturating_sub(last.now));
-        self.is_busy = gap < entry.lag().min(self.delay + entry.window()) && entry.bytes < SMALL_BYTES;
+        self.lag = entry.lag(gap);
+        self.is_busy = gap < self.lag.min(self.delay + entry.window()) && entry.bytes < SMALL_BYTES;
         let Some(pause) = &mut self.pause else { return false };
         if pause.withheld_bytes == 0 {
-            pause.until = entry.now + entry.lag();
+            pause.until = entry.now + self.lag;
         }
         pause.withheld_bytes += entry.bytes.max(1);
         !self.is_busy || entry.now + gap >= pause.until || pause.withheld_bytes >= MAX_WITHHELD_BYTES
@@ -143,8 +150,7 @@ impl SpareFollower {
         pace.report_flushes();
         if pace.on_acknowledged(follower, index) && is_unread && pace.is_busy && pace.pause.is_none() {
             point!("spare-follower-paused");
-            pace.pause =
-                pace.last_entry.map(|last| Pause { follower, until: last.now + last.lag(), withheld_bytes: 0 });
+            pace.pause = pace.last_entry.map(|last| Pause { follower, until: last.now + pace.lag, withheld_bytes: 0 });
         }
     }
 
@@ -212,7 +218,13 @@ mod tests {
     #[test]
     fn slower_follower_of_a_busy_log_gets_entries_together() {
         assert_eq!(sent_at_once(15, 0, 100, 2), [1, 2, 7, 12]);
-        assert_eq!(sent_at_once(400, 400, 100, 2), [1, 2, 5, 8, 11]);
+        assert_eq!(sent_at_once(150, 150, 100, 2), [1, 2, 9]);
+    }
+
+    #[test]
+    fn rare_entries_are_withheld_only_while_they_wait_for_their_turns() {
+        assert_eq!(sent_at_once(1_100, 100, 100, 2), [1, 2, 6, 10]);
+        assert_eq!([sent_at_once(1_100, 10, 100, 2).len(), sent_at_once(4_000, 4_000, 100, 2).len()], [12; 2]);
     }
 
     /// Follower 0 has entry 2, and follower 1 pauses.

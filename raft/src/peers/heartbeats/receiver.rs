@@ -29,18 +29,21 @@ impl HeartbeatReceiver {
         let catalog = peers.registry().get(LogId::CATALOG).filter(|local| !local.endpoint.is_stalled());
         let catalog = catalog.ok_or_else(|| refusal(Reason::NotNow, "the node has not started, or its disk hangs"))?;
         let now = peers.environment().clock.monotonic();
-        let mut is_read = false;
+        let (mut is_read, mut newly_read) = (false, Vec::new());
         let mut is_accepted = |claim: &Claim| {
             let as_of = majority_as_of.and_then(|it| it.checked_sub(Duration::from_millis(claim.further_ms)));
             let local = peers.registry().get(LogId::new(claim.group));
-            is_read |= local.as_ref().is_some_and(|it| it.endpoint.readers().include_clients());
+            if let Some(readers) = local.as_ref().map(|it| it.endpoint.readers()).filter(|it| it.include_clients()) {
+                is_read = true;
+                newly_read.extend(readers.are_new().then_some(claim.group));
+            }
             local.is_some_and(|it| it.replica.get() == claim.to && it.endpoint.accept_claim(claim, as_of, now))
         };
         let refused = self.claims.values().filter(|claim| !is_accepted(claim)).map(|claim| claim.to).collect();
         let stamp = peers.environment().random.next().max(1);
         self.answered = Some((stamp, now));
         let low_space = catalog.endpoint.low_space().map(convert::send_low_space);
-        Ok(NodeHeartbeatReply { stamp, refused, low_space, is_read })
+        Ok(NodeHeartbeatReply { stamp, refused, low_space, is_read, newly_read })
     }
 
     /// Applies the changes. Returns the moment of this node's clock that `majority_ms` stands for, if that is known.

@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use prost::Message as _;
 use quipu_formats::peer::{Claim, NodeHeartbeat, NodeHeartbeatReply, Reply, Request, reply, request};
-use quipu_protocol::NodeId;
+use quipu_protocol::{LogId, NodeId};
 
 use crate::group::{Group, PendingClaim};
 use crate::machine::Machine;
@@ -105,6 +105,9 @@ impl HeartbeatSender {
             receiver.can_wait = answer.refused.is_empty() && !answer.is_read;
             receiver.refused.extend(answer.refused);
             pending.filter(|it| !receiver.refused.contains(&it.claim.to)).for_each(|it| it.on_accepted());
+            for leader in answer.newly_read.into_iter().filter_map(|it| self.peers.registry().get(LogId::new(it))) {
+                leader.endpoint.spare_follower().release();
+            }
         }
         std::future::pending::<()>().await;
     }

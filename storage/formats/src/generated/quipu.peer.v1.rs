@@ -897,6 +897,9 @@ pub struct NodeHeartbeatReply {
     /// True if clients read one of the followers. The sender leaves out no heartbeat then.
     #[prost(bool, tag = "4")]
     pub is_read: bool,
+    /// `group` of the claims whose followers clients have just begun to read. Their leaders withhold no entries.
+    #[prost(uint64, repeated, tag = "5")]
+    pub newly_read: ::prost::alloc::vec::Vec<u64>,
 }
 /// Data that a log still needs, as applied by its leader. A follower without space for the
 /// entries up to there frees everything else.
