@@ -8,6 +8,9 @@ use super::{FileReplica, FrameRef, LiveBytes, ROWS, StateBytes, keys};
 use crate::journal::entry::{EntryId, ReplicaKey};
 use crate::kv::{Batch, Kv, KvError, Space};
 
+/// Number of lookups of missing rows from which on one scan replaces them.
+const LOOKUPS_PER_SCAN: usize = 16;
+
 /// Changes of one replica to the index, from one segment.
 #[derive(Clone, Debug)]
 pub(in crate::journal) struct SealedReplica {
@@ -15,6 +18,7 @@ pub(in crate::journal) struct SealedReplica {
     pub(super) state: FileReplica,
     /// The lowest truncation in it.
     pub(super) truncated: Option<Index>,
+    /// In ascending order.
     pub(super) frames: Vec<FrameRef>,
     pub(super) relocated: Vec<FrameRef>,
 }
@@ -86,11 +90,12 @@ impl SealedReplica {
         if let Some(purged) = purged {
             self.purge(kv, live_bytes, rows, purged)?;
         }
+        let may_have_rows = self.may_have_rows(kv)?;
         for frame in self.frames.iter().chain(&self.relocated) {
             assert!(frame.count > 0, "{key}: a row has entries");
             let row_key = keys::frame(key, frame.first.get());
-            // A row exists if the frame was relocated, or if this is repeated.
-            match kv.get(Space::Index, &row_key)?.and_then(|row| rows::read_frame(&row_key, &row)) {
+            let row = if may_have_rows { kv.get(Space::Index, &row_key)? } else { None };
+            match row.and_then(|row| rows::read_frame(&row_key, &row)) {
                 Some(before) if !self.is_truncated(&before) => live_bytes.remove(&before),
                 _ => {}
             }
@@ -99,6 +104,15 @@ impl SealedReplica {
         }
         heads.put(Space::Index, keys::replica(key), rows::replica(&self.state));
         Ok(())
+    }
+
+    /// Returns false only if no frame has a row yet. One exists if the frame was relocated, or if this is repeated.
+    fn may_have_rows(&self, kv: &dyn Kv) -> Result<bool, KvError> {
+        if self.frames.len() < LOOKUPS_PER_SCAN || !self.relocated.is_empty() {
+            return Ok(true);
+        }
+        let [start, end] = [self.frames[0].first.get(), u64::MAX].map(|index| keys::frame(self.key, index));
+        Ok(!kv.scan(Space::Index, &start, &end, 1)?.is_empty())
     }
 
     /// Returns whether the truncation removed all of `frame`, and its row.
