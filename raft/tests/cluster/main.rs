@@ -13,6 +13,7 @@ mod large;
 mod lost_disks;
 mod metadata;
 mod network;
+mod old_copies;
 mod sleep;
 mod space;
 mod staleness;
