@@ -91,7 +91,7 @@ kinds! {
     CertificatesExpire = "certificates-expire", "Connections use certificates that are renewed and then expire.";
     KeysRevoked = "keys-revoked", "Nodes and the administrator get new keys, and the old ones are revoked.";
     AuthorityRotated = "authority-rotated", "A new CA is trusted and signs all certificates, and the old one is retired.";
-    UnnoticedCopy = "unnoticed-copy", "All nodes are killed, and forget the last commits of their peers. One is started on a recent copy of its disk.";
+    UnnoticedCopy = "unnoticed-copy", "One node is down or cut off. The others are killed, and one of them is started on a recent copy of its disk.";
 }
 
 impl Kind {

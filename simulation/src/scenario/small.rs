@@ -446,7 +446,12 @@ impl Scenario {
     fn losing_last_writes(mut self, chance: &mut StdRng) -> Self {
         (self.nodes, self.logs[0].replicas) = (3, 3);
         let (at_ms, lasts_ms) = (chance.random_range(600..1_400), chance.random_range(10..200));
-        self.and(Kind::Kill, 100, 3_500, chance.random()).and(Kind::UnnoticedCopy, at_ms, lasts_ms, chance.random())
+        let (killed, copied) = chance.random();
+        // Otherwise the third node is cut off. It has not restarted, and so asks for no veto as a candidate.
+        if chance.random_ratio(1, 4) {
+            self = self.and(Kind::Kill, 100, 3_500, killed);
+        }
+        self.and(Kind::UnnoticedCopy, at_ms, lasts_ms, copied)
     }
 
     /// Adds a fault after all others.

@@ -102,7 +102,7 @@ pub(crate) enum Undo {
     ReplaceDisk(u64),
     /// Replaces a node's disk by an old copy of it, and `then_ms` later by an empty one.
     StartOldCopy { copy: OldCopy, then_ms: u64 },
-    /// Kills all nodes, so that they forget the commits after a copy.
+    /// Kills the nodes that know of the commits after a copy, so that they forget them.
     KillWitnesses(OldCopy),
     /// Starts a node on that copy.
     StartUnnoticedCopy(OldCopy),
@@ -246,7 +246,7 @@ impl Run<'_> {
                 let undo = vec![Undo::CheckOldCopy { node: copy.node, witnesses }, Undo::ReplaceDisk(copy.node)];
                 self.active.push(ActiveFault { number, kind, ends_at, undo });
             }
-            Undo::KillWitnesses(copy) | Undo::StartUnnoticedCopy(copy) if healing => self.replace_disk(copy.node),
+            Undo::KillWitnesses(copy) | Undo::StartUnnoticedCopy(copy) if healing => self.discard_copy(&copy),
             Undo::KillWitnesses(copy) => self.kill_witnesses(number, copy),
             Undo::StartUnnoticedCopy(copy) => self.start_unnoticed_copy(number, &copy),
             Undo::CheckOldCopy { node, witnesses } => self.judge_old_copy(node, &witnesses),

@@ -8,6 +8,8 @@ use quipu_storage::journal::{ReplicaKey, ReplicaState};
 
 use super::{ActiveFault, CopyStatus, Draw, Kind, Strike, Undo};
 use crate::event::Stop;
+use crate::hosts::host_name;
+use crate::links::LinkFault;
 use crate::run::Run;
 
 /// Commits that a copy may hold beyond the last one that was reported synced: one in
@@ -33,6 +35,18 @@ pub(crate) struct OldCopy {
     replicas: BTreeMap<ReplicaKey, ReplicaState>,
     /// The peers that served then, each with its boot number. Empty if another fault may have kept the node from them.
     pub(crate) peers: Vec<(u64, u64)>,
+    /// A peer that keeps running, and is cut off from the moment of the copy.
+    laggard: Option<u64>,
+}
+
+impl OldCopy {
+    /// The links of the laggard, each with the node at its other end.
+    fn cut_links(&self) -> impl Iterator<Item = (u64, LinkFault)> {
+        self.peers.iter().map(|(peer, _)| *peer).chain([self.node]).filter_map(|node| {
+            let laggard = self.laggard.filter(|laggard| *laggard != node)?;
+            Some((node, LinkFault::between(&[host_name(laggard)], &[host_name(node)])))
+        })
+    }
 }
 
 impl Run<'_> {
@@ -45,8 +59,11 @@ impl Run<'_> {
             self.stop_node(node, Stop::Killed);
         }
         let peers = self.cluster.nodes.values().filter(|peer| peer.number != node && peer.serves());
-        let peers = peers.map(|peer| (peer.number, peer.boots())).collect();
-        let copy = OldCopy { node, disk: self.copies.len(), commit, replicas: self.written_by(node), peers };
+        let peers: Vec<_> = peers.map(|peer| (peer.number, peer.boots())).collect();
+        let laggard =
+            (kind == Kind::UnnoticedCopy && peers.len() > 1).then(|| peers[usize::from(draw.below(2) == 0)].0);
+        let copy = OldCopy { node, disk: self.copies.len(), commit, replicas: self.written_by(node), peers, laggard };
+        copy.cut_links().for_each(|(_, cut)| self.cluster.links.apply(&self.cluster.sim, &cut));
         self.copies.push(self.cluster.nodes[&node].disk().copy(draw.next()));
         if !of_running {
             self.cluster.start(node);
@@ -64,10 +81,10 @@ impl Run<'_> {
         node.medium.written(&node.disk())
     }
 
-    /// Kills the node of `copy`, and restarts its running peers.
+    /// Kills the node of `copy`, and restarts the running peers that it reaches.
     pub(super) fn kill_witnesses(&mut self, number: u64, copy: OldCopy) {
         let up: Vec<u64> = self.cluster.nodes.values().filter(|it| it.is_up()).map(|it| it.number).collect();
-        for node in up {
+        for node in up.into_iter().filter(|node| Some(*node) != copy.laggard) {
             if node == copy.node { self.stop_node(node, Stop::Killed) } else { self.restart(node) }
         }
         let (ends_at, undo) = (self.now() + HEAD_START, vec![Undo::StartUnnoticedCopy(copy)]);
@@ -85,8 +102,22 @@ impl Run<'_> {
             self.start_old_copy(copy);
         }
         (1..=self.scenario.nodes).for_each(|node| self.start_if_down(node));
-        let (ends_at, undo) = (self.now() + Duration::from_millis(CHECK_MS), vec![Undo::ReplaceDisk(copy.node)]);
+        let (ends_at, mut undo) = (self.now() + Duration::from_millis(CHECK_MS), vec![Undo::ReplaceDisk(copy.node)]);
+        // The laggard reaches only the copy, whose vote decides the election.
+        for (node, cut) in copy.cut_links() {
+            if node == copy.node {
+                self.cluster.links.undo(&self.cluster.sim, &cut);
+            } else {
+                undo.push(Undo::RestoreLinks(cut));
+            }
+        }
         self.active.push(ActiveFault { number, kind: Kind::UnnoticedCopy, ends_at, undo });
+    }
+
+    /// Ends the fault without starting `copy`.
+    pub(super) fn discard_copy(&mut self, copy: &OldCopy) {
+        copy.cut_links().for_each(|(_, cut)| self.cluster.links.undo(&self.cluster.sim, &cut));
+        self.replace_disk(copy.node);
     }
 
     /// The peers, each with its boot number, that remember a commit which the copy lacks.
