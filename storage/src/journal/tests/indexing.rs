@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::rig::{Memory, TestJournal, entries, entry, id, key, tiny};
 use crate::disk::Disk;
 use crate::journal::ReadError;
+use crate::journal::index::LiveBytes;
 use crate::kv::{Batch, Kv, KvError, MemoryKv, Space};
 
 const SEGMENT_BYTES: u64 = 32 * 1024;
@@ -118,6 +119,28 @@ fn failed_indexing_of_a_segment_is_retried_with_the_next_check_of_the_disk_space
     assert_eq!(memory.kv.bytes_written(), 0, "it was indexed");
     journal.0.check_space().unwrap();
     assert!(memory.kv.bytes_written() > 0, "it was not indexed");
+}
+
+#[test]
+fn repeated_indexing_counts_each_frame_once() {
+    let live_bytes = |segment_bytes, fails_after| {
+        let memory = Memory::new(1);
+        let kv = FailsOnce::over(&memory);
+        let (journal, _) = TestJournal::open(memory.disk.clone(), kv.clone(), tiny(segment_bytes)).unwrap();
+        kv.arm(fails_after);
+        (0..100).for_each(|index| journal.append(key(1), vec![entry(1, index, 3000)]).wait().unwrap());
+        assert!(kv.before.load(Ordering::Relaxed) < 0, "nothing failed");
+        journal.0.check_space().unwrap();
+        LiveBytes::load(kv.as_ref()).unwrap().bytes()
+    };
+    // The rows of a few frames are found by lookups, and those of many by a scan.
+    for segment_bytes in [SEGMENT_BYTES, 4 * SEGMENT_BYTES] {
+        let expected = live_bytes(segment_bytes, -1);
+        assert!(expected > segment_bytes, "fewer than two segments are indexed");
+        for before in 0..6 {
+            assert_eq!(live_bytes(segment_bytes, before), expected, "failure {before}, segments of {segment_bytes}");
+        }
+    }
 }
 
 /// Checks both logs as [`churn`] leaves them, also after a kill.
