@@ -35,6 +35,8 @@ const LONG_LAG: Duration = Duration::from_secs(1);
 /// their turns are rarest, and a node with a backlog would keep it.
 const LAG_PER_GAP: u32 = 4;
 const MAX_LAG: Duration = Duration::from_secs(4);
+/// Only for entries below this size. Larger ones of many logs would leave the tail cache, and all be due after an overload.
+const TINY_BYTES: u64 = 8 << 10;
 /// A commit is late after so many times the usual delay, within these bounds.
 const PATIENCE_PER_DELAY: u32 = 4;
 const MIN_PATIENCE: Duration = Duration::from_millis(3);
@@ -95,7 +97,8 @@ impl NextEntry {
     }
 
     fn lag(&self, gap: Duration) -> Duration {
-        gap.saturating_mul(LAG_PER_GAP).clamp(LONG_LAG, MAX_LAG).min(self.window() * LAG_PER_WINDOW)
+        let max = if self.bytes < TINY_BYTES { MAX_LAG } else { LONG_LAG };
+        gap.saturating_mul(LAG_PER_GAP).clamp(LONG_LAG, max).min(self.window() * LAG_PER_WINDOW)
     }
 }
 
@@ -225,6 +228,12 @@ mod tests {
     fn rare_entries_are_withheld_only_while_they_wait_for_their_turns() {
         assert_eq!(sent_at_once(1_100, 100, 100, 2), [1, 2, 6, 10]);
         assert_eq!([sent_at_once(1_100, 10, 100, 2).len(), sent_at_once(4_000, 4_000, 100, 2).len()], [12; 2]);
+    }
+
+    #[test]
+    fn only_tiny_entries_are_withheld_for_more_than_a_second() {
+        assert_eq!(sent_at_once(700, 700, TINY_BYTES - 1, 2), [1, 2, 6, 10]);
+        assert_eq!(sent_at_once(700, 700, TINY_BYTES, 2), [1, 2, 4, 6, 8, 10, 12]);
     }
 
     /// Follower 0 has entry 2, and follower 1 pauses.
