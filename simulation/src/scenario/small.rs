@@ -298,8 +298,15 @@ impl Scenario {
         match chance.random_range(0..8) {
             0 => self.throughout(chance, Kind::PeerDuplicate, 1_500),
             1 => self.throughout(chance, FailingMetadata, 250),
+            2 if chance.random() => self.with_overdue_transactions(chance),
             _ => self,
         }
+    }
+
+    /// Replaces all faults by one that stalls a node until it has twice looked for open transactions, 5 s apart.
+    fn with_overdue_transactions(mut self, chance: &mut StdRng) -> Self {
+        (self.timing.chaos_ms, self.chain) = (11_000, Vec::new());
+        self.calm().and(pick(chance, &[Kind::Hold, Kind::StalledDisk]), 1_500, 9_000, chance.random())
     }
 
     /// Replaces all faults by many of one kind, for effects that last only a moment or need a rare message.
