@@ -96,9 +96,12 @@ impl NextEntry {
         self.waited.saturating_mul(WINDOW_PER_WAIT).clamp(MIN_WINDOW, MAX_LAG)
     }
 
+    fn max_lag(&self) -> Duration {
+        if self.bytes < TINY_BYTES { MAX_LAG } else { LONG_LAG }
+    }
+
     fn lag(&self, gap: Duration) -> Duration {
-        let max = if self.bytes < TINY_BYTES { MAX_LAG } else { LONG_LAG };
-        gap.saturating_mul(LAG_PER_GAP).clamp(LONG_LAG, max).min(self.window() * LAG_PER_WINDOW)
+        gap.saturating_mul(LAG_PER_GAP).clamp(LONG_LAG, self.max_lag()).min(self.window() * LAG_PER_WINDOW)
     }
 }
 
@@ -113,6 +116,10 @@ impl Pace {
         self.lag = entry.lag(gap);
         self.is_busy = gap < self.lag.min(self.delay + entry.window()) && entry.bytes < SMALL_BYTES;
         let Some(pause) = &mut self.pause else { return false };
+        // The stream may already sleep until then, so an earlier end would not reach it.
+        if pause.until > entry.now + entry.max_lag() {
+            return true;
+        }
         if pause.withheld_bytes == 0 {
             pause.until = entry.now + self.lag;
         }
@@ -208,8 +215,13 @@ mod tests {
 
     /// Numbers of those of 12 entries that the slower follower receives at once.
     fn sent_at_once(gap_ms: u64, waited_ms: u64, bytes: u64, followers: usize) -> Vec<u64> {
+        sent_at_once_with_sizes(gap_ms, waited_ms, |_| bytes, followers)
+    }
+
+    fn sent_at_once_with_sizes(gap_ms: u64, waited_ms: u64, size: impl Fn(u64) -> u64, followers: usize) -> Vec<u64> {
         let (spare, ms) = (SpareFollower::default(), Duration::from_millis);
         let is_sent = |index: &u64| {
+            let bytes = size(*index);
             spare.on_entry(NextEntry { now: ms(index * gap_ms), waited: ms(waited_ms), bytes, followers });
             let is_sent = spare.pace.lock().pause.is_none();
             (0..=u64::from(is_sent)).for_each(|follower| spare.on_acknowledged(ReplicaId::new(follower), *index, true));
@@ -234,6 +246,14 @@ mod tests {
     fn only_tiny_entries_are_withheld_for_more_than_a_second() {
         assert_eq!(sent_at_once(700, 700, TINY_BYTES - 1, 2), [1, 2, 6, 10]);
         assert_eq!(sent_at_once(700, 700, TINY_BYTES, 2), [1, 2, 4, 6, 8, 10, 12]);
+    }
+
+    #[test]
+    fn larger_entry_ends_the_long_pause_of_tiny_ones() {
+        for larger in 3..=5 {
+            let sent = sent_at_once_with_sizes(700, 700, |index| if index == larger { TINY_BYTES } else { 100 }, 2);
+            assert_eq!(sent[..3], [1, 2, larger]);
+        }
     }
 
     /// Follower 0 has entry 2, and follower 1 pauses.
