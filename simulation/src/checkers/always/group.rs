@@ -85,6 +85,9 @@ impl GroupHistory {
         if !observed.in_doubt {
             self.votes_are_kept(key, &status, &mut violated);
         }
+        if let Some(set_at) = status.membership.set_at {
+            self.memberships.entry(set_at).or_insert_with(|| status.membership.voters.clone());
+        }
         let change = RoleChange { group: key.group, replica: key.replica, role: status.role, term: status.term };
         let replica =
             Replica { node: observed.node, boot: observed.boot, restarts, started_at, status, compared, unsure: false };
@@ -191,10 +194,9 @@ impl GroupHistory {
         };
         let has_majority =
             |voters: &BTreeSet<ReplicaId>| 2 * voters.iter().filter(|voter| holds(voter)).count() > voters.len();
-        // A leader counts by its newest membership, which this replica may not have yet.
-        let memberships = self.replicas.values().map(|replica| &replica.status.membership);
-        let mut newer = memberships.filter(|it| it.set_at.is_some_and(|id| id.term == at.term && id.index > at.index));
-        if has_majority(voters) || newer.any(|it| it.voters.iter().all(has_majority)) {
+        // A leader counts by its newest membership, which this replica may not have yet, and the next leader may truncate.
+        let mut newer = self.memberships.iter().filter(|(id, _)| id.term == at.term && id.index > at.index);
+        if has_majority(voters) || newer.any(|(_, sets)| sets.iter().all(has_majority)) {
             return None;
         }
         let each: Vec<String> = voters

@@ -44,6 +44,8 @@ struct GroupHistory {
     election: Option<Election>,
     /// Term of each committed entry, by index.
     committed: BTreeMap<u64, Term>,
+    /// Voters of each membership that was observed, even if its entry was truncated since.
+    memberships: BTreeMap<EntryId, Vec<BTreeSet<ReplicaId>>>,
     replicas: BTreeMap<ReplicaId, Replica>,
 }
 

@@ -337,7 +337,7 @@ fn commit_that_only_a_minority_has_fsynced_is_found() {
 
 #[test]
 fn commit_may_count_by_a_membership_that_only_the_leader_has() {
-    let without = |removed: u64| {
+    let without = |removed: u64, is_truncated: bool| {
         let status = |mut status: GroupStatus| {
             status.membership.voters = vec![(1..=4).map(ReplicaId::new).collect()];
             status
@@ -351,11 +351,16 @@ fn commit_may_count_by_a_membership_that_only_the_leader_has() {
         for (node, last) in [(2, 2), (3, 1), (4, 1)] {
             group.sees(node, 1, status(follower(1, at(1, last))));
         }
+        if is_truncated {
+            group.holds(1, &[1, 1]).sees(1, 1, status(follower(2, at(1, 2))));
+        }
         group.is_judged_durable(None);
         group
     };
-    without(4).keeps_all();
-    without(2).breaks("committed-is-durable-on-a-majority");
+    for is_truncated in [false, true] {
+        without(4, is_truncated).keeps_all();
+        without(2, is_truncated).breaks("committed-is-durable-on-a-majority");
+    }
 }
 
 #[test]
