@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quipu_storage::disk::OpenDiskError;
-use quipu_storage::{LsmKv, SystemDisk};
+use quipu_storage::{LsmKv, OpenKv, SystemDisk};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::NodeEnvironment;
@@ -16,24 +16,29 @@ const METADATA: &str = "metadata";
 
 /// Opens `data_directory` for this process only. Creates it if it does not exist.
 ///
+/// `rocksdb` opens the metadata store, if the program has that engine and the settings choose it. Otherwise the
+/// engine in Rust does.
+///
 /// # Errors
 /// [`OpenDiskError::InUse`] while another process uses it.
-pub fn environment(data_directory: &Path, settings: &Settings) -> Result<NodeEnvironment, OpenDiskError> {
+pub fn environment(
+    data_directory: &Path,
+    settings: &Settings,
+    rocksdb: Option<OpenKv>,
+) -> Result<NodeEnvironment, OpenDiskError> {
     let disk =
         SystemDisk::open(data_directory)?.with_capacity(Some(settings.capacity_bytes).filter(|bytes| *bytes > 0));
-    let (metadata, prefers_rocksdb) = (data_directory.join(METADATA), settings.rocksdb == 1);
+    let metadata = data_directory.join(METADATA);
+    let open_metadata = match rocksdb {
+        Some(rocksdb) if settings.rocksdb == 1 => rocksdb,
+        _ => LsmKv::open_shared,
+    };
     Ok(NodeEnvironment {
         environment: quipu_sdk::system::environment(),
         disk: Arc::new(disk),
         cpu_micros: Arc::new(cpu_micros),
         log_filter: None,
-        kv: Arc::new(move || {
-            #[cfg(feature = "rocksdb")]
-            if prefers_rocksdb {
-                return Ok(Arc::new(quipu_storage::RocksKv::open(&metadata)?));
-            }
-            Ok(Arc::new(LsmKv::open(&metadata)?))
-        }),
+        kv: Arc::new(move || open_metadata(&metadata)),
         max_descriptors: getrlimit(Resource::Nofile).current,
         store: None,
     })

@@ -6,7 +6,7 @@
 //!               ▼
 //!   journal ──► Disk  (submit and complete)   SystemDisk │ MemoryDisk
 //!      │
-//!      └──────► Kv    (a cache of the journal) RocksKv   │ LsmKv │ MemoryKv
+//!      └──────► Kv    (a cache of the journal) LsmKv │ MemoryKv │ the crate quipu-rocksdb
 //! ```
 //!
 //! Synchronous throughout, without an async runtime. Independent of Raft: groups,
@@ -21,6 +21,4 @@ pub mod journal;
 pub mod kv;
 
 pub use disk::{Access, AlignedBuffer, Completion, Disk, FileId, Lane, MemoryDisk, Operation, Outcome, SystemDisk};
-#[cfg(feature = "rocksdb")]
-pub use kv::RocksKv;
-pub use kv::{Batch, Kv, KvError, KvOperation, LsmKv, MemoryKv, Space};
+pub use kv::{Batch, Kv, KvError, KvOperation, LsmKv, MemoryKv, OpenKv, Space};

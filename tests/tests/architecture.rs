@@ -22,6 +22,7 @@ const CRATES: &[(&str, &str, &[&str])] = &[
     ("storage", "quipu-storage", &["quipu-protocol", "quipu-formats"]),
     ("storage/objects", "quipu-objects", &["quipu-protocol"]),
     ("storage/cloud", "quipu-cloud", &["quipu-objects"]),
+    ("storage/rocksdb", "quipu-rocksdb", &["quipu-storage"]),
     ("raft", "quipu-raft", &["quipu-objects", "quipu-protocol", "quipu-formats", "quipu-storage"]),
     ("sdk", "quipu-sdk", &["quipu-protocol"]),
     ("sdk/backup", "quipu-backup", &["quipu-protocol", "quipu-objects", "quipu-sdk"]),
@@ -51,6 +52,7 @@ const CRATES: &[(&str, &str, &[&str])] = &[
         &[
             "quipu-objects",
             "quipu-cloud",
+            "quipu-rocksdb",
             "quipu-protocol",
             "quipu-storage",
             "quipu-server",
@@ -83,7 +85,7 @@ const CRATES: &[(&str, &str, &[&str])] = &[
         "quipu-fuzz",
         &["quipu-kafka", "quipu-protocol", "quipu-formats", "quipu-storage", "quipu-raft", "quipu-sdk", "quipu-server"],
     ),
-    ("server/embedded", "quipu-embedded", &["quipu-storage", "quipu-server", "quipu-sdk"]),
+    ("server/embedded", "quipu-embedded", &["quipu-rocksdb", "quipu-storage", "quipu-server", "quipu-sdk"]),
     ("server/test-kit", "quipu-test", &["quipu-storage", "quipu-server", "quipu-sdk"]),
     ("integrations/locks", "quipu-locks", &["quipu-embedded"]),
     // Tests use the public interfaces of real processes.
@@ -93,7 +95,7 @@ const CRATES: &[(&str, &str, &[&str])] = &[
 
 /// Engines and the directory that may name them.
 const ENGINES: &[(&str, &str)] = &[
-    ("rocksdb", "storage"),
+    ("rocksdb", "storage/rocksdb"),
     ("lsm_tree", "storage"),
     ("openraft", "raft"),
     ("openraft_rt", "raft"),

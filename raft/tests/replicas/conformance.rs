@@ -21,7 +21,7 @@ use quipu_raft::runtime::scope;
 use quipu_raft::types::{Entry, RaftLogId, StoredMembership, Vote};
 use quipu_raft::{CompactionPoint, LogStore, Machine, MachineError, MachineStore, TypeConfig};
 use quipu_storage::journal::{EntryId, Journal, JournalConfig, Owner, ReplicaKey};
-use quipu_storage::{Disk, Kv, MemoryDisk, MemoryKv, RocksKv, SystemDisk};
+use quipu_storage::{Disk, Kv, LsmKv, MemoryDisk, MemoryKv, SystemDisk};
 
 use crate::environment::{Seeded, environment};
 
@@ -227,7 +227,7 @@ struct OnDisk;
 /// Closes the store at the end of a test. Its last owner may be a thread of the disk, and
 /// RocksDB has to be closed before the process ends.
 struct Opened {
-    kv: Arc<RocksKv>,
+    kv: Arc<dyn Kv>,
     _directory: tempfile::TempDir,
 }
 
@@ -241,8 +241,9 @@ impl StoreBuilder<TypeConfig, LateStartLog, GapFiller, Opened> for OnDisk {
     async fn build(&self) -> Result<(Opened, LateStartLog, GapFiller), StorageError<TypeConfig>> {
         let directory = tempfile::tempdir().unwrap();
         let disk = SystemDisk::open(directory.path()).unwrap();
-        let kv = Arc::new(RocksKv::open(&directory.path().join("metadata")).unwrap());
-        let (log, machine) = stores(Arc::new(disk), Arc::clone(&kv) as Arc<dyn Kv>).await;
+        let open = quipu_rocksdb::OPEN.unwrap_or(LsmKv::open_shared);
+        let kv = open(&directory.path().join("metadata")).unwrap();
+        let (log, machine) = stores(Arc::new(disk), Arc::clone(&kv)).await;
         Ok((Opened { kv, _directory: directory }, log, machine))
     }
 }

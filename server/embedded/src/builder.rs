@@ -15,6 +15,12 @@ use crate::node::Node;
 /// A node reserves about three segments of its journal. A program's own state is mostly small.
 const SEGMENT_BYTES: u64 = 32 << 20;
 
+/// The engine of the metadata, if it is not the one in Rust.
+#[cfg(feature = "rocksdb")]
+const ROCKSDB: Option<quipu_storage::OpenKv> = quipu_rocksdb::OPEN;
+#[cfg(not(feature = "rocksdb"))]
+const ROCKSDB: Option<quipu_storage::OpenKv> = None;
+
 /// Configuration of a [`Node`]. Later calls override earlier ones, and [`start`](Self::start) reports all errors.
 #[must_use]
 pub struct Builder {
@@ -69,8 +75,6 @@ impl From<ConfigError> for StartError {
 impl Builder {
     pub(crate) fn new(id: u64, directory: PathBuf) -> Self {
         let draft = Draft::new().set("journal.segment_bytes", SEGMENT_BYTES);
-        // Another crate of the same build may have turned RocksDB on.
-        let draft = draft.and_then(|draft| draft.set("storage.rocksdb", cfg!(feature = "rocksdb").into()));
         Self { id, directory, draft, client: ClientConfig::new([""; 0]), client_certificates: None }
     }
 
@@ -148,7 +152,7 @@ impl Builder {
         let environment = Environment { network: network.clone(), ..environment };
         let client = Client::new(self.client.clone(), environment.clone())?;
 
-        let mut outside = system::environment(&self.directory, config.settings())?;
+        let mut outside = system::environment(&self.directory, config.settings(), ROCKSDB)?;
         outside.environment.network = network;
         let disk = Arc::clone(&outside.disk);
         Ok(Node::new(Server::start(config, outside).await?, client, self.client, environment, disk))

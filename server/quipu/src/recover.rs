@@ -64,8 +64,8 @@ pub(crate) async fn run(arguments: RecoverArguments) -> Result<(), Failure> {
     if !directory.is_dir() {
         return Err(Failure::Refused(format!("the data directory {} does not exist", directory.display())));
     }
-    let outside =
-        system::environment(directory, config.settings()).map_err(|error| Failure::Refused(with_causes(&error)))?;
+    let outside = system::environment(directory, config.settings(), quipu_rocksdb::OPEN)
+        .map_err(|error| Failure::Refused(with_causes(&error)))?;
     let recovery =
         quipu_server::recover(&config, outside, mode).map_err(|error| Failure::Refused(error.to_string()))?;
     let Recovered { from, cluster, logs } = match recovery.await {

@@ -3,6 +3,7 @@
 //! They do not cover crashes, which each implementation causes in its own way.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
@@ -15,7 +16,7 @@ use super::{Batch, Kv, Space};
 ///
 /// # Panics
 /// If a check fails.
-pub fn run_all<K: Kv, G>(fresh: impl Fn() -> (K, G)) {
+pub fn run_all<G>(fresh: impl Fn() -> (Arc<dyn Kv>, G)) {
     let checks: [fn(&dyn Kv); 7] = [
         spaces_hold_keys_of_their_own,
         scan_is_ordered_bounded_and_half_open,
@@ -27,7 +28,7 @@ pub fn run_all<K: Kv, G>(fresh: impl Fn() -> (K, G)) {
     ];
     for check in checks {
         let (kv, _guard) = fresh();
-        check(&kv);
+        check(&*kv);
     }
 }
 

@@ -269,12 +269,14 @@ fn size(batch: &Batch) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::{Batch, Kv, KvError, KvOperation, MemoryKv, Space};
     use crate::kv::conformance;
 
     #[test]
     fn store_passes_the_conformance_tests() {
-        conformance::run_all(|| (MemoryKv::new(), ()));
+        conformance::run_all(|| (Arc::new(MemoryKv::new()), ()));
     }
 
     fn put(kv: &MemoryKv, space: Space, number: u8) {

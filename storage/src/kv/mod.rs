@@ -16,6 +16,7 @@
 //! that rely on earlier writes.
 
 pub mod conformance;
+pub mod engine;
 mod files;
 mod memory;
 
@@ -24,9 +25,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-#[cfg(feature = "rocksdb")]
-pub use files::RocksKv;
-pub use files::{FileKv, LsmKv};
+pub use files::{FileKv, LsmKv, OpenKv};
 pub use memory::{KvOperation, MemoryKv};
 
 /// A separate set of keys. The number of spaces is fixed, since each one costs resources

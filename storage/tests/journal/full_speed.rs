@@ -1,4 +1,4 @@
-//! The journal as it runs in production: the system's disk, RocksDB, several
+//! The journal as it runs in production: the system's disk, each engine, several
 //! threads, and segments so small that they fill all the time.
 
 use std::ops::Range;
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quipu_protocol::environment::Random;
 use quipu_protocol::{ClusterId, Incarnation, Index, LogId, NodeId, ReplicaId, Term};
 use quipu_storage::journal::{Entry, EntryId, Journal, JournalConfig, Owner, ReadError, ReplicaKey};
-use quipu_storage::{Disk, Kv, LsmKv, RocksKv, SystemDisk};
+use quipu_storage::{Disk, Kv, LsmKv, OpenKv, SystemDisk};
 
 const WRITERS: u64 = 4;
 const APPENDS: u64 = 600;
@@ -24,12 +24,8 @@ impl Random for Counting {
     }
 }
 
-type Engine = fn(&Path) -> Arc<dyn Kv>;
-const ROCKS: Engine = |path| Arc::new(RocksKv::open(path).unwrap());
-const LSM: Engine = |path| Arc::new(LsmKv::open(path).unwrap());
-
-fn open(root: &Path, disk: &Arc<dyn Disk>, engine: Engine) -> (Journal, Arc<dyn Kv>) {
-    let kv = engine(&root.join("metadata"));
+fn open(root: &Path, disk: &Arc<dyn Disk>, engine: OpenKv) -> (Journal, Arc<dyn Kv>) {
+    let kv = engine(&root.join("metadata")).unwrap();
     let config = JournalConfig {
         segment_bytes: 1024 * 1024,
         spare_segments: 2,
@@ -106,11 +102,17 @@ fn write(journal: &Journal, writer: u64) {
 
 #[test]
 fn concurrent_writers_and_readers_share_a_journal_across_segments_and_restarts() {
-    share_a_journal(ROCKS, LSM);
-    share_a_journal(LSM, ROCKS);
+    let in_rust: OpenKv = LsmKv::open_shared;
+    match quipu_rocksdb::OPEN {
+        Some(rocksdb) => {
+            share_a_journal(rocksdb, in_rust);
+            share_a_journal(in_rust, rocksdb);
+        }
+        None => share_a_journal(in_rust, in_rust),
+    }
 }
 
-fn share_a_journal(engine: Engine, other: Engine) {
+fn share_a_journal(engine: OpenKv, other: OpenKv) {
     let binary = std::env::current_exe().unwrap();
     let directory = tempfile::TempDir::new_in(binary.parent().unwrap()).unwrap();
     // Shared, because its threads keep the directory locked for a moment after a journal is gone.

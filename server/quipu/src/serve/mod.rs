@@ -15,7 +15,7 @@ use quipu_console::{Console, ConsoleConfig};
 use quipu_protocol::environment::Environment;
 use quipu_server::config::{ConfigError, Draft};
 use quipu_server::telemetry::LogFilter;
-use quipu_server::{NodeEnvironment, Server, system, telemetry};
+use quipu_server::{Server, system, telemetry};
 use sd_notify::NotifyState;
 
 use super::config::ConfigArguments;
@@ -121,8 +121,8 @@ async fn serve(
     }
     let mut signals = Signals::listen()?;
     system::raise_descriptor_limit();
-    let mut outside =
-        NodeEnvironment { log_filter: Some(log_filter), ..system::environment(&directory, config.settings())? };
+    let mut outside = system::environment(&directory, config.settings(), quipu_rocksdb::OPEN)?;
+    outside.log_filter = Some(log_filter);
     let environment = outside.environment.clone();
     let store = config.store().map(|location| location.create(crate::cloud::open, &environment));
     outside.store = store.transpose().map_err(quipu_server::StartError::Store)?;

@@ -1,5 +1,6 @@
 //! Behaviour of a journal, over every disk and store.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -7,12 +8,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_protocol::{Index, ReplicaId};
 
+use super::plugged::Plugged;
 use super::rig::{Memory, TestJournal, entries, entry, id, key, tiny, vote};
 use crate::disk::{Disk, Lane, SystemDisk};
 use crate::journal::{
     CHECK_PROGRESS_EVERY, Entry, JournalConfig, JournalError, MAX_ENTRY_BYTES, ReadError, ReplicaKey, STALLED_AFTER,
 };
-use crate::kv::{Kv, RocksKv};
+use crate::kv::{Kv, LsmKv};
 
 const KIB: usize = 1024;
 
@@ -80,11 +82,18 @@ fn journal_works_in_memory() {
 }
 
 #[test]
-fn journal_works_on_files_and_rocksdb() {
+fn journal_works_on_files_with_each_engine() {
+    check_on_files(|path| Arc::new(LsmKv::open(path).unwrap()));
+    if let Some(open) = quipu_rocksdb::OPEN {
+        check_on_files(|path| Arc::new(Plugged(open(path).unwrap())));
+    }
+}
+
+fn check_on_files(open: impl FnOnce(&Path) -> Arc<dyn Kv>) {
     let root = tempfile::tempdir().unwrap();
     let disk = SystemDisk::open(root.path()).unwrap();
-    let kv = RocksKv::open(&root.path().join("metadata")).unwrap();
-    check_all(&DiskAndStore(Arc::new(disk), Arc::new(kv)));
+    let kv = open(&root.path().join("metadata"));
+    check_all(&DiskAndStore(Arc::new(disk), kv));
 }
 
 #[test]

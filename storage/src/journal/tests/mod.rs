@@ -8,6 +8,7 @@ mod gc;
 mod golden;
 mod indexing;
 mod model;
+mod plugged;
 mod preparation;
 mod reads;
 mod repair;

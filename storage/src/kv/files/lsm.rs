@@ -23,9 +23,8 @@ use lsm_tree::{
 use parking_lot::RwLock;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{
-    BLOCK_CACHE_BYTES, Change, Engine, KvError, MEMTABLE_BYTES, MIN_BLOB_BYTES, OPEN_FILES, Row, Space, failed,
-};
+use crate::kv::engine::{BLOCK_CACHE_BYTES, Engine, MEMTABLE_BYTES, MIN_BLOB_BYTES, OPEN_FILES, Row, failed};
+use crate::kv::{Change, KvError, Space};
 
 /// Nobody reads an older version of a row.
 const NEWEST: SeqNo = SeqNo::MAX;

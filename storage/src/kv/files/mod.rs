@@ -4,12 +4,7 @@
 //! is replaced by an empty one, as are the files of the other engine.
 
 mod lsm;
-#[cfg(feature = "rocksdb")]
-mod rocks;
-#[cfg(test)]
-mod tests;
 
-use std::error::Error;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -19,21 +14,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use super::{Batch, Change, Kv, KvError, Space};
-
-/// Maximum size of all spaces' memtables together, in bytes. Reaching it causes a flush;
-/// the journal's seals usually do so earlier.
-const MEMTABLE_BYTES: usize = 16 * 1024 * 1024;
-
-/// Maximum size of cached blocks, indexes and filters, in bytes.
-const BLOCK_CACHE_BYTES: usize = 32 * 1024 * 1024;
-
-/// Size from which a value is stored outside the tables, in bytes. A block with the catalog of many
-/// logs would exceed the cache, and each read of a nearby key would decompress it again.
-const MIN_BLOB_BYTES: u32 = 64 * 1024;
-
-/// Maximum number of open files.
-const OPEN_FILES: u16 = 256;
+use super::engine::{Engine, Row, failed};
+use super::{Batch, Kv, KvError, Space};
 
 /// Number of rows after which a read of all data calls `meanwhile`.
 const ROWS_AT_ONCE: usize = 16_384;
@@ -42,35 +24,11 @@ const ROWS_AT_ONCE: usize = 16_384;
 /// again.
 const PROBE_BYTES: usize = 256 * 1024;
 
-/// A [`Kv`] over RocksDB.
-#[cfg(feature = "rocksdb")]
-pub type RocksKv = FileKv<rocks::Rocks>;
-
 /// A [`Kv`] over the LSM tree of fjall, which needs no C++ compiler.
 pub type LsmKv = FileKv<lsm::Lsm>;
 
-type Row = (Bytes, Bytes);
-
-/// The open files of a store. Methods are those of [`Kv`], with ranges that are not empty.
-pub trait Engine: Sized + Send + Sync + 'static {
-    /// A name that exists only in a directory of the other engine.
-    const FOREIGN_FILE: &str;
-    /// Statistics that outlive a recovery.
-    type Counters: Default + Send + Sync;
-
-    fn open(path: &Path, counters: &Self::Counters) -> Result<Self, KvError>;
-    fn bytes_written(counters: &Self::Counters) -> u64;
-    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, KvError>;
-    fn scan(&self, space: Space, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Row>, KvError>;
-    fn last_before(&self, space: Space, lower: &[u8], key: &[u8]) -> Result<Option<Row>, KvError>;
-    fn write(&self, changes: &[Change]) -> Result<(), KvError>;
-    fn flush(&self) -> Result<(), KvError>;
-    /// Fails as long as the engine accepts no writes.
-    fn check_writable(&self) -> Result<(), KvError>;
-    /// Reads every row.
-    fn check_rows(&self) -> impl Iterator<Item = Result<(), KvError>>;
-    fn close(self) {}
-}
+/// Opens the store in a directory with one engine. See [`FileKv::open`].
+pub type OpenKv = fn(&Path) -> Result<Arc<dyn Kv>, KvError>;
 
 /// A [`Kv`] in a directory.
 pub struct FileKv<E: Engine> {
@@ -102,6 +60,14 @@ impl<E: Engine> FileKv<E> {
         let counters = E::Counters::default();
         let engine = RwLock::new(Status::Open(open_or_put_aside(path, || E::open(path, &counters))?));
         Ok(Self { path: path.to_owned(), engine, counters, failed: AtomicBool::new(false), losses: AtomicU64::new(0) })
+    }
+
+    /// Like [`open`](Self::open), with the signature of [`OpenKv`].
+    ///
+    /// # Errors
+    /// If no new store can be created.
+    pub fn open_shared(path: &Path) -> Result<Arc<dyn Kv>, KvError> {
+        Ok(Arc::new(Self::open(path)?))
     }
 
     /// Runs `act` on the engine, and notes whether the engine has failed.
@@ -177,10 +143,6 @@ fn probe_disk(path: &Path) -> io::Result<()> {
     let mut file = File::create(&probe)?;
     let written = file.write_all(&vec![0; PROBE_BYTES]).and_then(|()| file.sync_all());
     written.and(fs::remove_file(&probe))
-}
-
-fn failed<E: Error + Send + Sync + 'static>(operation: &'static str) -> impl FnOnce(E) -> KvError {
-    move |source| KvError::Engine { operation, source: Arc::new(source) }
 }
 
 impl<E: Engine> Kv for FileKv<E> {
@@ -268,5 +230,26 @@ impl<E: Engine> Kv for FileKv<E> {
             Status::Down(error) => Err(error),
             Status::Closed => Err(KvError::Closed),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tempfile::tempdir;
+
+    use super::*;
+
+    #[test]
+    fn files_are_kept_if_no_new_store_can_be_created() {
+        let parent = tempdir().unwrap();
+        let path = parent.path().join("metadata");
+        fs::create_dir(&path).unwrap();
+        fs::write(path.join("CURRENT"), "whole").unwrap();
+        let on_a_full_disk = || {
+            let _ = fs::create_dir(&path);
+            Err::<(), _>(KvError::Lost)
+        };
+        assert!(open_or_put_aside(&path, on_a_full_disk).is_err());
+        assert_eq!(fs::read(path.join("CURRENT")).unwrap(), b"whole");
     }
 }

@@ -16,14 +16,12 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use quipu_storage::kv::engine::{BLOCK_CACHE_BYTES, Engine, MEMTABLE_BYTES, MIN_BLOB_BYTES, OPEN_FILES, Row, failed};
+use quipu_storage::kv::{Change, KvError, Space};
 use rocksdb::statistics::{StatsLevel, Ticker};
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, Direction, FlushOptions,
     IteratorMode, Options, ReadOptions, WriteBatch, WriteOptions,
-};
-
-use super::{
-    BLOCK_CACHE_BYTES, Change, Engine, KvError, MEMTABLE_BYTES, MIN_BLOB_BYTES, OPEN_FILES, Row, Space, failed,
 };
 
 /// Threads for flushes and compactions.
@@ -33,10 +31,10 @@ const BACKGROUND_JOBS: i32 = 2;
 const INFO_LOGS: usize = 2;
 const INFO_LOG_BYTES: usize = 1024 * 1024;
 
-pub struct Rocks(DB);
+pub(crate) struct Rocks(DB);
 
 /// Options that hold the engine's counters.
-pub struct Statistics(Options);
+pub(crate) struct Statistics(Options);
 
 impl Default for Statistics {
     fn default() -> Self {
@@ -167,20 +165,43 @@ fn shared((key, value): (Box<[u8]>, Box<[u8]>)) -> (Bytes, Bytes) {
 
 #[cfg(test)]
 mod tests {
-    use crate::kv::{Batch, Kv, RocksKv, Space};
+    use quipu_storage::kv::{Batch, LsmKv, OpenKv};
+
+    use super::*;
 
     #[test]
     fn read_of_a_key_does_not_load_a_large_value_beside_it() {
         let directory = tempfile::tempdir().unwrap();
-        let (kv, large) = (RocksKv::open(directory.path()).unwrap(), vec![7; 4 << 20]);
+        let statistics = Statistics::default();
+        let engine = Rocks::open(directory.path(), &statistics).unwrap();
+        let large = vec![7; 4 << 20];
         let mut batch = Batch::new();
         batch.put(Space::State, "a", large.clone());
         batch.put(Space::State, "z", "small");
-        kv.write(batch).unwrap();
-        kv.flush().unwrap();
-        assert_eq!(kv.scan(Space::State, b"aa", b"zz", 9).unwrap().len(), 1);
-        let decompressed = kv.counters.0.get_ticker_count(super::Ticker::BytesDecompressedTo);
+        engine.write(batch.changes()).unwrap();
+        engine.flush().unwrap();
+        assert_eq!(engine.scan(Space::State, b"aa", b"zz", 9).unwrap().len(), 1);
+        let decompressed = statistics.0.get_ticker_count(Ticker::BytesDecompressedTo);
         assert!(decompressed < 1 << 20, "{decompressed} bytes were decompressed");
-        assert!(kv.get(Space::State, b"a").unwrap().is_some_and(|value| value == large));
+        assert!(engine.get(Space::State, b"a").unwrap().is_some_and(|value| value == large));
+    }
+
+    #[test]
+    fn store_of_the_other_engine_is_removed() {
+        let parent = tempfile::tempdir().unwrap();
+        let path = parent.path().join("metadata");
+        let in_rust: OpenKv = LsmKv::open_shared;
+        let rocksdb = crate::OPEN.unwrap();
+        for open in [in_rust, rocksdb, in_rust, rocksdb] {
+            let kv = open(&path).unwrap();
+            assert_eq!(std::fs::read_dir(&parent).unwrap().count(), 1, "the other engine's files are left");
+            let mut batch = Batch::new();
+            for space in Space::ALL {
+                assert_eq!(kv.get(space, b"flushed").unwrap(), None);
+                batch.put(space, "flushed", "flushed");
+            }
+            kv.write(batch).unwrap();
+            kv.close().unwrap();
+        }
     }
 }
