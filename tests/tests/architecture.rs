@@ -27,11 +27,16 @@ const CRATES: &[(&str, &str, &[&str])] = &[
     ("sdk", "quipu-sdk", &["quipu-protocol"]),
     ("sdk/backup", "quipu-backup", &["quipu-protocol", "quipu-objects", "quipu-sdk"]),
     ("integrations/sqlite", "quipu-sqlite", &["quipu-sdk"]),
-    ("integrations/postgres", "quipu-postgres", &["quipu-sdk"]),
+    ("integrations/postgres", "quipu-postgres", &["quipu-sdk", "quipu-connection"]),
     ("server/kafka", "quipu-kafka", &[]),
     ("sdk/cli/output", "quipu-output", &[]),
+    ("sdk/cli/connection", "quipu-connection", &["quipu-sdk"]),
     // The client commands use the SDK, and the server library has no command line.
-    ("sdk/cli", "quipu-cli", &["quipu-objects", "quipu-backup", "quipu-protocol", "quipu-sdk", "quipu-output"]),
+    (
+        "sdk/cli",
+        "quipu-cli",
+        &["quipu-objects", "quipu-backup", "quipu-protocol", "quipu-sdk", "quipu-output", "quipu-connection"],
+    ),
     (
         "server",
         "quipu-server",
@@ -60,7 +65,6 @@ const CRATES: &[(&str, &str, &[&str])] = &[
             "quipu-cli",
             "quipu-console",
             "quipu-output",
-            "quipu-postgres",
         ],
     ),
     (

@@ -39,5 +39,3 @@ pub mod status;
 pub mod takeover;
 pub mod wal;
 pub mod wire;
-
-pub use commands::PostgresCommand;

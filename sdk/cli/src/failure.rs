@@ -4,6 +4,7 @@ use std::error::Error;
 use std::fmt::Display;
 use std::io;
 
+use quipu_connection::ConnectError;
 use quipu_sdk::{
     AccessError, AlterLogError, AppendError, CheckpointError, ConfigError, CreateLogError, CursorError, DeleteLogError,
     GroupError, LogError, NameError, PlacementError, ProposeError, ReadError, ReplicaError, RequestError, ResyncError,
@@ -125,6 +126,13 @@ impl From<io::Error> for Failure {
 impl From<NameError> for Failure {
     fn from(error: NameError) -> Self {
         Self::Refused(error.to_string())
+    }
+}
+
+impl From<ConnectError> for Failure {
+    fn from(error: ConnectError) -> Self {
+        let message = with_causes(&error);
+        if error.is_usage() { Self::Usage(message) } else { Self::Refused(message) }
     }
 }
 

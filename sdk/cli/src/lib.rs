@@ -34,7 +34,6 @@ mod node;
 mod partitions;
 mod policy;
 mod profile;
-mod profile_file;
 mod read;
 mod rebalance;
 mod record;

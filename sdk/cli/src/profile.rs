@@ -1,16 +1,17 @@
 //! `quipu profile`: saved values of the flags that select a cluster and a user.
 
+use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use quipu_connection::profiles::{self, NO_PROFILE, Profile, Profiles};
 use quipu_output::{self as output, Table};
 use serde::Serialize;
 
 use crate::connection::ConnectionArguments;
 use crate::failure::Failure;
-use crate::profile_file::{self, NO_PROFILE, Profile, Profiles};
-use crate::report;
+use crate::{report, state_file};
 
 /// Maximum length of a profile's name, in bytes.
 const MAX_NAME_BYTES: usize = 64;
@@ -85,7 +86,7 @@ struct JsonProfile<'a> {
 impl ProfileCommand {
     pub(crate) fn run(self, connection: &ConnectionArguments) -> Result<(), Failure> {
         let homeless = || Failure::Refused("there is no place for profiles: set HOME or XDG_CONFIG_HOME".to_owned());
-        let path = profile_file::location(|name| std::env::var_os(name)).ok_or_else(homeless)?;
+        let path = profiles::location(|name| std::env::var_os(name)).ok_or_else(homeless)?;
         let mut profiles = Profiles::read(&path)?;
         let done = match self {
             Self::List(arguments) => return list(&profiles, &arguments),
@@ -108,10 +109,22 @@ impl ProfileCommand {
             }
             Self::Delete(DeleteArguments { name }) => delete(&mut profiles, &name)?,
         };
-        profiles.write(&path)?;
+        write(&profiles, &path)?;
         writeln!(std::io::stdout(), "{done}")?;
         Ok(())
     }
+}
+
+/// Replaces the file atomically. Creates its directory if that is missing.
+fn write(profiles: &Profiles, path: &Path) -> Result<(), Failure> {
+    let text = profiles.to_text()?;
+    let failed = |error| Failure::system(format!("write {}", path.display()), &error);
+    // A symbolic link stays one.
+    let file = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    if let Some(directory) = file.parent() {
+        fs::create_dir_all(directory).map_err(failed)?;
+    }
+    state_file::replace(&file, text.as_bytes()).map_err(failed)
 }
 
 fn parse_name(text: &str) -> Result<String, String> {

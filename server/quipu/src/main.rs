@@ -18,7 +18,6 @@ mod core_dumps;
 mod demo;
 mod gameday;
 mod man;
-mod postgres;
 mod probe;
 mod recover;
 mod serve;
@@ -33,7 +32,6 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use quipu_cli::connection::ConnectionArguments;
 use quipu_cli::failure::code::{REFUSED, USAGE};
 use quipu_cli::{ClientCommand, report};
-use quipu_postgres::PostgresCommand;
 
 /// Replicas that wake up and fall asleep fragment the heap of glibc, which then is slow and returns
 /// no memory.
@@ -82,9 +80,6 @@ enum Command {
     Config(config::ConfigCommand),
     #[command(flatten)]
     Client(ClientCommand),
-    /// Keep the WAL and the backups of PostgreSQL in a log, and fail over without losing a commit.
-    #[command(subcommand)]
-    Postgres(PostgresCommand),
     #[command(subcommand)]
     Bench(bench::BenchCommand),
     Completions(completions::CompletionsArguments),
@@ -104,15 +99,7 @@ impl Arguments {
         parsed.map_err(|error| {
             // There is no other place to report a failure of the output.
             let _ = error.print();
-            if !error.use_stderr() {
-                return ExitCode::SUCCESS;
-            }
-            // An invalid flag before the command hides its name.
-            let partial = Self::described().ignore_errors(true).try_get_matches().unwrap_or_default();
-            match partial.subcommand_name() {
-                None | Some("postgres") => postgres::exit_code(USAGE),
-                Some(_) => ExitCode::from(USAGE),
-            }
+            if error.use_stderr() { ExitCode::from(USAGE) } else { ExitCode::SUCCESS }
         })
     }
 
@@ -139,7 +126,6 @@ impl Arguments {
             let on_files = ["init", "node", "user", "trust", "show", "rotate-ca", "retire-ca"];
             on_files.iter().fold(certs, |certs, name| certs.mut_subcommand(name, hide))
         });
-        let command = command.mut_subcommand("postgres", |postgres| postgres.mut_subcommand("init", hide));
         command.mut_subcommand("bench", |bench| bench.mut_subcommand("disk", hide))
     }
 }
@@ -152,15 +138,10 @@ fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(code) => return code,
     };
-    if matches!(arguments.command, Command::Postgres(_)) {
-        postgres::exit_on_panic();
-    }
     let mut runtime = match &arguments.command {
         Command::Client(command) if command.prefers_one_thread() => tokio::runtime::Builder::new_current_thread(),
         // Uses the same runtime as `quipu resync`, so that it measures that command's session.
         Command::Bench(bench::BenchCommand::Read(_)) => tokio::runtime::Builder::new_current_thread(),
-        // A commit passes the socket, the producer and the connection to the leader without a thread switch.
-        Command::Postgres(_) => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),
     };
     if let Command::Serve(serve) = &arguments.command
@@ -172,8 +153,7 @@ fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => {
             report(&format!("cannot start: {error}"));
-            let is_postgres = matches!(arguments.command, Command::Postgres(_));
-            return if is_postgres { postgres::exit_code(REFUSED) } else { ExitCode::from(REFUSED) };
+            return ExitCode::from(REFUSED);
         }
     };
     let code = runtime.block_on(dispatch(arguments));
@@ -188,7 +168,6 @@ async fn dispatch(arguments: Arguments) -> ExitCode {
     let done = match command {
         Command::Serve(arguments) => return serve::run(arguments).await,
         Command::Up(arguments) => return up::run(arguments).await,
-        Command::Postgres(command) => return postgres::run(command, &connection, &environment).await,
         Command::Recover(arguments) => recover::run(arguments).await,
         Command::Probe(arguments) => probe::run(&arguments, &environment).await,
         Command::Config(command) => command.run(),

@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use clap::Command;
+use quipu_postgres::commands::CommandLine;
 
 use super::Arguments;
 
@@ -13,8 +14,8 @@ use super::Arguments;
 const INTRODUCTION: &str = "\
 # Command line
 
-Every command of `quipu`, as `--help` explains it. Commands that use a cluster also take `--bootstrap`, `--timeout`,
-`--certs`, `--user`, `--secret-file` and `--profile`, which are described once, below `quipu`.
+Every command of `quipu` and of [`quipu-postgres`](#quipu-postgres), as `--help` explains it. Commands that use a cluster also
+take `--bootstrap`, `--timeout`, `--certs`, `--user`, `--secret-file` and `--profile`, which are described once for each program.
 
 <!-- Generated. After a change to the commands: \
 QUIPU_WRITE_DOCS=1 scripts/cargo test --release --workspace --bins generated_one -->
@@ -24,13 +25,18 @@ QUIPU_WRITE_DOCS=1 scripts/cargo test --release --workspace --bins generated_one
 const WIDTH: usize = 100;
 
 fn page() -> String {
-    let mut quipu = Arguments::described().term_width(WIDTH).disable_help_flag(true).disable_help_subcommand(true);
-    // Gives every command its full name, and the options that all commands have.
-    quipu.build();
     let mut page = INTRODUCTION.to_owned();
-    write_command(&mut page, "quipu", quipu.clone());
-    write_subcommands(&mut page, "quipu", &quipu);
+    write_program(&mut page, "quipu", Arguments::described());
+    write_program(&mut page, "quipu-postgres", CommandLine::described());
     page
+}
+
+fn write_program(page: &mut String, name: &str, program: Command) {
+    let mut program = program.term_width(WIDTH).disable_help_flag(true).disable_help_subcommand(true);
+    // Gives every command its full name, and the options that all commands have.
+    program.build();
+    write_command(page, name, program.clone());
+    write_subcommands(page, name, &program);
 }
 
 fn write_subcommands(page: &mut String, parent: &str, command: &Command) {

@@ -52,7 +52,6 @@ fn help_describes_every_command() {
         "user",
         "access",
         "profile",
-        "postgres",
         "bench",
         "demo",
         "completions",
@@ -83,7 +82,6 @@ fn help_lists_connection_options_only_for_commands_that_connect() {
         &["profile", "list"],
         &["bench", "disk"],
         &["certs", "init"],
-        &["postgres", "init"],
     ] {
         let text = help(&[command, &["--help"]].concat());
         assert!(!text.contains("--bootstrap") && !text.contains("--timeout"), "{text}");
@@ -96,38 +94,6 @@ fn help_lists_connection_options_only_for_commands_that_connect() {
         assert!(["--certs", "--user", "--secret-file", "--profile"].iter().all(|flag| login.contains(flag)), "{text}");
     }
     assert!(help(&["serve", "--help"]).contains("--certs <DIRECTORY>"), "a node has a flag of that name");
-}
-
-#[test]
-fn help_describes_every_postgres_command() {
-    let help = text(&quipu(&["postgres", "--help"]).stdout);
-    let (_, commands) = help.split_once("Commands:\n").expect("a heading");
-    // A description may continue on a line with a deeper indentation.
-    let lines = commands.lines().take_while(|line| !line.is_empty()).filter(|line| !line.starts_with("   "));
-    let lines: Vec<Vec<&str>> = lines.map(|line| line.split_whitespace().collect()).collect();
-    assert!(lines.len() > 5, "{help}");
-    for words in lines.iter().filter(|words| words[0] != "help") {
-        assert!(words.len() > 2, "{} is not explained:\n{help}", words[0]);
-        let own = quipu(&["postgres", words[0], "--help"]);
-        assert!(own.status.success(), "{own:?}");
-        for flag in ["--bootstrap <", "--timeout <", "--certs <", "--profile <"] {
-            assert_eq!(text(&own.stdout).contains(flag), words[0] != "init", "{flag}: {own:?}");
-        }
-    }
-}
-
-#[test]
-fn only_postgres_fetch_aborts_recovery_when_it_cannot_start() {
-    let cases: [(&[&str], i32); 5] = [
-        (&["postgres", "fetch", "--log", "wal", "file", "path"], 200),
-        (&["postgres", "fetch"], 200),
-        (&["--fly", "postgres", "fetch"], 200),
-        (&["postgres", "status", "--log", "wal"], 2),
-        (&["append", "postgres", "fetch", "--fly"], 2),
-    ];
-    for (arguments, code) in cases {
-        assert_eq!(quipu(arguments).status.code(), Some(code), "{arguments:?}");
-    }
 }
 
 #[test]

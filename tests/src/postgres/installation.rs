@@ -93,13 +93,6 @@ impl Installation {
     }
 }
 
-/// `quipu-postgres` with these arguments and no variables. Needs no PostgreSQL.
-pub fn program_without_cluster(arguments: &[&str]) -> crate::Command {
-    let mut command = tokio::process::Command::new(quipu_postgres());
-    command.args(arguments).env_clear();
-    crate::Command::of("quipu-postgres", command)
-}
-
 fn programs() -> Option<PathBuf> {
     if let Some(named) = env::var_os("QUIPU_POSTGRES_BIN").filter(|named| !named.is_empty()) {
         return Some(named.into());

@@ -19,6 +19,6 @@ mod template;
 
 pub use commits::{Clients, Commits};
 pub use daemon::Daemon;
-pub use installation::{Installation, program_without_cluster};
+pub use installation::Installation;
 pub use server::Server;
 pub use site::{LOG, Serve, Site};

@@ -12,27 +12,24 @@ const FLAGS: [(&str, Option<&str>); 6] = [
     ("--timeout", None),
 ];
 
-/// Returns the arguments that select the commands for PostgreSQL and the connection, as `arguments` did
-/// for `command`. Variables become flags and paths absolute, since a server has another environment.
+/// Returns the flags that select the connection, as `arguments` did. Variables become flags and paths absolute,
+/// since a server has another environment.
 pub(super) fn connection_arguments(
     arguments: impl IntoIterator<Item = String>,
-    command: &str,
     variable: impl Fn(&str) -> Option<String>,
 ) -> std::io::Result<Vec<String>> {
     let mut values = FLAGS.map(|(_, name)| name.and_then(&variable).filter(|value| !value.is_empty()));
-    let (mut arguments, mut others) = (arguments.into_iter(), Vec::new());
+    let mut arguments = arguments.into_iter();
     let mut given = FLAGS.map(|_| Vec::new());
     while let Some(argument) = arguments.next() {
         let (flag, value) = argument.split_once('=').map_or((&*argument, None), |(flag, value)| (flag, Some(value)));
-        match FLAGS.iter().position(|(known, _)| *known == flag) {
-            Some(index) => given[index].extend(value.map(str::to_owned).or_else(|| arguments.next())),
-            None => others.push(argument),
+        if let Some(index) = FLAGS.iter().position(|(known, _)| *known == flag) {
+            given[index].extend(value.map(str::to_owned).or_else(|| arguments.next()));
         }
     }
-    let is_embedded = others.iter().take_while(|it| *it != command).any(|it| it == "postgres");
-    let mut words = Vec::from_iter(is_embedded.then(|| "postgres".to_owned()));
+    let mut words = Vec::new();
     for (((flag, _), default), mut given) in FLAGS.into_iter().zip(&mut values).zip(given) {
-        if given.is_empty() && (is_embedded || flag != "--profile") {
+        if given.is_empty() {
             given.extend(default.take());
         }
         for mut value in given {
@@ -55,16 +52,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_programs_repeat_their_connection_without_a_secret() {
+    fn connection_is_repeated_without_a_secret() {
         let variable = |name: &str| match name {
             "QUIPU_BOOTSTRAP" => Some("b:2".to_owned()),
             "QUIPU_SECRET" => Some("secret".to_owned()),
             _ => None,
         };
-        let repeated = |line: &str| {
-            connection_arguments(line.split(' ').map(str::to_owned), "restore", variable).expect("valid").join(" ")
-        };
+        let repeated =
+            |line: &str| connection_arguments(line.split(' ').map(str::to_owned), variable).expect("valid").join(" ");
         assert_eq!(repeated("--user postgres restore --log postgres"), "--bootstrap=b:2 --user=postgres");
-        assert_eq!(repeated("--certs=/c postgres restore --bootstrap a:1"), "postgres --bootstrap=a:1 --certs=/c");
+        assert_eq!(repeated("--certs=/c restore --bootstrap a:1"), "--bootstrap=a:1 --certs=/c");
+        assert_eq!(repeated("restore --profile eu"), "--bootstrap=b:2 --profile=eu");
     }
 }

@@ -1,7 +1,4 @@
-//! The command line, shared by `quipu-postgres` and `quipu postgres`. Each command has one file.
-//!
-//! The embedding program owns the flags `--bootstrap`, `--certs`, `--user`, `--secret-file`, `--profile` and
-//! `--timeout`. Commands report their progress through `tracing`.
+//! The command line of `quipu-postgres`. Each command has one file, and reports its progress through `tracing`.
 
 mod arguments;
 mod backup;
@@ -18,12 +15,46 @@ mod takeover;
 
 use std::process::ExitCode;
 
-use clap::Subcommand;
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use futures_util::future::LocalBoxFuture;
+use quipu_connection::ConnectionFlags;
 use quipu_sdk::{Client, Environment};
 
 pub use arguments::{LogArgument, SourceArgument};
 pub use exit::{Exit, Failure};
+
+/// PostgreSQL on Quipu: synchronous standby, WAL archive and fence.
+///
+/// The flags, variables and profiles that select a cluster are those of `quipu`.
+#[derive(Debug, Parser)]
+#[command(name = "quipu-postgres", version, max_term_width = 100)]
+pub struct CommandLine {
+    /// The command with its arguments.
+    #[command(subcommand)]
+    pub command: PostgresCommand,
+    /// The cluster and the user.
+    #[command(flatten)]
+    pub connection: ConnectionFlags,
+}
+
+impl CommandLine {
+    /// Parses the arguments of the process.
+    ///
+    /// # Errors
+    /// The text to print: help, the version, or an error of usage.
+    pub fn of_process() -> Result<Self, clap::Error> {
+        let matches = Self::described().try_get_matches()?;
+        Self::from_arg_matches(&matches).map_err(|error| error.format(&mut Self::described()))
+    }
+
+    /// Returns the command line with its help. `init` ignores the flags of a connection, and does not show them.
+    pub fn described() -> clap::Command {
+        let program = Self::command();
+        let global = program.get_arguments().filter(|argument| argument.is_global_set());
+        let hidden: Vec<clap::Arg> = global.map(|argument| argument.clone().hide(true)).collect();
+        program.mut_subcommand("init", |init| init.args(hidden))
+    }
+}
 
 /// A command for PostgreSQL.
 #[derive(Debug, Subcommand)]
@@ -81,7 +112,7 @@ impl PostgresCommand {
 
     /// Runs the command. Prints a failure to standard error.
     pub fn run<'a>(self, client: &'a Client, environment: &'a Environment) -> LocalBoxFuture<'a, ExitCode> {
-        // Boxed, so that the commands are compiled here, and not in each of the two programs.
+        // Boxed, so that the commands are compiled here, and not in the program.
         Box::pin(self.execute(client, environment))
     }
 

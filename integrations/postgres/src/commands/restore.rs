@@ -81,7 +81,7 @@ impl RestoreArguments {
 fn program() -> io::Result<Vec<String>> {
     let arguments = env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
     let mut words = vec![text(env::current_exe()?)?];
-    words.extend(connection_arguments(arguments, "restore", |name| env::var(name).ok())?);
+    words.extend(connection_arguments(arguments, |name| env::var(name).ok())?);
     Ok(words)
 }
 

@@ -1,7 +1,7 @@
 //! The commands around a receiver: `init`, `status`, its metrics, and the two programs that have them.
 
 use quipu_postgres::client::Mode;
-use quipu_tests::postgres::{Clients, Commits, Installation, LOG, Site, program_without_cluster};
+use quipu_tests::postgres::{Clients, Commits, Installation, LOG, Site};
 use quipu_tests::{Cluster, Command, LossyDisk, eventually, http_get, not_tested, within};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -198,21 +198,6 @@ async fn receiver_says_that_commits_wait_for_a_full_disk() {
     cluster.disk_of(cluster.node(1)).fill();
     receiver.prints("commits wait for Quipu").await;
     receiver.prints("low_space_bytes").await;
-}
-
-#[tokio::test]
-async fn both_programs_have_the_same_commands() {
-    let commands = |help: &str| -> Vec<String> {
-        let lines = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
-        // Descriptions continue on lines with a deeper indentation.
-        let names = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
-        let mut names: Vec<String> = names.filter(|name| !["", "help"].contains(name)).map(str::to_owned).collect();
-        names.sort();
-        names
-    };
-    let own = commands(program_without_cluster(&["--help"]).succeeds().await.text());
-    assert_eq!(own, ["backup", "fetch", "init", "receive", "restore", "serve", "status", "takeover"]);
-    assert_eq!(commands(Command::new(["postgres", "--help"]).succeeds().await.text()), own);
 }
 
 /// Waits until the metric `quipu_postgres_NAME` has a value that `is_wanted` accepts.

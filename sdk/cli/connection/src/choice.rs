@@ -11,8 +11,8 @@ use std::path::PathBuf;
 
 use quipu_sdk::UserName;
 
-use crate::failure::Failure;
-use crate::profile_file::Profile;
+use crate::ConnectError;
+use crate::profiles::Profile;
 
 /// The values of one source, or of several.
 #[derive(Debug, Default)]
@@ -75,10 +75,10 @@ impl Choice {
     }
 
     /// Returns the addresses, of which there is at least one.
-    pub(super) fn addresses(&self) -> Result<Vec<String>, Failure> {
+    pub(super) fn addresses(&self) -> Result<Vec<String>, ConnectError> {
         if self.values.bootstrap.is_empty() {
             let message = "no cluster is given: set --bootstrap host:port,host:port, QUIPU_BOOTSTRAP or --profile";
-            return Err(Failure::Usage(message.to_owned()));
+            return Err(ConnectError::Usage(message.to_owned()));
         }
         Ok(self.values.bootstrap.clone())
     }
@@ -86,8 +86,8 @@ impl Choice {
     /// Returns the user that logs in with a secret, if there is one.
     ///
     /// Half a login is an error: the command would otherwise run as the user of the certificate.
-    pub(super) fn login(&self) -> Result<Option<(UserName, SecretSource)>, Failure> {
-        let usage = |message: &str| Failure::Usage(message.to_owned());
+    pub(super) fn login(&self) -> Result<Option<(UserName, SecretSource)>, ConnectError> {
+        let usage = |message: &str| ConnectError::Usage(message.to_owned());
         let source = match (&self.values.secret_file, self.has_secret_variable) {
             (Some(_), true) => return Err(usage("both QUIPU_SECRET and QUIPU_SECRET_FILE are set: unset one")),
             (Some(file), false) => Some(SecretSource::File(file.clone())),
@@ -174,7 +174,7 @@ mod tests {
     fn incomplete_or_ambiguous_login_is_wrong_usage() {
         let check = |variables: &[(&str, &str)], start: &str| {
             let failure = choose(Profile::default(), variables, Profile::default()).login().expect_err(start);
-            assert!(matches!(&failure, Failure::Usage(message) if message.starts_with(start)), "{failure:?}");
+            assert!(matches!(&failure, ConnectError::Usage(message) if message.starts_with(start)), "{failure:?}");
         };
         let (certs, user, secret) = (("QUIPU_CERTS", "/certs"), ("QUIPU_USER", "ann"), ("QUIPU_SECRET", "x"));
         check(&[certs, user], "no secret is given for user ann");

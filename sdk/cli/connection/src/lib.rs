@@ -1,6 +1,11 @@
-//! Connection of a command to its cluster.
+//! The flags, variables and profiles that select a cluster and a user, for `quipu` and `quipu-postgres`.
+//!
+//! A crate of its own, so that a program can accept them without the commands of `quipu`.
+#![forbid(unsafe_code)]
 
 mod choice;
+mod error;
+pub mod profiles;
 
 use std::env;
 use std::fs::{self, File};
@@ -14,9 +19,8 @@ use quipu_sdk::system::tls::{AUTHORITIES_FILE, Pem, SystemTls, TlsError};
 use quipu_sdk::{Client, ClientConfig, Environment, Login, Secret};
 
 use self::choice::{Choice, SECRET_VARIABLE, SecretSource};
-use super::failure::Failure;
-use super::profile_file::{self, NO_PROFILE, Profile, Profiles};
-use super::silence;
+pub use self::error::ConnectError;
+use self::profiles::{NO_PROFILE, Profile, Profiles};
 
 /// Heading of the flags for TLS and the login in `--help`.
 const LOGIN_HEADING: &str = "TLS, login and profile";
@@ -26,7 +30,7 @@ const MAX_SECRET_FILE_BYTES: u64 = 4_096;
 /// Addresses of the cluster, the login, and the time limit of retries.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Connection to the cluster")]
-pub struct ConnectionArguments {
+pub struct ConnectionFlags {
     /// Addresses of nodes of the cluster: host:port,host:port,… One reachable node is enough.
     /// Required by every command that uses a cluster, unless a profile has them.
     #[arg(
@@ -67,67 +71,43 @@ pub struct ConnectionArguments {
     profile_name: Option<String>,
 }
 
-impl ConnectionArguments {
-    /// Creates a client, which connects when it is first used. Standard error reports when the
-    /// cluster does not respond.
+impl ConnectionFlags {
+    /// Creates a client, which connects when it is first used. Returns it with its environment.
     ///
     /// # Errors
-    /// [`Failure`] if no cluster is given, or a profile, a certificate or a secret cannot be used.
-    pub fn client(&self, environment: &Environment) -> Result<Client, Failure> {
-        // With a shorter limit, the error of the command comes first.
-        if self.timeout().is_some_and(|timeout| timeout <= silence::SILENT_FOR) {
-            let (config, environment) = self.prepare(environment)?;
-            return Ok(Client::new(config, environment)?);
-        }
-        self.following_client(environment)
-    }
-
-    /// Creates a client that reports a silent cluster regardless of --timeout. For commands that
-    /// follow a log, and therefore never give up.
-    pub(crate) fn following_client(&self, environment: &Environment) -> Result<Client, Failure> {
+    /// If no cluster is given, or a profile, a certificate or a secret cannot be used.
+    pub fn connect(&self, environment: &Environment) -> Result<(Client, Environment), ConnectError> {
         let (config, environment) = self.prepare(environment)?;
-        let client = Client::new(config, environment.clone())?;
-        let watch = silence::watch(client.clone(), environment.clone());
-        environment.tasks.spawn("cli-silence", Box::pin(watch)).detach();
-        Ok(client)
-    }
-
-    /// Creates a client that gives up after `timeout`, unless --timeout is given. For requests that
-    /// are repeated at an interval anyway.
-    pub(crate) fn client_with_timeout(&self, environment: &Environment, timeout: Duration) -> Result<Client, Failure> {
-        let (mut config, environment) = self.prepare(environment)?;
-        config.retry_timeout = self.timeout().unwrap_or(timeout);
-        config.request_timeout = config.request_timeout.min(config.retry_timeout);
-        Ok(Client::new(config, environment)?)
+        Ok((Client::new(config, environment.clone())?, environment))
     }
 
     /// Returns the directory of certificates from the flag, the variable or the profile.
-    pub(crate) fn certs_directory(&self) -> Result<Option<PathBuf>, Failure> {
+    pub fn certs_directory(&self) -> Result<Option<PathBuf>, ConnectError> {
         Ok(self.chosen()?.values.certs)
     }
 
     /// Returns the addresses from the flag, the variable or the profile. Fails if there is none.
-    pub(crate) fn addresses(&self) -> Result<Vec<String>, Failure> {
+    pub fn addresses(&self) -> Result<Vec<String>, ConnectError> {
         self.chosen()?.addresses()
     }
 
     /// Returns the values of the flags and the variables, without those of a profile.
-    pub(crate) fn given(&self) -> Profile {
+    pub fn given(&self) -> Profile {
         self.flags_or_variables().values
     }
 
     /// Value of --timeout, if it is given.
-    pub(crate) fn timeout(&self) -> Option<Duration> {
+    pub fn timeout(&self) -> Option<Duration> {
         self.timeout.map(Duration::from_secs)
     }
 
     /// Returns the configuration of a client, and `environment` with the chosen TLS.
-    pub(crate) fn prepare(&self, environment: &Environment) -> Result<(ClientConfig, Environment), Failure> {
+    pub fn prepare(&self, environment: &Environment) -> Result<(ClientConfig, Environment), ConnectError> {
         self.prepare_choice(&self.chosen()?, environment)
     }
 
     /// Creates a client of a second cluster: that of a profile, or at addresses without TLS. It gets no login of the first.
-    pub(crate) fn other_client(&self, target: &str, environment: &Environment) -> Result<Client, Failure> {
+    pub fn other_client(&self, target: &str, environment: &Environment) -> Result<Client, ConnectError> {
         let values = Profile::default();
         let choice = match target.contains(':') {
             true => Choice {
@@ -147,7 +127,7 @@ impl ConnectionArguments {
         &self,
         choice: &Choice,
         environment: &Environment,
-    ) -> Result<(ClientConfig, Environment), Failure> {
+    ) -> Result<(ClientConfig, Environment), ConnectError> {
         let mut config = ClientConfig::new(choice.addresses()?);
         config.retry_timeout = self.timeout().unwrap_or(config.retry_timeout);
         if let Some((user, source)) = choice.login()? {
@@ -161,8 +141,7 @@ impl ConnectionArguments {
             } else {
                 SystemTls::open(directory, clock)
             };
-            let unusable =
-                |error: TlsError| Failure::system(format!("use the certificates in {}", directory.display()), &error);
+            let unusable = |source| ConnectError::Certificates { directory: directory.clone(), source };
             environment.tls = Some(Arc::new(tls.map_err(unusable)?));
         }
         Ok((config, environment))
@@ -179,19 +158,19 @@ impl ConnectionArguments {
         flags.or(Choice::of_variables(|name| env::var_os(name)))
     }
 
-    fn chosen(&self) -> Result<Choice, Failure> {
+    fn chosen(&self) -> Result<Choice, ConnectError> {
         Self::with_profile(self.flags_or_variables())
     }
 
-    fn with_profile(choice: Choice) -> Result<Choice, Failure> {
+    fn with_profile(choice: Choice) -> Result<Choice, ConnectError> {
         if choice.profile.as_deref() == Some(NO_PROFILE) {
             return Ok(choice);
         }
-        let path = profile_file::location(|name| env::var_os(name));
-        let profiles = path.as_deref().map(Profiles::read).transpose();
-        let profiles =
-            profiles.map_err(|failure| failure.context("cannot use profiles (--profile none skips them)"))?;
-        let profile = profiles.unwrap_or_default().select(choice.profile.as_deref())?;
+        let profiles = match profiles::location(|name| env::var_os(name)) {
+            Some(path) => Profiles::read(&path).map_err(|error| ConnectError::Profiles(Box::new(error)))?,
+            None => Profiles::default(),
+        };
+        let profile = profiles.select(choice.profile.as_deref())?;
         Ok(choice.or_profile(profile))
     }
 }
@@ -204,7 +183,7 @@ pub fn authorities_only(directory: &Path) -> Result<Pem, TlsError> {
 }
 
 /// Reads a secret. White space around it is ignored.
-fn read_secret(source: &SecretSource) -> Result<Secret, Failure> {
+fn read_secret(source: &SecretSource) -> Result<Secret, ConnectError> {
     let (place, text) = match source {
         SecretSource::Variable => (
             SECRET_VARIABLE.to_owned(),
@@ -213,11 +192,14 @@ fn read_secret(source: &SecretSource) -> Result<Secret, Failure> {
         SecretSource::File(path) => {
             let mut text = String::new();
             let read = File::open(path).and_then(|file| file.take(MAX_SECRET_FILE_BYTES).read_to_string(&mut text));
-            read.map_err(|error| Failure::system(format!("read the secret in {}", path.display()), &error))?;
+            read.map_err(|source| ConnectError::Unreadable {
+                what: format!("the secret in {}", path.display()),
+                source,
+            })?;
             (path.display().to_string(), text)
         }
     };
-    text.trim().parse::<Secret>().map_err(|error| Failure::Refused(format!("{place}: {error}")))
+    text.trim().parse::<Secret>().map_err(|error| ConnectError::Invalid(format!("{place}: {error}")))
 }
 
 #[cfg(test)]
@@ -233,7 +215,7 @@ mod tests {
             read_secret(&SecretSource::File(path.clone()))
         };
         assert_eq!(read("quipu_secret_marked\r\n").expect("a secret").expose(), "quipu_secret_marked");
-        let failure = read("quipu_secret_marked\nsecond line\n").expect_err("two lines");
-        assert!(failure.message().is_some_and(|it| it.contains("invalid secret") && !it.contains("marked")));
+        let message = read("quipu_secret_marked\nsecond line\n").expect_err("two lines").to_string();
+        assert!(message.contains("invalid secret") && !message.contains("marked"), "{message}");
     }
 }

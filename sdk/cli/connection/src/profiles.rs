@@ -21,33 +21,37 @@ use std::path::{Path, PathBuf};
 use quipu_sdk::UserName;
 use serde::{Deserialize, Serialize};
 
-use crate::failure::Failure;
-use crate::state_file;
+use crate::ConnectError;
 
 /// Value of --profile that selects no profile, not even the default one.
-pub(crate) const NO_PROFILE: &str = "none";
+pub const NO_PROFILE: &str = "none";
 
 /// Content of the file.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Profiles {
+pub struct Profiles {
     /// Name of the profile of commands that name none.
-    pub(crate) default: Option<String>,
-    pub(crate) profiles: BTreeMap<String, Profile>,
+    pub default: Option<String>,
+    /// Profiles by their names.
+    pub profiles: BTreeMap<String, Profile>,
 }
 
 /// Values of --bootstrap, --certs, --user and --secret-file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Profile {
-    pub(crate) bootstrap: Vec<String>,
-    pub(crate) certs: Option<PathBuf>,
-    pub(crate) user: Option<String>,
-    pub(crate) secret_file: Option<PathBuf>,
+pub struct Profile {
+    /// Addresses of nodes.
+    pub bootstrap: Vec<String>,
+    /// Directory of certificates.
+    pub certs: Option<PathBuf>,
+    /// Name of the user that logs in with a secret.
+    pub user: Option<String>,
+    /// File with that secret.
+    pub secret_file: Option<PathBuf>,
 }
 
 /// Returns the path of the file; `None` if the process has no home directory.
-pub(crate) fn location(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
+pub fn location(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
     // The XDG Base Directory Specification ignores relative paths.
     let directory = |name: &str| variable(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let configuration = directory("XDG_CONFIG_HOME").or_else(|| Some(directory("HOME")?.join(".config")))?;
@@ -56,35 +60,29 @@ pub(crate) fn location(variable: impl Fn(&str) -> Option<OsString>) -> Option<Pa
 
 impl Profiles {
     /// Reads the file. A missing file has no profiles.
-    pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
+    pub fn read(path: &Path) -> Result<Self, ConnectError> {
         match fs::read_to_string(path) {
             Ok(text) => {
-                Self::parse(&text).map_err(|why| Failure::Refused(format!("invalid {}: {why}", path.display())))
+                Self::parse(&text).map_err(|why| ConnectError::Invalid(format!("invalid {}: {why}", path.display())))
             }
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(Self::default()),
-            Err(error) => Err(Failure::system(format!("read {}", path.display()), &error)),
+            Err(source) => Err(ConnectError::Unreadable { what: path.display().to_string(), source }),
         }
     }
 
-    /// Replaces the file atomically. Creates its directory if that is missing.
-    pub(crate) fn write(&self, path: &Path) -> Result<(), Failure> {
-        let what = format!("write {}", path.display());
-        let text = toml::to_string(self).map_err(|error| Failure::system(&what, &error))?;
-        // A symbolic link stays one.
-        let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-        let directory = path.parent().map_or(Ok(()), fs::create_dir_all);
-        let written = directory.and_then(|()| state_file::replace(&path, text.as_bytes()));
-        written.map_err(|error| Failure::system(&what, &error))
+    /// Returns the text of the file.
+    pub fn to_text(&self) -> Result<String, ConnectError> {
+        toml::to_string(self).map_err(|error| ConnectError::Invalid(format!("cannot save the profiles: {error}")))
     }
 
     /// Returns the profile `name`.
-    pub(crate) fn get(&self, name: &str) -> Result<&Profile, Failure> {
-        let unknown = || Failure::Refused(format!("there is no profile {name:?}: see quipu profile list"));
+    pub fn get(&self, name: &str) -> Result<&Profile, ConnectError> {
+        let unknown = || ConnectError::Invalid(format!("there is no profile {name:?}: see quipu profile list"));
         self.profiles.get(name).ok_or_else(unknown)
     }
 
     /// Returns the profile `name`, or else the default one, or else an empty one.
-    pub(crate) fn select(&self, name: Option<&str>) -> Result<Profile, Failure> {
+    pub fn select(&self, name: Option<&str>) -> Result<Profile, ConnectError> {
         name.or(self.default.as_deref()).map_or_else(|| Ok(Profile::default()), |name| self.get(name).cloned())
     }
 
@@ -106,7 +104,7 @@ impl Profiles {
 
 impl Profile {
     /// Checks the user's name, and that the paths are absolute.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), String> {
         if let Some(user) = &self.user {
             user.parse::<UserName>().map_err(|error| error.to_string())?;
         }
@@ -136,10 +134,10 @@ mod tests {
     #[test]
     fn written_profiles_are_read_again() {
         let directory = tempfile::tempdir().expect("a directory");
-        let path = directory.path().join("config/quipu/profiles.toml");
+        let path = directory.path().join("profiles.toml");
         assert_eq!(Profiles::read(&path).expect("a missing file"), Profiles::default());
         for profiles in [profiles(), Profiles::default()] {
-            profiles.write(&path).expect("is written");
+            fs::write(&path, profiles.to_text().expect("has a text")).expect("is written");
             assert_eq!(Profiles::read(&path).expect("is valid"), profiles);
         }
     }
