@@ -8,7 +8,7 @@ use quipu_protocol::v1::access_client::AccessClient;
 use quipu_protocol::{LogName, NodeId, Timestamp, UserName, v1};
 use tonic::{Response, Status};
 
-use crate::cluster::{Channel, Cluster, MAX_MESSAGE_BYTES, NodeResponse, Target};
+use crate::cluster::{Cluster, MAX_MESSAGE_BYTES, NodeResponse, Target};
 use crate::{AccessError, Client, RequestError};
 
 /// Administration of access to a cluster with TLS; see [`Client::access`].
@@ -226,7 +226,7 @@ impl Access {
 
     /// Lists the join tokens that have not ended.
     pub async fn join_tokens(&self) -> Result<Vec<JoinTokenDescription>, AccessError> {
-        let list = |client: AccessClient<Channel>, request| async move {
+        let list = |client: AccessClient, request| async move {
             client.max_decoding_message_size(MAX_MESSAGE_BYTES).list_join_tokens(request).await
         };
         let NodeResponse { address, value } = self.call(v1::ListJoinTokensRequest {}, list).await?;
@@ -277,24 +277,21 @@ impl Access {
         Ok((value.users.iter().map(user).collect::<Result<_, AccessError>>()?, value.more))
     }
 
-    async fn change<Q: Clone, F>(
-        &self,
-        request: Q,
-        call: fn(AccessClient<Channel>, Q) -> F,
-    ) -> Result<bool, AccessError>
+    async fn change<Q: Clone + Sync, F>(&self, request: Q, call: fn(AccessClient, Q) -> F) -> Result<bool, AccessError>
     where
-        F: Future<Output = Result<Response<v1::AccessChanged>, Status>>,
+        F: Future<Output = Result<Response<v1::AccessChanged>, Status>> + Send,
     {
         Ok(self.call(request, call).await?.value.changed)
     }
 
-    async fn call<Q: Clone, R, F>(
+    async fn call<Q: Clone + Sync, R, F>(
         &self,
         request: Q,
-        call: fn(AccessClient<Channel>, Q) -> F,
+        call: fn(AccessClient, Q) -> F,
     ) -> Result<NodeResponse<R>, AccessError>
     where
-        F: Future<Output = Result<Response<R>, Status>>,
+        F: Future<Output = Result<Response<R>, Status>> + Send,
+        R: Send + 'static,
     {
         let attempt = |channel| call(AccessClient::new(channel), request.clone());
         self.cluster.call(Target::Any, attempt).await.map_err(AccessError::of)

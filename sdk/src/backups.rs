@@ -125,6 +125,6 @@ impl BatchReader {
     }
 }
 
-fn client(channel: Channel) -> BackupsClient<Channel> {
+fn client(channel: Channel) -> BackupsClient {
     BackupsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
 }

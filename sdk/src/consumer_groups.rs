@@ -77,7 +77,7 @@ impl Client {
     }
 }
 
-fn service(channel: Channel) -> ConsumerGroupsClient<Channel> {
+fn service(channel: Channel) -> ConsumerGroupsClient {
     ConsumerGroupsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
 }
 

@@ -65,6 +65,6 @@ impl TryFromMessage<v1::InspectLogsResponse> for InspectedLogs {
     }
 }
 
-fn client(channel: Channel) -> InspectionClient<Channel> {
+fn client(channel: Channel) -> InspectionClient {
     InspectionClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
 }

@@ -38,7 +38,8 @@ pub struct OffsetAt {
 pub struct CreatedLog {
     /// The log.
     pub log: LogSummary,
-    /// False if it existed already with an equal configuration.
+    /// False if it existed already with an equal configuration. An earlier attempt of the same call may have created it,
+    /// if that attempt got no answer in time.
     pub created: bool,
 }
 

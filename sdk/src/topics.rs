@@ -180,7 +180,7 @@ impl Client {
     }
 }
 
-fn service(channel: Channel) -> TopicsClient<Channel> {
+fn service(channel: Channel) -> TopicsClient {
     TopicsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
 }
 

@@ -15,6 +15,7 @@ mod digest;
 mod disk_usage;
 pub mod environment;
 pub mod errors;
+pub mod grpc;
 mod identifiers;
 mod log_config;
 mod log_pattern;

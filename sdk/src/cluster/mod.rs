@@ -31,12 +31,15 @@ mod round;
 mod silence;
 mod writer_session;
 
+use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quipu_protocol::access::KeyId;
 use quipu_protocol::environment::{Environment, Task};
+use quipu_protocol::grpc::Answer;
 use quipu_protocol::trace::TraceContext;
 use quipu_protocol::v1::cluster_client::ClusterClient;
 use quipu_protocol::{ClusterId, NodeId, v1};
@@ -61,6 +64,10 @@ pub(crate) use silence::SilenceTimer;
 pub(crate) use writer_session::{SessionState, WriterSession};
 
 pub(crate) use crate::errors::{CallError, Refusal};
+
+/// The message of a response, with its type hidden.
+type AnyMessage = Box<dyn Any + Send>;
+type AnyAnswer<'a> = Answer<'a, AnyMessage>;
 
 /// Connections to a cluster and its cached metadata, shared by all clones of a client.
 pub(crate) struct Cluster {
@@ -141,10 +148,11 @@ impl Cluster {
     pub(crate) async fn call<T, F>(
         self: &Arc<Self>,
         target: Target,
-        request: impl Fn(Channel) -> F,
+        request: impl Fn(Channel) -> F + Sync,
     ) -> Result<NodeResponse<T>, CallError>
     where
-        F: Future<Output = Result<Response<T>, Status>>,
+        T: Send + 'static,
+        F: Future<Output = Result<Response<T>, Status>> + Send,
     {
         self.silence.on_request(self.now());
         self.call_within(self.config.request_timeout, target, request).await
@@ -157,34 +165,53 @@ impl Cluster {
         self: &Arc<Self>,
         limit: Duration,
         target: Target,
-        request: impl Fn(Channel) -> F,
+        request: impl Fn(Channel) -> F + Sync,
     ) -> Result<NodeResponse<T>, CallError>
     where
-        F: Future<Output = Result<Response<T>, Status>>,
+        T: Send + 'static,
+        F: Future<Output = Result<Response<T>, Status>> + Send,
     {
-        let mut retry = RetryLoop::new(Arc::clone(self), target, Some(self.config.retry_timeout));
-        loop {
-            let address = retry.next_address().await?;
-            let attempt = tokio::select! {
-                biased;
-                attempt = self.attempt(limit, &address, &request) => attempt,
-                failure = retry.find_successor(&address, limit) => {
-                    self.channels.discard(&address);
-                    Err(failure)
-                }
-            };
-            match attempt {
-                Ok(value) => {
-                    retry.succeeded(&address);
-                    self.silence.on_response(None);
-                    return Ok(NodeResponse { address, value });
-                }
-                Err(failure) => {
-                    self.silence.on_request(self.now());
-                    retry.failed(&address, failure)?;
+        let erased = |channel| -> AnyAnswer<'_> {
+            let answer = request(channel);
+            Box::pin(async move { Ok(Response::new(Box::new(answer.await?.into_inner()) as AnyMessage)) })
+        };
+        let NodeResponse { address, value } = self.retry(limit, target, &erased).await?;
+        let value = value.downcast().expect("the response has the type that the request returns");
+        Ok(NodeResponse { address, value: *value })
+    }
+
+    /// The loop of all calls. It is boxed and not generic, so that it is compiled only once.
+    fn retry<'a, 'request>(
+        self: &'a Arc<Self>,
+        limit: Duration,
+        target: Target,
+        request: &'a (dyn Fn(Channel) -> AnyAnswer<'request> + Sync),
+    ) -> BoxFuture<'a, Result<NodeResponse<AnyMessage>, CallError>> {
+        Box::pin(async move {
+            let mut retry = RetryLoop::new(Arc::clone(self), target, Some(self.config.retry_timeout));
+            loop {
+                let address = retry.next_address().await?;
+                let attempt = tokio::select! {
+                    biased;
+                    attempt = self.attempt(limit, &address, &request) => attempt,
+                    failure = retry.find_successor(&address, limit) => {
+                        self.channels.discard(&address);
+                        Err(failure)
+                    }
+                };
+                match attempt {
+                    Ok(value) => {
+                        retry.succeeded(&address);
+                        self.silence.on_response(None);
+                        return Ok(NodeResponse { address, value });
+                    }
+                    Err(failure) => {
+                        self.silence.on_request(self.now());
+                        retry.failed(&address, failure)?;
+                    }
                 }
             }
-        }
+        })
     }
 
     /// Same as [`call_within`](Self::call_within), without a limit for all attempts. For requests that
@@ -193,10 +220,11 @@ impl Cluster {
         self: &Arc<Self>,
         limit: Duration,
         target: Target,
-        request: impl Fn(Channel) -> F,
+        request: impl Fn(Channel) -> F + Sync,
     ) -> Result<NodeResponse<T>, CallError>
     where
-        F: Future<Output = Result<Response<T>, Status>>,
+        T: Send + 'static,
+        F: Future<Output = Result<Response<T>, Status>> + Send,
     {
         loop {
             match self.call_within(limit, target.clone(), &request).await {

@@ -101,7 +101,7 @@ pub(super) async fn end(
     Ok(client.cluster().call(Target::Transaction(id.clone()), call).await?.value)
 }
 
-pub(super) fn service(channel: Channel) -> TransactionsClient<Channel> {
+pub(super) fn service(channel: Channel) -> TransactionsClient {
     TransactionsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
 }
 

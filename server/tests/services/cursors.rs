@@ -12,7 +12,6 @@ use quipu_protocol::v1::cursors_client::CursorsClient;
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{ProducerEpoch, ProducerId, Sequence, v1};
 use tonic::Status;
-use tonic::transport::Channel;
 
 use crate::batches::batch;
 use crate::clock::MovedClock;
@@ -37,7 +36,7 @@ async fn prompt() -> Node {
 }
 
 impl Node {
-    pub(crate) fn cursors(&self) -> CursorsClient<Channel> {
+    pub(crate) fn cursors(&self) -> CursorsClient {
         CursorsClient::new(self.channel())
     }
 

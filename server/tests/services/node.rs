@@ -110,11 +110,11 @@ impl Node {
         channel(&self.environment, "node:1", ChannelOptions::default()).expect("an address")
     }
 
-    pub(crate) fn records(&self) -> RecordsClient<Channel> {
-        RecordsClient::new(self.channel()).max_decoding_message_size(64 << 20).max_encoding_message_size(128 << 20)
+    pub(crate) fn records(&self) -> RecordsClient {
+        RecordsClient::new(self.channel()).max_decoding_message_size(64 << 20)
     }
 
-    pub(crate) fn cluster(&self) -> ClusterClient<Channel> {
+    pub(crate) fn cluster(&self) -> ClusterClient {
         ClusterClient::new(self.channel())
     }
 

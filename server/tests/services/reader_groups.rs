@@ -13,7 +13,6 @@ use quipu_sdk::{
     Client, ClientConfig, Generation, GroupConfig, GroupError, GroupReader, LogConfig, LogId, LogName, Offset,
     OnTrimmed, Position, PositionError, Positions, Producer, ProducerConfig, ReadError,
 };
-use tonic::transport::Channel;
 
 use crate::clock::MovedClock;
 use crate::node::{Node, config, config_with, kind, within};
@@ -25,7 +24,7 @@ mod example;
 const GROUP: &str = "billing";
 
 impl Node {
-    fn groups(&self) -> ReaderGroupsClient<Channel> {
+    fn groups(&self) -> ReaderGroupsClient {
         ReaderGroupsClient::new(self.channel())
     }
 

@@ -15,7 +15,6 @@ use quipu_protocol::chunk_list::{ChunkList, ChunkRef, ChunkSize, Level};
 use quipu_protocol::{Digest, Timestamp, v1};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use crate::image::Input;
@@ -210,7 +209,7 @@ fn call(node: &Node, input: &[u8]) {
 }
 
 /// Replaces the introduction by one that the node accepts.
-async fn call_as_peer(mut client: PeersClient<Channel>, path: &str, message: Bytes) {
+async fn call_as_peer(mut client: PeersClient, path: &str, message: Bytes) {
     let own = client.hello(peer::HelloRequest::default()).await.expect("the node introduces itself").into_inner().from;
     let from = own.map(|own| peer::Introduction { node: 2, incarnation: 2, address: String::new(), ..own });
     let refusal = if path == LOCATE {

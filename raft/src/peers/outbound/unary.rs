@@ -17,7 +17,6 @@ use quipu_formats::peer::{
 use quipu_protocol::transport::{self, ChannelOptions};
 use quipu_protocol::{ClusterId, Digest, Index, LogId, NodeId, Term, v1};
 use quipu_storage::journal::{Entry, EntryId, ReplicaKey};
-use tonic::transport::Channel;
 
 use crate::peers::bounds::MAX_MESSAGE_BYTES;
 use crate::peers::{Peers, StreamKind, check_format};
@@ -258,14 +257,14 @@ impl Peers {
     }
 
     /// The address of `node`, and a client for it.
-    fn client_of(&self, node: NodeId) -> Result<(String, PeersClient<Channel>), UnaryError> {
+    fn client_of(&self, node: NodeId) -> Result<(String, PeersClient), UnaryError> {
         let unknown = || UnaryError::Unreachable(format!("node {node}'s address is not known"));
         let address = self.address(node).ok_or_else(unknown)?;
         self.client(node, &address).map(|client| (address, client))
     }
 
     /// Client over the connection that is kept for `node` at `address`.
-    fn client(&self, node: impl Into<Option<NodeId>>, address: &str) -> Result<PeersClient<Channel>, UnaryError> {
+    fn client(&self, node: impl Into<Option<NodeId>>, address: &str) -> Result<PeersClient, UnaryError> {
         let node = node.into();
         let mut channels = self.channels.lock();
         if let Some((_, channel)) = channels.get(address).filter(|(kept_for, _)| *kept_for == node) {

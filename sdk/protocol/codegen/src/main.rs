@@ -1,14 +1,16 @@
 //! Generates the protocol's Rust code from its `.proto` files.
 //!
 //! ```text
-//!   cargo run -p quipu-codegen --features generate              write the files
-//!   cargo run -p quipu-codegen --features generate -- --check   compare them; exit status 1 if one differs
+//!   cargo run --bin quipu-codegen --features quipu-codegen/generate              write the files
+//!   cargo run --bin quipu-codegen --features quipu-codegen/generate -- --check   compare them; exit status 1 if one differs
 //! ```
 //!
 //! The output is committed under `src/generated` of quipu-protocol and quipu-formats: a build of Quipu, or of a
 //! program that uses its SDK, then needs neither `protoc` nor a code generator.
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stderr, reason = "a command line program")]
+
+mod services;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,7 +19,10 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, bail};
 use prost::Message as _;
+use prost_build::Config;
 use prost_types::FileDescriptorSet;
+
+use self::services::Services;
 
 const API: [&str; 19] = [
     "quipu/v1/log_config.proto",
@@ -55,11 +60,8 @@ fn main() -> anyhow::Result<ExitCode> {
     let protocol = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("no parent directory")?;
     let formats = protocol.join("../../storage/formats");
     let includes = [protocol.join("proto"), formats.join("proto")];
-    let api = generate(protox::compile(API, &includes)?, "quipu.v1", api_builder())?;
-    let builder = tonic_prost_build::configure()
-        .extern_path(".quipu.v1", "::quipu_protocol::v1")
-        .message_attribute(".quipu.stored.v1.TopicPartition", "#[derive(PartialOrd, Ord)]");
-    let between_nodes = generate(protox::compile(FORMATS, &includes)?, "quipu.peer.v1", builder)?;
+    let api = generate(protox::compile(API, &includes)?, "quipu.v1", api_config())?;
+    let between_nodes = generate(protox::compile(FORMATS, &includes)?, "quipu.peer.v1", formats_config())?;
     let is_equal = update(protocol, &api, check)? & update(&formats, &between_nodes, check)?;
     Ok(if is_equal { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -82,25 +84,36 @@ fn update(directory: &Path, generated: &Files, check: bool) -> anyhow::Result<bo
         return Ok(true);
     }
     eprintln!("{} differs from the .proto files: {different:?}", committed.display());
-    eprintln!("run: cargo run -p quipu-codegen --features generate");
+    eprintln!("run: cargo run --bin quipu-codegen --features quipu-codegen/generate");
     Ok(false)
 }
 
 /// Generates the code of `files`, and the descriptors of `package`. A node serves those of the API by reflection.
-fn generate(files: FileDescriptorSet, package: &str, builder: tonic_prost_build::Builder) -> anyhow::Result<Files> {
+fn generate(files: FileDescriptorSet, package: &str, mut config: Config) -> anyhow::Result<Files> {
     let directory = tempfile::tempdir()?;
     let set = FileDescriptorSet { file: files.file.iter().filter(|file| file.package() == package).cloned().collect() };
     fs::write(directory.path().join(format!("{package}.descriptors")), set.encode_to_vec())?;
     // Payloads are slices of the received message, not copies.
-    builder.out_dir(directory.path()).bytes(".").compile_fds(files)?;
+    config.out_dir(directory.path()).bytes(["."]).compile_fds(files)?;
     let mut generated = read(directory.path())?;
     // The clients and servers of the API are generated for every package that imports it.
     generated.retain(|name, _| package == "quipu.v1" || name != Path::new("quipu.v1.rs"));
     Ok(generated)
 }
 
-fn api_builder() -> tonic_prost_build::Builder {
-    tonic_prost_build::configure()
+fn formats_config() -> Config {
+    let mut config = Config::new();
+    config
+        .service_generator(Box::new(Services { grpc: "::quipu_protocol::grpc" }))
+        .extern_path(".quipu.v1", "::quipu_protocol::v1")
+        .message_attribute(".quipu.stored.v1.TopicPartition", "#[derive(PartialOrd, Ord)]");
+    config
+}
+
+fn api_config() -> Config {
+    let mut config = Config::new();
+    config
+        .service_generator(Box::new(Services { grpc: "crate::grpc" }))
         // Written without a copy of its batches.
         .extern_path(".quipu.v1.ReadResponse", "crate::read_response::ReadResponse")
         // Derived from the table of settings.
@@ -114,7 +127,8 @@ fn api_builder() -> tonic_prost_build::Builder {
         .message_attribute(".quipu.v1.GroupProblems", "#[derive(Eq)]")
         .message_attribute(".quipu.v1.TransactionalProducer", "#[derive(PartialOrd, Ord)]")
         // Secrets and their verifiers must not reach a log.
-        .skip_debug([".quipu.v1.ScramCredentials", ".quipu.v1.RedeemJoinTokenRequest"])
+        .skip_debug([".quipu.v1.ScramCredentials", ".quipu.v1.RedeemJoinTokenRequest"]);
+    config
 }
 
 fn read(directory: &Path) -> anyhow::Result<Files> {

@@ -1041,17 +1041,9 @@ pub struct RedeemJoinTokenResponse {
     #[prost(string, tag = "1")]
     pub certificate: ::prost::alloc::string::String,
 }
-/// Generated client implementations.
+/// The client of `Access`.
 pub mod access_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use crate::grpc;
     /// Users, their permissions and quotas, revoked keys, and join tokens. Available over TLS only.
     ///
     /// A client logs in with a certificate, or with the header `authorization: Basic ...` (RFC 7617)
@@ -1059,1248 +1051,424 @@ pub mod access_client {
     ///
     /// Each change has a `request_id` of 16 random bytes. A change that is repeated with the same id
     /// takes effect once, and gets the same answer. The cluster remembers the last 1024 ids.
-    #[derive(Debug, Clone)]
-    pub struct AccessClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl AccessClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    #[derive(Clone, Debug)]
+    pub struct AccessClient(grpc::Client);
+    impl AccessClient {
+        /// Creates a client that sends its calls over `transport`.
+        pub fn new(transport: impl grpc::Transport) -> Self {
+            Self(transport.into_client())
         }
-    }
-    impl<T> AccessClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> AccessClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            AccessClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(self.0.max_decoding_message_size(limit))
         }
         /// Fails with UserExists if the name is in use.
-        pub async fn create_user(
+        pub fn create_user(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateUserRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Access/CreateUser",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Access", "CreateUser"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::AccessChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::CreateUserRequest>,
+            ) -> grpc::Answer<'_, super::AccessChanged> {
+                client.unary("/quipu.v1.Access/CreateUser", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Deletes a user with its permissions, join tokens and reader groups, and closes its
         /// connections. Its logs remain.
-        pub async fn delete_user(
+        pub fn delete_user(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteUserRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Access/DeleteUser",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Access", "DeleteUser"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::AccessChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::DeleteUserRequest>,
+            ) -> grpc::Answer<'_, super::AccessChanged> {
+                client.unary("/quipu.v1.Access/DeleteUser", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Gives a user a new secret.
-        pub async fn rotate_secret(
+        pub fn rotate_secret(
             &mut self,
             request: impl tonic::IntoRequest<super::RotateSecretRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Access/RotateSecret",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Access", "RotateSecret"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::AccessChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::RotateSecretRequest>,
+            ) -> grpc::Answer<'_, super::AccessChanged> {
+                client.unary("/quipu.v1.Access/RotateSecret", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Replaces all quotas of a user.
-        pub async fn set_quotas(
+        pub fn set_quotas(
             &mut self,
             request: impl tonic::IntoRequest<super::SetQuotasRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Access/SetQuotas",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Access", "SetQuotas"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::AccessChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::SetQuotasRequest>,
+            ) -> grpc::Answer<'_, super::AccessChanged> {
+                client.unary("/quipu.v1.Access/SetQuotas", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Lists users by name.
-        pub async fn list_users(
+        pub fn list_users(
             &mut self,
             request: impl tonic::IntoRequest<super::ListUsersRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListUsersResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Access/ListUsers",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Access", "ListUsers"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ListUsersResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ListUsersRequest>,
+            ) -> grpc::Answer<'_, super::ListUsersResponse> {
+                client.unary("/quipu.v1.Access/ListUsers", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Adds permissions to a user.
-        pub async fn grant(
+        pub fn grant(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangePermissionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Access/Grant");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Access", "Grant"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::AccessChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ChangePermissionsRequest>,
+            ) -> grpc::Answer<'_, super::AccessChanged> {
+                client.unary("/quipu.v1.Access/Grant", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Removes permissions, each exactly as it was granted.
-        pub async fn revoke(
+        pub fn revoke(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangePermissionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Access/Revoke");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Access", "Revoke"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::AccessChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ChangePermissionsRequest>,
+            ) -> grpc::Answer<'_, super::AccessChanged> {
+                client.unary("/quipu.v1.Access/Revoke", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Tells if a user may perform an action on a log.
-        pub async fn check_permission(
+        pub fn check_permission(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckPermissionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CheckPermissionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Access/CheckPermission",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Access", "CheckPermission"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::CheckPermissionResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::CheckPermissionRequest>,
+            ) -> grpc::Answer<'_, super::CheckPermissionResponse> {
+                client.unary("/quipu.v1.Access/CheckPermission", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Makes the nodes refuse all certificates with a key, for good.
-        pub async fn revoke_key(
+        pub fn revoke_key(
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Access/RevokeKey",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Access", "RevokeKey"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::AccessChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::RevokeKeyRequest>,
+            ) -> grpc::Answer<'_, super::AccessChanged> {
+                client.unary("/quipu.v1.Access/RevokeKey", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Lists the revoked keys.
-        pub async fn list_revoked_keys(
+        pub fn list_revoked_keys(
             &mut self,
             request: impl tonic::IntoRequest<super::ListRevokedKeysRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListRevokedKeysResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Access/ListRevokedKeys",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Access", "ListRevokedKeys"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ListRevokedKeysResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ListRevokedKeysRequest>,
+            ) -> grpc::Answer<'_, super::ListRevokedKeysResponse> {
+                client.unary("/quipu.v1.Access/ListRevokedKeys", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Stores a token for which a node gets one certificate. It ends when its creator loses
         /// `administer` on `*`, or the key or secret that it has logged in with.
-        pub async fn create_join_token(
+        pub fn create_join_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateJoinTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Access/CreateJoinToken",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Access", "CreateJoinToken"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::AccessChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::CreateJoinTokenRequest>,
+            ) -> grpc::Answer<'_, super::AccessChanged> {
+                client.unary("/quipu.v1.Access/CreateJoinToken", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Lists the tokens that have not ended.
-        pub async fn list_join_tokens(
+        pub fn list_join_tokens(
             &mut self,
             request: impl tonic::IntoRequest<super::ListJoinTokensRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListJoinTokensResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Access/ListJoinTokens",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Access", "ListJoinTokens"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ListJoinTokensResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ListJoinTokensRequest>,
+            ) -> grpc::Answer<'_, super::ListJoinTokensResponse> {
+                client.unary("/quipu.v1.Access/ListJoinTokens", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Ends a token. A certificate that it has yielded stays valid.
-        pub async fn revoke_join_token(
+        pub fn revoke_join_token(
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeJoinTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Access/RevokeJoinToken",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Access", "RevokeJoinToken"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::AccessChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::RevokeJoinTokenRequest>,
+            ) -> grpc::Answer<'_, super::AccessChanged> {
+                client.unary("/quipu.v1.Access/RevokeJoinToken", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns the certificate for a token. Needs no login. May be repeated with the same key.
         /// Only nodes that have the CA's key can answer.
-        pub async fn redeem_join_token(
+        pub fn redeem_join_token(
             &mut self,
             request: impl tonic::IntoRequest<super::RedeemJoinTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RedeemJoinTokenResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Access/RedeemJoinToken",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Access", "RedeemJoinToken"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::RedeemJoinTokenResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::RedeemJoinTokenRequest>,
+            ) -> grpc::Answer<'_, super::RedeemJoinTokenResponse> {
+                client.unary("/quipu.v1.Access/RedeemJoinToken", request)
+            }
+            call(&mut self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Access`.
 pub mod access_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with AccessServer.
-    #[async_trait]
-    pub trait Access: std::marker::Send + std::marker::Sync + 'static {
+    use crate::grpc;
+    /// Users, their permissions and quotas, revoked keys, and join tokens. Available over TLS only.
+    ///
+    /// A client logs in with a certificate, or with the header `authorization: Basic ...` (RFC 7617)
+    /// in the first call of a connection.
+    ///
+    /// Each change has a `request_id` of 16 random bytes. A change that is repeated with the same id
+    /// takes effect once, and gets the same answer. The cluster remembers the last 1024 ids.
+    #[tonic::async_trait]
+    pub trait Access: Send + Sync + 'static {
         /// Fails with UserExists if the name is in use.
         async fn create_user(
             &self,
             request: tonic::Request<super::CreateUserRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> Result<tonic::Response<super::AccessChanged>, tonic::Status>;
         /// Deletes a user with its permissions, join tokens and reader groups, and closes its
         /// connections. Its logs remain.
         async fn delete_user(
             &self,
             request: tonic::Request<super::DeleteUserRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> Result<tonic::Response<super::AccessChanged>, tonic::Status>;
         /// Gives a user a new secret.
         async fn rotate_secret(
             &self,
             request: tonic::Request<super::RotateSecretRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> Result<tonic::Response<super::AccessChanged>, tonic::Status>;
         /// Replaces all quotas of a user.
         async fn set_quotas(
             &self,
             request: tonic::Request<super::SetQuotasRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> Result<tonic::Response<super::AccessChanged>, tonic::Status>;
         /// Lists users by name.
         async fn list_users(
             &self,
             request: tonic::Request<super::ListUsersRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListUsersResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ListUsersResponse>, tonic::Status>;
         /// Adds permissions to a user.
         async fn grant(
             &self,
             request: tonic::Request<super::ChangePermissionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> Result<tonic::Response<super::AccessChanged>, tonic::Status>;
         /// Removes permissions, each exactly as it was granted.
         async fn revoke(
             &self,
             request: tonic::Request<super::ChangePermissionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> Result<tonic::Response<super::AccessChanged>, tonic::Status>;
         /// Tells if a user may perform an action on a log.
         async fn check_permission(
             &self,
             request: tonic::Request<super::CheckPermissionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CheckPermissionResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::CheckPermissionResponse>, tonic::Status>;
         /// Makes the nodes refuse all certificates with a key, for good.
         async fn revoke_key(
             &self,
             request: tonic::Request<super::RevokeKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> Result<tonic::Response<super::AccessChanged>, tonic::Status>;
         /// Lists the revoked keys.
         async fn list_revoked_keys(
             &self,
             request: tonic::Request<super::ListRevokedKeysRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListRevokedKeysResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ListRevokedKeysResponse>, tonic::Status>;
         /// Stores a token for which a node gets one certificate. It ends when its creator loses
         /// `administer` on `*`, or the key or secret that it has logged in with.
         async fn create_join_token(
             &self,
             request: tonic::Request<super::CreateJoinTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> Result<tonic::Response<super::AccessChanged>, tonic::Status>;
         /// Lists the tokens that have not ended.
         async fn list_join_tokens(
             &self,
             request: tonic::Request<super::ListJoinTokensRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListJoinTokensResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ListJoinTokensResponse>, tonic::Status>;
         /// Ends a token. A certificate that it has yielded stays valid.
         async fn revoke_join_token(
             &self,
             request: tonic::Request<super::RevokeJoinTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> Result<tonic::Response<super::AccessChanged>, tonic::Status>;
         /// Returns the certificate for a token. Needs no login. May be repeated with the same key.
         /// Only nodes that have the CA's key can answer.
         async fn redeem_join_token(
             &self,
             request: tonic::Request<super::RedeemJoinTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RedeemJoinTokenResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::RedeemJoinTokenResponse>, tonic::Status>;
     }
-    /// Users, their permissions and quotas, revoked keys, and join tokens. Available over TLS only.
-    ///
-    /// A client logs in with a certificate, or with the header `authorization: Basic ...` (RFC 7617)
-    /// in the first call of a connection.
-    ///
-    /// Each change has a `request_id` of 16 random bytes. A change that is repeated with the same id
-    /// takes effect once, and gets the same answer. The cluster remembers the last 1024 ids.
+    /// Passes calls to an implementation of [`Access`].
     #[derive(Debug)]
     pub struct AccessServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: std::sync::Arc<T>,
+        max_message_bytes: Option<usize>,
     }
     impl<T> AccessServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: service.into(),
+                max_message_bytes: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for AccessServer<T>
-    where
-        T: Access,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/quipu.v1.Access/CreateUser" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateUserSvc<T: Access>(pub Arc<T>);
-                    impl<T: Access> tonic::server::UnaryService<super::CreateUserRequest>
-                    for CreateUserSvc<T> {
-                        type Response = super::AccessChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateUserRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Access>::create_user(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateUserSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Access/DeleteUser" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteUserSvc<T: Access>(pub Arc<T>);
-                    impl<T: Access> tonic::server::UnaryService<super::DeleteUserRequest>
-                    for DeleteUserSvc<T> {
-                        type Response = super::AccessChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteUserRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Access>::delete_user(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteUserSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Access/RotateSecret" => {
-                    #[allow(non_camel_case_types)]
-                    struct RotateSecretSvc<T: Access>(pub Arc<T>);
-                    impl<
-                        T: Access,
-                    > tonic::server::UnaryService<super::RotateSecretRequest>
-                    for RotateSecretSvc<T> {
-                        type Response = super::AccessChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RotateSecretRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Access>::rotate_secret(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RotateSecretSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Access/SetQuotas" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetQuotasSvc<T: Access>(pub Arc<T>);
-                    impl<T: Access> tonic::server::UnaryService<super::SetQuotasRequest>
-                    for SetQuotasSvc<T> {
-                        type Response = super::AccessChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetQuotasRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Access>::set_quotas(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetQuotasSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Access/ListUsers" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListUsersSvc<T: Access>(pub Arc<T>);
-                    impl<T: Access> tonic::server::UnaryService<super::ListUsersRequest>
-                    for ListUsersSvc<T> {
-                        type Response = super::ListUsersResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListUsersRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Access>::list_users(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListUsersSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Access/Grant" => {
-                    #[allow(non_camel_case_types)]
-                    struct GrantSvc<T: Access>(pub Arc<T>);
-                    impl<
-                        T: Access,
-                    > tonic::server::UnaryService<super::ChangePermissionsRequest>
-                    for GrantSvc<T> {
-                        type Response = super::AccessChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ChangePermissionsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Access>::grant(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GrantSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Access/Revoke" => {
-                    #[allow(non_camel_case_types)]
-                    struct RevokeSvc<T: Access>(pub Arc<T>);
-                    impl<
-                        T: Access,
-                    > tonic::server::UnaryService<super::ChangePermissionsRequest>
-                    for RevokeSvc<T> {
-                        type Response = super::AccessChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ChangePermissionsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Access>::revoke(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RevokeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Access/CheckPermission" => {
-                    #[allow(non_camel_case_types)]
-                    struct CheckPermissionSvc<T: Access>(pub Arc<T>);
-                    impl<
-                        T: Access,
-                    > tonic::server::UnaryService<super::CheckPermissionRequest>
-                    for CheckPermissionSvc<T> {
-                        type Response = super::CheckPermissionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CheckPermissionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Access>::check_permission(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CheckPermissionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Access/RevokeKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct RevokeKeySvc<T: Access>(pub Arc<T>);
-                    impl<T: Access> tonic::server::UnaryService<super::RevokeKeyRequest>
-                    for RevokeKeySvc<T> {
-                        type Response = super::AccessChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RevokeKeyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Access>::revoke_key(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RevokeKeySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Access/ListRevokedKeys" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListRevokedKeysSvc<T: Access>(pub Arc<T>);
-                    impl<
-                        T: Access,
-                    > tonic::server::UnaryService<super::ListRevokedKeysRequest>
-                    for ListRevokedKeysSvc<T> {
-                        type Response = super::ListRevokedKeysResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListRevokedKeysRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Access>::list_revoked_keys(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListRevokedKeysSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Access/CreateJoinToken" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateJoinTokenSvc<T: Access>(pub Arc<T>);
-                    impl<
-                        T: Access,
-                    > tonic::server::UnaryService<super::CreateJoinTokenRequest>
-                    for CreateJoinTokenSvc<T> {
-                        type Response = super::AccessChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateJoinTokenRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Access>::create_join_token(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateJoinTokenSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Access/ListJoinTokens" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListJoinTokensSvc<T: Access>(pub Arc<T>);
-                    impl<
-                        T: Access,
-                    > tonic::server::UnaryService<super::ListJoinTokensRequest>
-                    for ListJoinTokensSvc<T> {
-                        type Response = super::ListJoinTokensResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListJoinTokensRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Access>::list_join_tokens(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListJoinTokensSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Access/RevokeJoinToken" => {
-                    #[allow(non_camel_case_types)]
-                    struct RevokeJoinTokenSvc<T: Access>(pub Arc<T>);
-                    impl<
-                        T: Access,
-                    > tonic::server::UnaryService<super::RevokeJoinTokenRequest>
-                    for RevokeJoinTokenSvc<T> {
-                        type Response = super::AccessChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RevokeJoinTokenRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Access>::revoke_join_token(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RevokeJoinTokenSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Access/RedeemJoinToken" => {
-                    #[allow(non_camel_case_types)]
-                    struct RedeemJoinTokenSvc<T: Access>(pub Arc<T>);
-                    impl<
-                        T: Access,
-                    > tonic::server::UnaryService<super::RedeemJoinTokenRequest>
-                    for RedeemJoinTokenSvc<T> {
-                        type Response = super::RedeemJoinTokenResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RedeemJoinTokenRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Access>::redeem_join_token(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RedeemJoinTokenSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
             }
         }
     }
     impl<T> Clone for AccessServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                ..*self
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quipu.v1.Access";
     impl<T> tonic::server::NamedService for AccessServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "quipu.v1.Access";
+    }
+    impl<T: Access> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for AccessServer<T> {
+        type Response = grpc::http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = grpc::HttpAnswer;
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
+            std::task::Poll::Ready(Ok(()))
+        }
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
+            let service = self.service.clone();
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
+            match exchange.request.uri().path() {
+                "/quipu.v1.Access/CreateUser" => {
+                    exchange
+                        .unary(service, |service, request| service.create_user(request))
+                }
+                "/quipu.v1.Access/DeleteUser" => {
+                    exchange
+                        .unary(service, |service, request| service.delete_user(request))
+                }
+                "/quipu.v1.Access/RotateSecret" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.rotate_secret(request),
+                        )
+                }
+                "/quipu.v1.Access/SetQuotas" => {
+                    exchange
+                        .unary(service, |service, request| service.set_quotas(request))
+                }
+                "/quipu.v1.Access/ListUsers" => {
+                    exchange
+                        .unary(service, |service, request| service.list_users(request))
+                }
+                "/quipu.v1.Access/Grant" => {
+                    exchange.unary(service, |service, request| service.grant(request))
+                }
+                "/quipu.v1.Access/Revoke" => {
+                    exchange.unary(service, |service, request| service.revoke(request))
+                }
+                "/quipu.v1.Access/CheckPermission" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.check_permission(request),
+                        )
+                }
+                "/quipu.v1.Access/RevokeKey" => {
+                    exchange
+                        .unary(service, |service, request| service.revoke_key(request))
+                }
+                "/quipu.v1.Access/ListRevokedKeys" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.list_revoked_keys(request),
+                        )
+                }
+                "/quipu.v1.Access/CreateJoinToken" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.create_join_token(request),
+                        )
+                }
+                "/quipu.v1.Access/ListJoinTokens" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.list_join_tokens(request),
+                        )
+                }
+                "/quipu.v1.Access/RevokeJoinToken" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.revoke_join_token(request),
+                        )
+                }
+                "/quipu.v1.Access/RedeemJoinToken" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.redeem_join_token(request),
+                        )
+                }
+                _ => exchange.unimplemented(),
+            }
+        }
     }
 }
 /// New position of a cursor.
@@ -2513,7 +1681,8 @@ pub struct GetCursorResponse {
     /// Unset if it does not exist.
     #[prost(message, optional, tag = "1")]
     pub cursor: ::core::option::Option<Cursor>,
-    /// Readable range of the log. The lag of a cursor with a position in this log is `end -  position`.
+    /// Readable range of the log. The lag of a cursor with a position in this log is `end -
+    /// position`.
     #[prost(uint64, tag = "2")]
     pub start: u64,
     #[prost(uint64, tag = "3")]
@@ -2575,713 +1744,245 @@ pub struct DeleteCursorResponse {
     #[prost(uint64, tag = "2")]
     pub log_id: u64,
 }
-/// Generated client implementations.
+/// The client of `Cursors`.
 pub mod cursors_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use crate::grpc;
     /// Named durable positions in a log. Calls are for the log's leader.
     ///
     /// Commits are coalesced. The first one is written at once. Those of the next second are
     /// written together, or with the next append. A commit that begins a hold, or moves one
     /// backward, is written at once.
-    #[derive(Debug, Clone)]
-    pub struct CursorsClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl CursorsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    #[derive(Clone, Debug)]
+    pub struct CursorsClient(grpc::Client);
+    impl CursorsClient {
+        /// Creates a client that sends its calls over `transport`.
+        pub fn new(transport: impl grpc::Transport) -> Self {
+            Self(transport.into_client())
         }
-    }
-    impl<T> CursorsClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> CursorsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            CursorsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(self.0.max_decoding_message_size(limit))
         }
         /// Moves a cursor, forward or backward. Creates it if it does not exist. A repeat with
         /// the same request id changes nothing.
-        pub async fn commit_cursor(
+        pub fn commit_cursor(
             &mut self,
             request: impl tonic::IntoRequest<super::CommitCursorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CommitCursorResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Cursors/CommitCursor",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Cursors", "CommitCursor"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::CommitCursorResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::CommitCursorRequest>,
+            ) -> grpc::Answer<'_, super::CommitCursorResponse> {
+                client.unary("/quipu.v1.Cursors/CommitCursor", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Raises a cursor's generation and returns its position, in one step. Creates the
         /// cursor if it does not exist. Commits under a lower generation are rejected from then
         /// on. May be repeated.
-        pub async fn claim_cursor(
+        pub fn claim_cursor(
             &mut self,
             request: impl tonic::IntoRequest<super::ClaimCursorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ClaimCursorResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Cursors/ClaimCursor",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Cursors", "ClaimCursor"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ClaimCursorResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ClaimCursorRequest>,
+            ) -> grpc::Answer<'_, super::ClaimCursorResponse> {
+                client.unary("/quipu.v1.Cursors/ClaimCursor", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns a cursor, in its state when the request was sent or later.
-        pub async fn get_cursor(
+        pub fn get_cursor(
             &mut self,
             request: impl tonic::IntoRequest<super::GetCursorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetCursorResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Cursors/GetCursor",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Cursors", "GetCursor"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::GetCursorResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::GetCursorRequest>,
+            ) -> grpc::Answer<'_, super::GetCursorResponse> {
+                client.unary("/quipu.v1.Cursors/GetCursor", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Lists a log's cursors by name, in pages, in their state when the request was sent or
         /// later.
-        pub async fn list_cursors(
+        pub fn list_cursors(
             &mut self,
             request: impl tonic::IntoRequest<super::ListCursorsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListCursorsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Cursors/ListCursors",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Cursors", "ListCursors"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ListCursorsResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ListCursorsRequest>,
+            ) -> grpc::Answer<'_, super::ListCursorsResponse> {
+                client.unary("/quipu.v1.Cursors/ListCursors", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Deletes a cursor, unless it has an active hold. May be repeated.
-        pub async fn delete_cursor(
+        pub fn delete_cursor(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteCursorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteCursorResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Cursors/DeleteCursor",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Cursors", "DeleteCursor"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::DeleteCursorResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::DeleteCursorRequest>,
+            ) -> grpc::Answer<'_, super::DeleteCursorResponse> {
+                client.unary("/quipu.v1.Cursors/DeleteCursor", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Ends the hold of a cursor, which keeps its position. Works on a full disk too. May be
         /// repeated.
-        pub async fn release_hold(
+        pub fn release_hold(
             &mut self,
             request: impl tonic::IntoRequest<super::ReleaseHoldRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReleaseHoldResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Cursors/ReleaseHold",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Cursors", "ReleaseHold"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ReleaseHoldResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ReleaseHoldRequest>,
+            ) -> grpc::Answer<'_, super::ReleaseHoldResponse> {
+                client.unary("/quipu.v1.Cursors/ReleaseHold", request)
+            }
+            call(&mut self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Cursors`.
 pub mod cursors_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with CursorsServer.
-    #[async_trait]
-    pub trait Cursors: std::marker::Send + std::marker::Sync + 'static {
+    use crate::grpc;
+    /// Named durable positions in a log. Calls are for the log's leader.
+    ///
+    /// Commits are coalesced. The first one is written at once. Those of the next second are
+    /// written together, or with the next append. A commit that begins a hold, or moves one
+    /// backward, is written at once.
+    #[tonic::async_trait]
+    pub trait Cursors: Send + Sync + 'static {
         /// Moves a cursor, forward or backward. Creates it if it does not exist. A repeat with
         /// the same request id changes nothing.
         async fn commit_cursor(
             &self,
             request: tonic::Request<super::CommitCursorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CommitCursorResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::CommitCursorResponse>, tonic::Status>;
         /// Raises a cursor's generation and returns its position, in one step. Creates the
         /// cursor if it does not exist. Commits under a lower generation are rejected from then
         /// on. May be repeated.
         async fn claim_cursor(
             &self,
             request: tonic::Request<super::ClaimCursorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ClaimCursorResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ClaimCursorResponse>, tonic::Status>;
         /// Returns a cursor, in its state when the request was sent or later.
         async fn get_cursor(
             &self,
             request: tonic::Request<super::GetCursorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetCursorResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::GetCursorResponse>, tonic::Status>;
         /// Lists a log's cursors by name, in pages, in their state when the request was sent or
         /// later.
         async fn list_cursors(
             &self,
             request: tonic::Request<super::ListCursorsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListCursorsResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ListCursorsResponse>, tonic::Status>;
         /// Deletes a cursor, unless it has an active hold. May be repeated.
         async fn delete_cursor(
             &self,
             request: tonic::Request<super::DeleteCursorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteCursorResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::DeleteCursorResponse>, tonic::Status>;
         /// Ends the hold of a cursor, which keeps its position. Works on a full disk too. May be
         /// repeated.
         async fn release_hold(
             &self,
             request: tonic::Request<super::ReleaseHoldRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReleaseHoldResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ReleaseHoldResponse>, tonic::Status>;
     }
-    /// Named durable positions in a log. Calls are for the log's leader.
-    ///
-    /// Commits are coalesced. The first one is written at once. Those of the next second are
-    /// written together, or with the next append. A commit that begins a hold, or moves one
-    /// backward, is written at once.
+    /// Passes calls to an implementation of [`Cursors`].
     #[derive(Debug)]
     pub struct CursorsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: std::sync::Arc<T>,
+        max_message_bytes: Option<usize>,
     }
     impl<T> CursorsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: service.into(),
+                max_message_bytes: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for CursorsServer<T>
-    where
-        T: Cursors,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/quipu.v1.Cursors/CommitCursor" => {
-                    #[allow(non_camel_case_types)]
-                    struct CommitCursorSvc<T: Cursors>(pub Arc<T>);
-                    impl<
-                        T: Cursors,
-                    > tonic::server::UnaryService<super::CommitCursorRequest>
-                    for CommitCursorSvc<T> {
-                        type Response = super::CommitCursorResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CommitCursorRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cursors>::commit_cursor(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CommitCursorSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Cursors/ClaimCursor" => {
-                    #[allow(non_camel_case_types)]
-                    struct ClaimCursorSvc<T: Cursors>(pub Arc<T>);
-                    impl<
-                        T: Cursors,
-                    > tonic::server::UnaryService<super::ClaimCursorRequest>
-                    for ClaimCursorSvc<T> {
-                        type Response = super::ClaimCursorResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ClaimCursorRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cursors>::claim_cursor(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ClaimCursorSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Cursors/GetCursor" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetCursorSvc<T: Cursors>(pub Arc<T>);
-                    impl<T: Cursors> tonic::server::UnaryService<super::GetCursorRequest>
-                    for GetCursorSvc<T> {
-                        type Response = super::GetCursorResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetCursorRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cursors>::get_cursor(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetCursorSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Cursors/ListCursors" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListCursorsSvc<T: Cursors>(pub Arc<T>);
-                    impl<
-                        T: Cursors,
-                    > tonic::server::UnaryService<super::ListCursorsRequest>
-                    for ListCursorsSvc<T> {
-                        type Response = super::ListCursorsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListCursorsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cursors>::list_cursors(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListCursorsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Cursors/DeleteCursor" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteCursorSvc<T: Cursors>(pub Arc<T>);
-                    impl<
-                        T: Cursors,
-                    > tonic::server::UnaryService<super::DeleteCursorRequest>
-                    for DeleteCursorSvc<T> {
-                        type Response = super::DeleteCursorResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteCursorRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cursors>::delete_cursor(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteCursorSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Cursors/ReleaseHold" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReleaseHoldSvc<T: Cursors>(pub Arc<T>);
-                    impl<
-                        T: Cursors,
-                    > tonic::server::UnaryService<super::ReleaseHoldRequest>
-                    for ReleaseHoldSvc<T> {
-                        type Response = super::ReleaseHoldResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReleaseHoldRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cursors>::release_hold(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReleaseHoldSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
             }
         }
     }
     impl<T> Clone for CursorsServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                ..*self
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quipu.v1.Cursors";
     impl<T> tonic::server::NamedService for CursorsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "quipu.v1.Cursors";
+    }
+    impl<T: Cursors> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for CursorsServer<T> {
+        type Response = grpc::http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = grpc::HttpAnswer;
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
+            std::task::Poll::Ready(Ok(()))
+        }
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
+            let service = self.service.clone();
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
+            match exchange.request.uri().path() {
+                "/quipu.v1.Cursors/CommitCursor" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.commit_cursor(request),
+                        )
+                }
+                "/quipu.v1.Cursors/ClaimCursor" => {
+                    exchange
+                        .unary(service, |service, request| service.claim_cursor(request))
+                }
+                "/quipu.v1.Cursors/GetCursor" => {
+                    exchange
+                        .unary(service, |service, request| service.get_cursor(request))
+                }
+                "/quipu.v1.Cursors/ListCursors" => {
+                    exchange
+                        .unary(service, |service, request| service.list_cursors(request))
+                }
+                "/quipu.v1.Cursors/DeleteCursor" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.delete_cursor(request),
+                        )
+                }
+                "/quipu.v1.Cursors/ReleaseHold" => {
+                    exchange
+                        .unary(service, |service, request| service.release_hold(request))
+                }
+                _ => exchange.unimplemented(),
+            }
+        }
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3394,385 +2095,138 @@ pub mod session {
         }
     }
 }
-/// Generated client implementations.
+/// The client of `Resync`.
 pub mod resync_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use crate::grpc;
     /// Support for resync sessions. In such a session, a client brings its state up to date: it reads a
     /// checkpoint if it needs one, and then the records after it. The client has all state of the session.
-    #[derive(Debug, Clone)]
-    pub struct ResyncClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl ResyncClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    #[derive(Clone, Debug)]
+    pub struct ResyncClient(grpc::Client);
+    impl ResyncClient {
+        /// Creates a client that sends its calls over `transport`.
+        pub fn new(transport: impl grpc::Transport) -> Self {
+            Self(transport.into_client())
         }
-    }
-    impl<T> ResyncClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> ResyncClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            ResyncClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(self.0.max_decoding_message_size(limit))
         }
         /// Returns the size of the batches between two offsets. Needs the log's leader. Reads no records.
-        pub async fn count_bytes(
+        pub fn count_bytes(
             &mut self,
             request: impl tonic::IntoRequest<super::CountBytesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CountBytesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Resync/CountBytes",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Resync", "CountBytes"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::CountBytesResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::CountBytesRequest>,
+            ) -> grpc::Answer<'_, super::CountBytesResponse> {
+                client.unary("/quipu.v1.Resync/CountBytes", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns the sessions that have a read open at this node, or had one within the last 3 s.
-        pub async fn list_sessions(
+        pub fn list_sessions(
             &mut self,
             request: impl tonic::IntoRequest<super::ListSessionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListSessionsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Resync/ListSessions",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Resync", "ListSessions"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ListSessionsResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ListSessionsRequest>,
+            ) -> grpc::Answer<'_, super::ListSessionsResponse> {
+                client.unary("/quipu.v1.Resync/ListSessions", request)
+            }
+            call(&mut self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Resync`.
 pub mod resync_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with ResyncServer.
-    #[async_trait]
-    pub trait Resync: std::marker::Send + std::marker::Sync + 'static {
+    use crate::grpc;
+    /// Support for resync sessions. In such a session, a client brings its state up to date: it reads a
+    /// checkpoint if it needs one, and then the records after it. The client has all state of the session.
+    #[tonic::async_trait]
+    pub trait Resync: Send + Sync + 'static {
         /// Returns the size of the batches between two offsets. Needs the log's leader. Reads no records.
         async fn count_bytes(
             &self,
             request: tonic::Request<super::CountBytesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CountBytesResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::CountBytesResponse>, tonic::Status>;
         /// Returns the sessions that have a read open at this node, or had one within the last 3 s.
         async fn list_sessions(
             &self,
             request: tonic::Request<super::ListSessionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListSessionsResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ListSessionsResponse>, tonic::Status>;
     }
-    /// Support for resync sessions. In such a session, a client brings its state up to date: it reads a
-    /// checkpoint if it needs one, and then the records after it. The client has all state of the session.
+    /// Passes calls to an implementation of [`Resync`].
     #[derive(Debug)]
     pub struct ResyncServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: std::sync::Arc<T>,
+        max_message_bytes: Option<usize>,
     }
     impl<T> ResyncServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: service.into(),
+                max_message_bytes: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for ResyncServer<T>
-    where
-        T: Resync,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/quipu.v1.Resync/CountBytes" => {
-                    #[allow(non_camel_case_types)]
-                    struct CountBytesSvc<T: Resync>(pub Arc<T>);
-                    impl<T: Resync> tonic::server::UnaryService<super::CountBytesRequest>
-                    for CountBytesSvc<T> {
-                        type Response = super::CountBytesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CountBytesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Resync>::count_bytes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CountBytesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Resync/ListSessions" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListSessionsSvc<T: Resync>(pub Arc<T>);
-                    impl<
-                        T: Resync,
-                    > tonic::server::UnaryService<super::ListSessionsRequest>
-                    for ListSessionsSvc<T> {
-                        type Response = super::ListSessionsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListSessionsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Resync>::list_sessions(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListSessionsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
             }
         }
     }
     impl<T> Clone for ResyncServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                ..*self
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quipu.v1.Resync";
     impl<T> tonic::server::NamedService for ResyncServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "quipu.v1.Resync";
+    }
+    impl<T: Resync> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for ResyncServer<T> {
+        type Response = grpc::http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = grpc::HttpAnswer;
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
+            std::task::Poll::Ready(Ok(()))
+        }
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
+            let service = self.service.clone();
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
+            match exchange.request.uri().path() {
+                "/quipu.v1.Resync/CountBytes" => {
+                    exchange
+                        .unary(service, |service, request| service.count_bytes(request))
+                }
+                "/quipu.v1.Resync/ListSessions" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.list_sessions(request),
+                        )
+                }
+                _ => exchange.unimplemented(),
+            }
+        }
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3939,17 +2393,9 @@ pub struct ReadChunkResponse {
     #[prost(bytes = "bytes", tag = "1")]
     pub data: ::prost::bytes::Bytes,
 }
-/// Generated client implementations.
+/// The client of `Checkpoints`.
 pub mod checkpoints_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use crate::grpc;
     /// Checkpoints: a user's state as of an offset, kept beside its log.
     ///
     /// A checkpoint consists of chunks of 1 byte to 1 MiB, each named by its BLAKE3 hash. Its root
@@ -3958,778 +2404,263 @@ pub mod checkpoints_client {
     ///
     /// To write one: BeginUpload, PutChunks for all its chunks, CommitCheckpoint. All calls but
     /// ReadChunk need the log's leader, and all may be repeated. For `log_id`, see AppendRequest.
-    #[derive(Debug, Clone)]
-    pub struct CheckpointsClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl CheckpointsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    #[derive(Clone, Debug)]
+    pub struct CheckpointsClient(grpc::Client);
+    impl CheckpointsClient {
+        /// Creates a client that sends its calls over `transport`.
+        pub fn new(transport: impl grpc::Transport) -> Self {
+            Self(transport.into_client())
         }
-    }
-    impl<T> CheckpointsClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> CheckpointsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            CheckpointsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(self.0.max_decoding_message_size(limit))
         }
         /// Begins an upload, which holds the log's records from its offset on. It ends after 10 minutes
         /// without a call. A ninth upload to a log ends the one that was idle for longest.
-        pub async fn begin_upload(
+        pub fn begin_upload(
             &mut self,
             request: impl tonic::IntoRequest<super::BeginUploadRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BeginUploadResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Checkpoints/BeginUpload",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Checkpoints", "BeginUpload"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::BeginUploadResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::BeginUploadRequest>,
+            ) -> grpc::Answer<'_, super::BeginUploadResponse> {
+                client.unary("/quipu.v1.Checkpoints/BeginUpload", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Stores chunks on a majority of the replicas, and keeps them while the upload lasts.
-        pub async fn put_chunks(
+        pub fn put_chunks(
             &mut self,
             request: impl tonic::IntoRequest<super::PutChunksRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PutChunksResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Checkpoints/PutChunks",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Checkpoints", "PutChunks"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::PutChunksResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::PutChunksRequest>,
+            ) -> grpc::Answer<'_, super::PutChunksResponse> {
+                client.unary("/quipu.v1.Checkpoints/PutChunks", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Turns an upload into a checkpoint, once a majority has fsynced all its chunks. Deletes the
         /// checkpoints beyond the log's keep_checkpoints.
-        pub async fn commit_checkpoint(
+        pub fn commit_checkpoint(
             &mut self,
             request: impl tonic::IntoRequest<super::CommitCheckpointRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CommitCheckpointResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Checkpoints/CommitCheckpoint",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Checkpoints", "CommitCheckpoint"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::CommitCheckpointResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::CommitCheckpointRequest>,
+            ) -> grpc::Answer<'_, super::CommitCheckpointResponse> {
+                client.unary("/quipu.v1.Checkpoints/CommitCheckpoint", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Ends an upload. Never deletes a checkpoint: that is refused with REASON_ALREADY_COMMITTED.
         /// Works on a full disk too.
-        pub async fn abort_upload(
+        pub fn abort_upload(
             &mut self,
             request: impl tonic::IntoRequest<super::AbortUploadRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AbortUploadResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Checkpoints/AbortUpload",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Checkpoints", "AbortUpload"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::AbortUploadResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::AbortUploadRequest>,
+            ) -> grpc::Answer<'_, super::AbortUploadResponse> {
+                client.unary("/quipu.v1.Checkpoints/AbortUpload", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Includes every checkpoint that was acknowledged before.
-        pub async fn list_checkpoints(
+        pub fn list_checkpoints(
             &mut self,
             request: impl tonic::IntoRequest<super::ListCheckpointsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListCheckpointsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Checkpoints/ListCheckpoints",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Checkpoints", "ListCheckpoints"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ListCheckpointsResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ListCheckpointsRequest>,
+            ) -> grpc::Answer<'_, super::ListCheckpointsResponse> {
+                client.unary("/quipu.v1.Checkpoints/ListCheckpoints", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Deletes a checkpoint. Never ends an upload: that is refused with REASON_NOT_COMMITTED. Works
         /// on a full disk too.
-        pub async fn delete_checkpoint(
+        pub fn delete_checkpoint(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteCheckpointRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteCheckpointResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Checkpoints/DeleteCheckpoint",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Checkpoints", "DeleteCheckpoint"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::DeleteCheckpointResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::DeleteCheckpointRequest>,
+            ) -> grpc::Answer<'_, super::DeleteCheckpointResponse> {
+                client.unary("/quipu.v1.Checkpoints/DeleteCheckpoint", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns a chunk. Any replica answers, as a background read (see ReadRequest).
-        pub async fn read_chunk(
+        pub fn read_chunk(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadChunkRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReadChunkResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Checkpoints/ReadChunk",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Checkpoints", "ReadChunk"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ReadChunkResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ReadChunkRequest>,
+            ) -> grpc::Answer<'_, super::ReadChunkResponse> {
+                client.unary("/quipu.v1.Checkpoints/ReadChunk", request)
+            }
+            call(&mut self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Checkpoints`.
 pub mod checkpoints_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with CheckpointsServer.
-    #[async_trait]
-    pub trait Checkpoints: std::marker::Send + std::marker::Sync + 'static {
+    use crate::grpc;
+    /// Checkpoints: a user's state as of an offset, kept beside its log.
+    ///
+    /// A checkpoint consists of chunks of 1 byte to 1 MiB, each named by its BLAKE3 hash. Its root
+    /// chunk names list chunks, and these name the chunks of the state. `src/chunk_list.rs` has their
+    /// format. The checkpoints of one log share equal chunks.
+    ///
+    /// To write one: BeginUpload, PutChunks for all its chunks, CommitCheckpoint. All calls but
+    /// ReadChunk need the log's leader, and all may be repeated. For `log_id`, see AppendRequest.
+    #[tonic::async_trait]
+    pub trait Checkpoints: Send + Sync + 'static {
         /// Begins an upload, which holds the log's records from its offset on. It ends after 10 minutes
         /// without a call. A ninth upload to a log ends the one that was idle for longest.
         async fn begin_upload(
             &self,
             request: tonic::Request<super::BeginUploadRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BeginUploadResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::BeginUploadResponse>, tonic::Status>;
         /// Stores chunks on a majority of the replicas, and keeps them while the upload lasts.
         async fn put_chunks(
             &self,
             request: tonic::Request<super::PutChunksRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PutChunksResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::PutChunksResponse>, tonic::Status>;
         /// Turns an upload into a checkpoint, once a majority has fsynced all its chunks. Deletes the
         /// checkpoints beyond the log's keep_checkpoints.
         async fn commit_checkpoint(
             &self,
             request: tonic::Request<super::CommitCheckpointRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CommitCheckpointResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::CommitCheckpointResponse>, tonic::Status>;
         /// Ends an upload. Never deletes a checkpoint: that is refused with REASON_ALREADY_COMMITTED.
         /// Works on a full disk too.
         async fn abort_upload(
             &self,
             request: tonic::Request<super::AbortUploadRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AbortUploadResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::AbortUploadResponse>, tonic::Status>;
         /// Includes every checkpoint that was acknowledged before.
         async fn list_checkpoints(
             &self,
             request: tonic::Request<super::ListCheckpointsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListCheckpointsResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ListCheckpointsResponse>, tonic::Status>;
         /// Deletes a checkpoint. Never ends an upload: that is refused with REASON_NOT_COMMITTED. Works
         /// on a full disk too.
         async fn delete_checkpoint(
             &self,
             request: tonic::Request<super::DeleteCheckpointRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteCheckpointResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::DeleteCheckpointResponse>, tonic::Status>;
         /// Returns a chunk. Any replica answers, as a background read (see ReadRequest).
         async fn read_chunk(
             &self,
             request: tonic::Request<super::ReadChunkRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReadChunkResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ReadChunkResponse>, tonic::Status>;
     }
-    /// Checkpoints: a user's state as of an offset, kept beside its log.
-    ///
-    /// A checkpoint consists of chunks of 1 byte to 1 MiB, each named by its BLAKE3 hash. Its root
-    /// chunk names list chunks, and these name the chunks of the state. `src/chunk_list.rs` has their
-    /// format. The checkpoints of one log share equal chunks.
-    ///
-    /// To write one: BeginUpload, PutChunks for all its chunks, CommitCheckpoint. All calls but
-    /// ReadChunk need the log's leader, and all may be repeated. For `log_id`, see AppendRequest.
+    /// Passes calls to an implementation of [`Checkpoints`].
     #[derive(Debug)]
     pub struct CheckpointsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: std::sync::Arc<T>,
+        max_message_bytes: Option<usize>,
     }
     impl<T> CheckpointsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: service.into(),
+                max_message_bytes: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for CheckpointsServer<T>
-    where
-        T: Checkpoints,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/quipu.v1.Checkpoints/BeginUpload" => {
-                    #[allow(non_camel_case_types)]
-                    struct BeginUploadSvc<T: Checkpoints>(pub Arc<T>);
-                    impl<
-                        T: Checkpoints,
-                    > tonic::server::UnaryService<super::BeginUploadRequest>
-                    for BeginUploadSvc<T> {
-                        type Response = super::BeginUploadResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BeginUploadRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Checkpoints>::begin_upload(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = BeginUploadSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Checkpoints/PutChunks" => {
-                    #[allow(non_camel_case_types)]
-                    struct PutChunksSvc<T: Checkpoints>(pub Arc<T>);
-                    impl<
-                        T: Checkpoints,
-                    > tonic::server::UnaryService<super::PutChunksRequest>
-                    for PutChunksSvc<T> {
-                        type Response = super::PutChunksResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PutChunksRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Checkpoints>::put_chunks(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PutChunksSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Checkpoints/CommitCheckpoint" => {
-                    #[allow(non_camel_case_types)]
-                    struct CommitCheckpointSvc<T: Checkpoints>(pub Arc<T>);
-                    impl<
-                        T: Checkpoints,
-                    > tonic::server::UnaryService<super::CommitCheckpointRequest>
-                    for CommitCheckpointSvc<T> {
-                        type Response = super::CommitCheckpointResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CommitCheckpointRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Checkpoints>::commit_checkpoint(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CommitCheckpointSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Checkpoints/AbortUpload" => {
-                    #[allow(non_camel_case_types)]
-                    struct AbortUploadSvc<T: Checkpoints>(pub Arc<T>);
-                    impl<
-                        T: Checkpoints,
-                    > tonic::server::UnaryService<super::AbortUploadRequest>
-                    for AbortUploadSvc<T> {
-                        type Response = super::AbortUploadResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AbortUploadRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Checkpoints>::abort_upload(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AbortUploadSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Checkpoints/ListCheckpoints" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListCheckpointsSvc<T: Checkpoints>(pub Arc<T>);
-                    impl<
-                        T: Checkpoints,
-                    > tonic::server::UnaryService<super::ListCheckpointsRequest>
-                    for ListCheckpointsSvc<T> {
-                        type Response = super::ListCheckpointsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListCheckpointsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Checkpoints>::list_checkpoints(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListCheckpointsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Checkpoints/DeleteCheckpoint" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteCheckpointSvc<T: Checkpoints>(pub Arc<T>);
-                    impl<
-                        T: Checkpoints,
-                    > tonic::server::UnaryService<super::DeleteCheckpointRequest>
-                    for DeleteCheckpointSvc<T> {
-                        type Response = super::DeleteCheckpointResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteCheckpointRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Checkpoints>::delete_checkpoint(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteCheckpointSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Checkpoints/ReadChunk" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReadChunkSvc<T: Checkpoints>(pub Arc<T>);
-                    impl<
-                        T: Checkpoints,
-                    > tonic::server::UnaryService<super::ReadChunkRequest>
-                    for ReadChunkSvc<T> {
-                        type Response = super::ReadChunkResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReadChunkRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Checkpoints>::read_chunk(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReadChunkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
             }
         }
     }
     impl<T> Clone for CheckpointsServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                ..*self
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quipu.v1.Checkpoints";
     impl<T> tonic::server::NamedService for CheckpointsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "quipu.v1.Checkpoints";
+    }
+    impl<T: Checkpoints> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for CheckpointsServer<T> {
+        type Response = grpc::http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = grpc::HttpAnswer;
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
+            std::task::Poll::Ready(Ok(()))
+        }
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
+            let service = self.service.clone();
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
+            match exchange.request.uri().path() {
+                "/quipu.v1.Checkpoints/BeginUpload" => {
+                    exchange
+                        .unary(service, |service, request| service.begin_upload(request))
+                }
+                "/quipu.v1.Checkpoints/PutChunks" => {
+                    exchange
+                        .unary(service, |service, request| service.put_chunks(request))
+                }
+                "/quipu.v1.Checkpoints/CommitCheckpoint" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.commit_checkpoint(request),
+                        )
+                }
+                "/quipu.v1.Checkpoints/AbortUpload" => {
+                    exchange
+                        .unary(service, |service, request| service.abort_upload(request))
+                }
+                "/quipu.v1.Checkpoints/ListCheckpoints" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.list_checkpoints(request),
+                        )
+                }
+                "/quipu.v1.Checkpoints/DeleteCheckpoint" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.delete_checkpoint(request),
+                        )
+                }
+                "/quipu.v1.Checkpoints/ReadChunk" => {
+                    exchange
+                        .unary(service, |service, request| service.read_chunk(request))
+                }
+                _ => exchange.unimplemented(),
+            }
+        }
     }
 }
 /// Id of a session. Never reused.
@@ -4800,637 +2731,214 @@ pub struct CloseWriterSessionRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CloseWriterSessionResponse {}
-/// Generated client implementations.
+/// The client of `WriterSessions`.
 pub mod writer_sessions_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use crate::grpc;
     /// Sessions of clients that lead logs. A client binds writer epochs to its session (see
     /// AcquireWriterRequest.session), and one heartbeat keeps all of them. Another client may
     /// take over once the session has ended.
     ///
     /// Calls are for the leader of the coordinator that stores the session; other nodes return
     /// its address (NotLeader), as for logs. Heartbeats are not written to any disk.
-    #[derive(Debug, Clone)]
-    pub struct WriterSessionsClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl WriterSessionsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    #[derive(Clone, Debug)]
+    pub struct WriterSessionsClient(grpc::Client);
+    impl WriterSessionsClient {
+        /// Creates a client that sends its calls over `transport`.
+        pub fn new(transport: impl grpc::Transport) -> Self {
+            Self(transport.into_client())
         }
-    }
-    impl<T> WriterSessionsClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> WriterSessionsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            WriterSessionsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(self.0.max_decoding_message_size(limit))
         }
         /// Opens a session. A repeated request opens another one, which expires.
-        pub async fn open(
+        pub fn open(
             &mut self,
             request: impl tonic::IntoRequest<super::OpenWriterSessionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::OpenWriterSessionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.WriterSessions/Open",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.WriterSessions", "Open"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::OpenWriterSessionResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::OpenWriterSessionRequest>,
+            ) -> grpc::Answer<'_, super::OpenWriterSessionResponse> {
+                client.unary("/quipu.v1.WriterSessions/Open", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Renews a session. Answered after a majority has confirmed the coordinator's leader.
         /// If the answer is `alive`, the session does not expire earlier than its timeout after
         /// the request was sent, as measured by the clocks of the nodes.
-        pub async fn heartbeat(
+        pub fn heartbeat(
             &mut self,
             request: impl tonic::IntoRequest<super::WriterHeartbeatRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::WriterSessionState>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.WriterSessions/Heartbeat",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.WriterSessions", "Heartbeat"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::WriterSessionState> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::WriterHeartbeatRequest>,
+            ) -> grpc::Answer<'_, super::WriterSessionState> {
+                client.unary("/quipu.v1.WriterSessions/Heartbeat", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns at once if a session has ended, otherwise when it ends or after `wait_ms`.
-        pub async fn watch(
+        pub fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchWriterSessionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::WriterSessionState>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.WriterSessions/Watch",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.WriterSessions", "Watch"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::WriterSessionState> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::WatchWriterSessionRequest>,
+            ) -> grpc::Answer<'_, super::WriterSessionState> {
+                client.unary("/quipu.v1.WriterSessions/Watch", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Reports that a writer epoch of a session was fenced: raises its `fences`. May be
         /// repeated.
-        pub async fn report_fence(
+        pub fn report_fence(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportFenceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportFenceResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.WriterSessions/ReportFence",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.WriterSessions", "ReportFence"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ReportFenceResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ReportFenceRequest>,
+            ) -> grpc::Answer<'_, super::ReportFenceResponse> {
+                client.unary("/quipu.v1.WriterSessions/ReportFence", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Ends a session at once. For its own client only, which must not answer as a leader
         /// from the moment of the call. May be repeated.
-        pub async fn close(
+        pub fn close(
             &mut self,
             request: impl tonic::IntoRequest<super::CloseWriterSessionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CloseWriterSessionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.WriterSessions/Close",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.WriterSessions", "Close"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::CloseWriterSessionResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::CloseWriterSessionRequest>,
+            ) -> grpc::Answer<'_, super::CloseWriterSessionResponse> {
+                client.unary("/quipu.v1.WriterSessions/Close", request)
+            }
+            call(&mut self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
+/// The server of `WriterSessions`.
 pub mod writer_sessions_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with WriterSessionsServer.
-    #[async_trait]
-    pub trait WriterSessions: std::marker::Send + std::marker::Sync + 'static {
+    use crate::grpc;
+    /// Sessions of clients that lead logs. A client binds writer epochs to its session (see
+    /// AcquireWriterRequest.session), and one heartbeat keeps all of them. Another client may
+    /// take over once the session has ended.
+    ///
+    /// Calls are for the leader of the coordinator that stores the session; other nodes return
+    /// its address (NotLeader), as for logs. Heartbeats are not written to any disk.
+    #[tonic::async_trait]
+    pub trait WriterSessions: Send + Sync + 'static {
         /// Opens a session. A repeated request opens another one, which expires.
         async fn open(
             &self,
             request: tonic::Request<super::OpenWriterSessionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::OpenWriterSessionResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::OpenWriterSessionResponse>, tonic::Status>;
         /// Renews a session. Answered after a majority has confirmed the coordinator's leader.
         /// If the answer is `alive`, the session does not expire earlier than its timeout after
         /// the request was sent, as measured by the clocks of the nodes.
         async fn heartbeat(
             &self,
             request: tonic::Request<super::WriterHeartbeatRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::WriterSessionState>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::WriterSessionState>, tonic::Status>;
         /// Returns at once if a session has ended, otherwise when it ends or after `wait_ms`.
         async fn watch(
             &self,
             request: tonic::Request<super::WatchWriterSessionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::WriterSessionState>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::WriterSessionState>, tonic::Status>;
         /// Reports that a writer epoch of a session was fenced: raises its `fences`. May be
         /// repeated.
         async fn report_fence(
             &self,
             request: tonic::Request<super::ReportFenceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportFenceResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ReportFenceResponse>, tonic::Status>;
         /// Ends a session at once. For its own client only, which must not answer as a leader
         /// from the moment of the call. May be repeated.
         async fn close(
             &self,
             request: tonic::Request<super::CloseWriterSessionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CloseWriterSessionResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::CloseWriterSessionResponse>, tonic::Status>;
     }
-    /// Sessions of clients that lead logs. A client binds writer epochs to its session (see
-    /// AcquireWriterRequest.session), and one heartbeat keeps all of them. Another client may
-    /// take over once the session has ended.
-    ///
-    /// Calls are for the leader of the coordinator that stores the session; other nodes return
-    /// its address (NotLeader), as for logs. Heartbeats are not written to any disk.
+    /// Passes calls to an implementation of [`WriterSessions`].
     #[derive(Debug)]
     pub struct WriterSessionsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: std::sync::Arc<T>,
+        max_message_bytes: Option<usize>,
     }
     impl<T> WriterSessionsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: service.into(),
+                max_message_bytes: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for WriterSessionsServer<T>
-    where
-        T: WriterSessions,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/quipu.v1.WriterSessions/Open" => {
-                    #[allow(non_camel_case_types)]
-                    struct OpenSvc<T: WriterSessions>(pub Arc<T>);
-                    impl<
-                        T: WriterSessions,
-                    > tonic::server::UnaryService<super::OpenWriterSessionRequest>
-                    for OpenSvc<T> {
-                        type Response = super::OpenWriterSessionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::OpenWriterSessionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as WriterSessions>::open(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = OpenSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.WriterSessions/Heartbeat" => {
-                    #[allow(non_camel_case_types)]
-                    struct HeartbeatSvc<T: WriterSessions>(pub Arc<T>);
-                    impl<
-                        T: WriterSessions,
-                    > tonic::server::UnaryService<super::WriterHeartbeatRequest>
-                    for HeartbeatSvc<T> {
-                        type Response = super::WriterSessionState;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::WriterHeartbeatRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as WriterSessions>::heartbeat(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = HeartbeatSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.WriterSessions/Watch" => {
-                    #[allow(non_camel_case_types)]
-                    struct WatchSvc<T: WriterSessions>(pub Arc<T>);
-                    impl<
-                        T: WriterSessions,
-                    > tonic::server::UnaryService<super::WatchWriterSessionRequest>
-                    for WatchSvc<T> {
-                        type Response = super::WriterSessionState;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::WatchWriterSessionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as WriterSessions>::watch(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WatchSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.WriterSessions/ReportFence" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReportFenceSvc<T: WriterSessions>(pub Arc<T>);
-                    impl<
-                        T: WriterSessions,
-                    > tonic::server::UnaryService<super::ReportFenceRequest>
-                    for ReportFenceSvc<T> {
-                        type Response = super::ReportFenceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReportFenceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as WriterSessions>::report_fence(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReportFenceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.WriterSessions/Close" => {
-                    #[allow(non_camel_case_types)]
-                    struct CloseSvc<T: WriterSessions>(pub Arc<T>);
-                    impl<
-                        T: WriterSessions,
-                    > tonic::server::UnaryService<super::CloseWriterSessionRequest>
-                    for CloseSvc<T> {
-                        type Response = super::CloseWriterSessionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CloseWriterSessionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as WriterSessions>::close(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CloseSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
             }
         }
     }
     impl<T> Clone for WriterSessionsServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                ..*self
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quipu.v1.WriterSessions";
     impl<T> tonic::server::NamedService for WriterSessionsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "quipu.v1.WriterSessions";
+    }
+    impl<T: WriterSessions> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for WriterSessionsServer<T> {
+        type Response = grpc::http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = grpc::HttpAnswer;
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
+            std::task::Poll::Ready(Ok(()))
+        }
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
+            let service = self.service.clone();
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
+            match exchange.request.uri().path() {
+                "/quipu.v1.WriterSessions/Open" => {
+                    exchange.unary(service, |service, request| service.open(request))
+                }
+                "/quipu.v1.WriterSessions/Heartbeat" => {
+                    exchange
+                        .unary(service, |service, request| service.heartbeat(request))
+                }
+                "/quipu.v1.WriterSessions/Watch" => {
+                    exchange.unary(service, |service, request| service.watch(request))
+                }
+                "/quipu.v1.WriterSessions/ReportFence" => {
+                    exchange
+                        .unary(service, |service, request| service.report_fence(request))
+                }
+                "/quipu.v1.WriterSessions/Close" => {
+                    exchange.unary(service, |service, request| service.close(request))
+                }
+                _ => exchange.unimplemented(),
+            }
+        }
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5876,353 +3384,167 @@ impl Consistency {
         }
     }
 }
-/// Generated client implementations.
+/// The client of `Records`.
 pub mod records_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use crate::grpc;
     /// Appending to logs and reading them.
-    #[derive(Debug, Clone)]
-    pub struct RecordsClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl RecordsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    #[derive(Clone, Debug)]
+    pub struct RecordsClient(grpc::Client);
+    impl RecordsClient {
+        /// Creates a client that sends its calls over `transport`.
+        pub fn new(transport: impl grpc::Transport) -> Self {
+            Self(transport.into_client())
         }
-    }
-    impl<T> RecordsClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> RecordsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            RecordsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(self.0.max_decoding_message_size(limit))
         }
         /// Appends batches. Many requests may be in flight. Answers arrive as appends complete,
         /// and repeat the number `request`. Appends to one log on one stream are proposed in the
         /// order in which they were sent.
-        pub async fn append(
+        pub fn append(
             &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::AppendRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::AppendResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Records/Append");
-            let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Records", "Append"));
-            self.inner.streaming(req, path, codec).await
+            requests: impl tonic::IntoStreamingRequest<Message = super::AppendRequest>,
+        ) -> grpc::Answer<'_, tonic::Streaming<super::AppendResponse>> {
+            self.0
+                .streaming("/quipu.v1.Records/Append", requests.into_streaming_request())
         }
         /// Appends one batch. Errors are returned as the status of the RPC.
-        pub async fn append_one(
+        pub fn append_one(
             &mut self,
             request: impl tonic::IntoRequest<super::AppendRequest>,
-        ) -> std::result::Result<tonic::Response<super::AppendResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Records/AppendOne",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Records", "AppendOne"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::AppendResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::AppendRequest>,
+            ) -> grpc::Answer<'_, super::AppendResponse> {
+                client.unary("/quipu.v1.Records/AppendOne", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns records from an offset on, as stored, until `max_records` or the end of the
         /// log. With `follow`, the stream does not end there, but waits for more records.
-        pub async fn read(
+        pub fn read(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<crate::read_response::ReadResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Records/Read");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Records", "Read"));
-            self.inner.server_streaming(req, path, codec).await
+        ) -> grpc::Answer<'_, tonic::Streaming<crate::read_response::ReadResponse>> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ReadRequest>,
+            ) -> grpc::Answer<'_, tonic::Streaming<crate::read_response::ReadResponse>> {
+                client.server_streaming("/quipu.v1.Records/Read", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns the start and the end of a log.
-        pub async fn offsets(
+        pub fn offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::OffsetsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::OffsetsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Records/Offsets");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Records", "Offsets"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::OffsetsResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::OffsetsRequest>,
+            ) -> grpc::Answer<'_, super::OffsetsResponse> {
+                client.unary("/quipu.v1.Records/Offsets", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns the first record at or after a time.
-        pub async fn offset_at(
+        pub fn offset_at(
             &mut self,
             request: impl tonic::IntoRequest<super::OffsetAtRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::OffsetAtResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Records/OffsetAt",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Records", "OffsetAt"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::OffsetAtResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::OffsetAtRequest>,
+            ) -> grpc::Answer<'_, super::OffsetAtResponse> {
+                client.unary("/quipu.v1.Records/OffsetAt", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Moves a log's start forward. Records before it cannot be read any more.
         /// May be repeated: a start is never moved back.
-        pub async fn trim(
+        pub fn trim(
             &mut self,
             request: impl tonic::IntoRequest<super::TrimRequest>,
-        ) -> std::result::Result<tonic::Response<super::TrimResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Records/Trim");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Records", "Trim"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::TrimResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::TrimRequest>,
+            ) -> grpc::Answer<'_, super::TrimResponse> {
+                client.unary("/quipu.v1.Records/Trim", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Raises a log's writer epoch and returns the log's end. No append of an older epoch
         /// succeeds after that. Repeated with the same request id it gives the same answer.
-        pub async fn acquire_writer(
+        pub fn acquire_writer(
             &mut self,
             request: impl tonic::IntoRequest<super::AcquireWriterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AcquireWriterResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Records/AcquireWriter",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Records", "AcquireWriter"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::AcquireWriterResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::AcquireWriterRequest>,
+            ) -> grpc::Answer<'_, super::AcquireWriterResponse> {
+                client.unary("/quipu.v1.Records/AcquireWriter", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Ends the lease of an acquisition, so that another client can take over at once. The
         /// epoch stays. May be repeated.
-        pub async fn release_writer(
+        pub fn release_writer(
             &mut self,
             request: impl tonic::IntoRequest<super::ReleaseWriterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReleaseWriterResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Records/ReleaseWriter",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Records", "ReleaseWriter"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ReleaseWriterResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ReleaseWriterRequest>,
+            ) -> grpc::Answer<'_, super::ReleaseWriterResponse> {
+                client.unary("/quipu.v1.Records/ReleaseWriter", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns the holder of a log's writer epoch, at once or after a change.
-        pub async fn describe_writer(
+        pub fn describe_writer(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeWriterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeWriterResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Records/DescribeWriter",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Records", "DescribeWriter"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::DescribeWriterResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::DescribeWriterRequest>,
+            ) -> grpc::Answer<'_, super::DescribeWriterResponse> {
+                client.unary("/quipu.v1.Records/DescribeWriter", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Settles the outcome of an append if it is unknown. If its batch was not appended, it
         /// never will be, because its producer's epoch is ended. May be repeated.
-        pub async fn resolve(
+        pub fn resolve(
             &mut self,
             request: impl tonic::IntoRequest<super::ResolveRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ResolveResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Records/Resolve");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Records", "Resolve"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ResolveResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ResolveRequest>,
+            ) -> grpc::Answer<'_, super::ResolveResponse> {
+                client.unary("/quipu.v1.Records/Resolve", request)
+            }
+            call(&mut self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Records`.
 pub mod records_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with RecordsServer.
-    #[async_trait]
-    pub trait Records: std::marker::Send + std::marker::Sync + 'static {
-        /// Server streaming response type for the Append method.
-        type AppendStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::AppendResponse, tonic::Status>,
+    use crate::grpc;
+    /// Appending to logs and reading them.
+    #[tonic::async_trait]
+    pub trait Records: Send + Sync + 'static {
+        /// The responses of `append`.
+        type AppendStream: grpc::Stream<
+                Item = Result<super::AppendResponse, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Appends batches. Many requests may be in flight. Answers arrive as appends complete,
         /// and repeat the number `request`. Appends to one log on one stream are proposed in the
@@ -6230,638 +3552,171 @@ pub mod records_server {
         async fn append(
             &self,
             request: tonic::Request<tonic::Streaming<super::AppendRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::AppendStream>, tonic::Status>;
+        ) -> Result<tonic::Response<Self::AppendStream>, tonic::Status>;
         /// Appends one batch. Errors are returned as the status of the RPC.
         async fn append_one(
             &self,
             request: tonic::Request<super::AppendRequest>,
-        ) -> std::result::Result<tonic::Response<super::AppendResponse>, tonic::Status>;
-        /// Server streaming response type for the Read method.
-        type ReadStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<
-                    crate::read_response::ReadResponse,
-                    tonic::Status,
-                >,
+        ) -> Result<tonic::Response<super::AppendResponse>, tonic::Status>;
+        /// The responses of `read`.
+        type ReadStream: grpc::Stream<
+                Item = Result<crate::read_response::ReadResponse, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Returns records from an offset on, as stored, until `max_records` or the end of the
         /// log. With `follow`, the stream does not end there, but waits for more records.
         async fn read(
             &self,
             request: tonic::Request<super::ReadRequest>,
-        ) -> std::result::Result<tonic::Response<Self::ReadStream>, tonic::Status>;
+        ) -> Result<tonic::Response<Self::ReadStream>, tonic::Status>;
         /// Returns the start and the end of a log.
         async fn offsets(
             &self,
             request: tonic::Request<super::OffsetsRequest>,
-        ) -> std::result::Result<tonic::Response<super::OffsetsResponse>, tonic::Status>;
+        ) -> Result<tonic::Response<super::OffsetsResponse>, tonic::Status>;
         /// Returns the first record at or after a time.
         async fn offset_at(
             &self,
             request: tonic::Request<super::OffsetAtRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::OffsetAtResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::OffsetAtResponse>, tonic::Status>;
         /// Moves a log's start forward. Records before it cannot be read any more.
         /// May be repeated: a start is never moved back.
         async fn trim(
             &self,
             request: tonic::Request<super::TrimRequest>,
-        ) -> std::result::Result<tonic::Response<super::TrimResponse>, tonic::Status>;
+        ) -> Result<tonic::Response<super::TrimResponse>, tonic::Status>;
         /// Raises a log's writer epoch and returns the log's end. No append of an older epoch
         /// succeeds after that. Repeated with the same request id it gives the same answer.
         async fn acquire_writer(
             &self,
             request: tonic::Request<super::AcquireWriterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AcquireWriterResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::AcquireWriterResponse>, tonic::Status>;
         /// Ends the lease of an acquisition, so that another client can take over at once. The
         /// epoch stays. May be repeated.
         async fn release_writer(
             &self,
             request: tonic::Request<super::ReleaseWriterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReleaseWriterResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ReleaseWriterResponse>, tonic::Status>;
         /// Returns the holder of a log's writer epoch, at once or after a change.
         async fn describe_writer(
             &self,
             request: tonic::Request<super::DescribeWriterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeWriterResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::DescribeWriterResponse>, tonic::Status>;
         /// Settles the outcome of an append if it is unknown. If its batch was not appended, it
         /// never will be, because its producer's epoch is ended. May be repeated.
         async fn resolve(
             &self,
             request: tonic::Request<super::ResolveRequest>,
-        ) -> std::result::Result<tonic::Response<super::ResolveResponse>, tonic::Status>;
+        ) -> Result<tonic::Response<super::ResolveResponse>, tonic::Status>;
     }
-    /// Appending to logs and reading them.
+    /// Passes calls to an implementation of [`Records`].
     #[derive(Debug)]
     pub struct RecordsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: std::sync::Arc<T>,
+        max_message_bytes: Option<usize>,
     }
     impl<T> RecordsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: service.into(),
+                max_message_bytes: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for RecordsServer<T>
-    where
-        T: Records,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/quipu.v1.Records/Append" => {
-                    #[allow(non_camel_case_types)]
-                    struct AppendSvc<T: Records>(pub Arc<T>);
-                    impl<
-                        T: Records,
-                    > tonic::server::StreamingService<super::AppendRequest>
-                    for AppendSvc<T> {
-                        type Response = super::AppendResponse;
-                        type ResponseStream = T::AppendStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::AppendRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::append(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AppendSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Records/AppendOne" => {
-                    #[allow(non_camel_case_types)]
-                    struct AppendOneSvc<T: Records>(pub Arc<T>);
-                    impl<T: Records> tonic::server::UnaryService<super::AppendRequest>
-                    for AppendOneSvc<T> {
-                        type Response = super::AppendResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AppendRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::append_one(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AppendOneSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Records/Read" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReadSvc<T: Records>(pub Arc<T>);
-                    impl<
-                        T: Records,
-                    > tonic::server::ServerStreamingService<super::ReadRequest>
-                    for ReadSvc<T> {
-                        type Response = crate::read_response::ReadResponse;
-                        type ResponseStream = T::ReadStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReadRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::read(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReadSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Records/Offsets" => {
-                    #[allow(non_camel_case_types)]
-                    struct OffsetsSvc<T: Records>(pub Arc<T>);
-                    impl<T: Records> tonic::server::UnaryService<super::OffsetsRequest>
-                    for OffsetsSvc<T> {
-                        type Response = super::OffsetsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::OffsetsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::offsets(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = OffsetsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Records/OffsetAt" => {
-                    #[allow(non_camel_case_types)]
-                    struct OffsetAtSvc<T: Records>(pub Arc<T>);
-                    impl<T: Records> tonic::server::UnaryService<super::OffsetAtRequest>
-                    for OffsetAtSvc<T> {
-                        type Response = super::OffsetAtResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::OffsetAtRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::offset_at(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = OffsetAtSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Records/Trim" => {
-                    #[allow(non_camel_case_types)]
-                    struct TrimSvc<T: Records>(pub Arc<T>);
-                    impl<T: Records> tonic::server::UnaryService<super::TrimRequest>
-                    for TrimSvc<T> {
-                        type Response = super::TrimResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::TrimRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::trim(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TrimSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Records/AcquireWriter" => {
-                    #[allow(non_camel_case_types)]
-                    struct AcquireWriterSvc<T: Records>(pub Arc<T>);
-                    impl<
-                        T: Records,
-                    > tonic::server::UnaryService<super::AcquireWriterRequest>
-                    for AcquireWriterSvc<T> {
-                        type Response = super::AcquireWriterResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AcquireWriterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::acquire_writer(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AcquireWriterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Records/ReleaseWriter" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReleaseWriterSvc<T: Records>(pub Arc<T>);
-                    impl<
-                        T: Records,
-                    > tonic::server::UnaryService<super::ReleaseWriterRequest>
-                    for ReleaseWriterSvc<T> {
-                        type Response = super::ReleaseWriterResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReleaseWriterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::release_writer(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReleaseWriterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Records/DescribeWriter" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeWriterSvc<T: Records>(pub Arc<T>);
-                    impl<
-                        T: Records,
-                    > tonic::server::UnaryService<super::DescribeWriterRequest>
-                    for DescribeWriterSvc<T> {
-                        type Response = super::DescribeWriterResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeWriterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::describe_writer(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeWriterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Records/Resolve" => {
-                    #[allow(non_camel_case_types)]
-                    struct ResolveSvc<T: Records>(pub Arc<T>);
-                    impl<T: Records> tonic::server::UnaryService<super::ResolveRequest>
-                    for ResolveSvc<T> {
-                        type Response = super::ResolveResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ResolveRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::resolve(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ResolveSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
             }
         }
     }
     impl<T> Clone for RecordsServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                ..*self
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quipu.v1.Records";
     impl<T> tonic::server::NamedService for RecordsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "quipu.v1.Records";
+    }
+    impl<T: Records> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for RecordsServer<T> {
+        type Response = grpc::http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = grpc::HttpAnswer;
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
+            std::task::Poll::Ready(Ok(()))
+        }
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
+            let service = self.service.clone();
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
+            match exchange.request.uri().path() {
+                "/quipu.v1.Records/Append" => {
+                    exchange
+                        .streaming(service, |service, request| service.append(request))
+                }
+                "/quipu.v1.Records/AppendOne" => {
+                    exchange
+                        .unary(service, |service, request| service.append_one(request))
+                }
+                "/quipu.v1.Records/Read" => {
+                    exchange
+                        .server_streaming(
+                            service,
+                            |service, request| service.read(request),
+                        )
+                }
+                "/quipu.v1.Records/Offsets" => {
+                    exchange.unary(service, |service, request| service.offsets(request))
+                }
+                "/quipu.v1.Records/OffsetAt" => {
+                    exchange
+                        .unary(service, |service, request| service.offset_at(request))
+                }
+                "/quipu.v1.Records/Trim" => {
+                    exchange.unary(service, |service, request| service.trim(request))
+                }
+                "/quipu.v1.Records/AcquireWriter" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.acquire_writer(request),
+                        )
+                }
+                "/quipu.v1.Records/ReleaseWriter" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.release_writer(request),
+                        )
+                }
+                "/quipu.v1.Records/DescribeWriter" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.describe_writer(request),
+                        )
+                }
+                "/quipu.v1.Records/Resolve" => {
+                    exchange.unary(service, |service, request| service.resolve(request))
+                }
+                _ => exchange.unimplemented(),
+            }
+        }
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7508,17 +4363,9 @@ pub struct ServiceCounters {
     #[prost(uint64, tag = "7")]
     pub read_bytes: u64,
 }
-/// Generated client implementations.
+/// The client of `Cluster`.
 pub mod cluster_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use crate::grpc;
     /// Logs and nodes. Every node accepts these calls, and forwards changes to the catalog's
     /// leader.
     ///
@@ -7526,752 +4373,251 @@ pub mod cluster_client {
     /// the decimal number that Status returned as `cluster_id` at the first contact. A node of
     /// another cluster then rejects the call with OtherCluster, instead of using its own logs
     /// of the same names. Calls without it are accepted.
-    #[derive(Debug, Clone)]
-    pub struct ClusterClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl ClusterClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    #[derive(Clone, Debug)]
+    pub struct ClusterClient(grpc::Client);
+    impl ClusterClient {
+        /// Creates a client that sends its calls over `transport`.
+        pub fn new(transport: impl grpc::Transport) -> Self {
+            Self(transport.into_client())
         }
-    }
-    impl<T> ClusterClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> ClusterClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            ClusterClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(self.0.max_decoding_message_size(limit))
         }
         /// Creates a log. Succeeds if it exists with an equal configuration.
-        pub async fn create_log(
+        pub fn create_log(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateLogRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateLogResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Cluster/CreateLog",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Cluster", "CreateLog"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::CreateLogResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::CreateLogRequest>,
+            ) -> grpc::Answer<'_, super::CreateLogResponse> {
+                client.unary("/quipu.v1.Cluster/CreateLog", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Changes a log's configuration. Each replica applies it once its node has received the
         /// change. Replicas are added or dropped afterwards, one at a time.
-        pub async fn alter_log(
+        pub fn alter_log(
             &mut self,
             request: impl tonic::IntoRequest<super::AlterLogRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AlterLogResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Cluster/AlterLog",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Cluster", "AlterLog"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::AlterLogResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::AlterLogRequest>,
+            ) -> grpc::Answer<'_, super::AlterLogResponse> {
+                client.unary("/quipu.v1.Cluster/AlterLog", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Deletes a log with all its records. Its name is free at once, and a new log
         /// of that name has another id.
-        pub async fn delete_log(
+        pub fn delete_log(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteLogRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteLogResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Cluster/DeleteLog",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Cluster", "DeleteLog"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::DeleteLogResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::DeleteLogRequest>,
+            ) -> grpc::Answer<'_, super::DeleteLogResponse> {
+                client.unary("/quipu.v1.Cluster/DeleteLog", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Lists logs by name, in pages.
-        pub async fn list_logs(
+        pub fn list_logs(
             &mut self,
             request: impl tonic::IntoRequest<super::ListLogsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListLogsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Cluster/ListLogs",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Cluster", "ListLogs"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ListLogsResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ListLogsRequest>,
+            ) -> grpc::Answer<'_, super::ListLogsResponse> {
+                client.unary("/quipu.v1.Cluster/ListLogs", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Describes a log and each of its replicas.
-        pub async fn describe_log(
+        pub fn describe_log(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeLogRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeLogResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Cluster/DescribeLog",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Cluster", "DescribeLog"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::DescribeLogResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::DescribeLogRequest>,
+            ) -> grpc::Answer<'_, super::DescribeLogResponse> {
+                client.unary("/quipu.v1.Cluster/DescribeLog", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns the state of the nodes, and the number of logs.
-        pub async fn status(
+        pub fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Cluster/Status");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Cluster", "Status"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::StatusResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::StatusRequest>,
+            ) -> grpc::Answer<'_, super::StatusResponse> {
+                client.unary("/quipu.v1.Cluster/Status", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Allocates a new producer id.
-        pub async fn allocate_producer(
+        pub fn allocate_producer(
             &mut self,
             request: impl tonic::IntoRequest<super::AllocateProducerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AllocateProducerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Cluster/AllocateProducer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Cluster", "AllocateProducer"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::AllocateProducerResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::AllocateProducerRequest>,
+            ) -> grpc::Answer<'_, super::AllocateProducerResponse> {
+                client.unary("/quipu.v1.Cluster/AllocateProducer", request)
+            }
+            call(&mut self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Cluster`.
 pub mod cluster_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with ClusterServer.
-    #[async_trait]
-    pub trait Cluster: std::marker::Send + std::marker::Sync + 'static {
+    use crate::grpc;
+    /// Logs and nodes. Every node accepts these calls, and forwards changes to the catalog's
+    /// leader.
+    ///
+    /// A client names its cluster in every call of this package: metadata `quipu-cluster-id`,
+    /// the decimal number that Status returned as `cluster_id` at the first contact. A node of
+    /// another cluster then rejects the call with OtherCluster, instead of using its own logs
+    /// of the same names. Calls without it are accepted.
+    #[tonic::async_trait]
+    pub trait Cluster: Send + Sync + 'static {
         /// Creates a log. Succeeds if it exists with an equal configuration.
         async fn create_log(
             &self,
             request: tonic::Request<super::CreateLogRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateLogResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::CreateLogResponse>, tonic::Status>;
         /// Changes a log's configuration. Each replica applies it once its node has received the
         /// change. Replicas are added or dropped afterwards, one at a time.
         async fn alter_log(
             &self,
             request: tonic::Request<super::AlterLogRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AlterLogResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::AlterLogResponse>, tonic::Status>;
         /// Deletes a log with all its records. Its name is free at once, and a new log
         /// of that name has another id.
         async fn delete_log(
             &self,
             request: tonic::Request<super::DeleteLogRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteLogResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::DeleteLogResponse>, tonic::Status>;
         /// Lists logs by name, in pages.
         async fn list_logs(
             &self,
             request: tonic::Request<super::ListLogsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListLogsResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ListLogsResponse>, tonic::Status>;
         /// Describes a log and each of its replicas.
         async fn describe_log(
             &self,
             request: tonic::Request<super::DescribeLogRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeLogResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::DescribeLogResponse>, tonic::Status>;
         /// Returns the state of the nodes, and the number of logs.
         async fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
+        ) -> Result<tonic::Response<super::StatusResponse>, tonic::Status>;
         /// Allocates a new producer id.
         async fn allocate_producer(
             &self,
             request: tonic::Request<super::AllocateProducerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AllocateProducerResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::AllocateProducerResponse>, tonic::Status>;
     }
-    /// Logs and nodes. Every node accepts these calls, and forwards changes to the catalog's
-    /// leader.
-    ///
-    /// A client names its cluster in every call of this package: metadata `quipu-cluster-id`,
-    /// the decimal number that Status returned as `cluster_id` at the first contact. A node of
-    /// another cluster then rejects the call with OtherCluster, instead of using its own logs
-    /// of the same names. Calls without it are accepted.
+    /// Passes calls to an implementation of [`Cluster`].
     #[derive(Debug)]
     pub struct ClusterServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: std::sync::Arc<T>,
+        max_message_bytes: Option<usize>,
     }
     impl<T> ClusterServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: service.into(),
+                max_message_bytes: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for ClusterServer<T>
-    where
-        T: Cluster,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/quipu.v1.Cluster/CreateLog" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateLogSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::CreateLogRequest>
-                    for CreateLogSvc<T> {
-                        type Response = super::CreateLogResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateLogRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::create_log(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateLogSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Cluster/AlterLog" => {
-                    #[allow(non_camel_case_types)]
-                    struct AlterLogSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::AlterLogRequest>
-                    for AlterLogSvc<T> {
-                        type Response = super::AlterLogResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AlterLogRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::alter_log(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AlterLogSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Cluster/DeleteLog" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteLogSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::DeleteLogRequest>
-                    for DeleteLogSvc<T> {
-                        type Response = super::DeleteLogResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteLogRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::delete_log(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteLogSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Cluster/ListLogs" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListLogsSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::ListLogsRequest>
-                    for ListLogsSvc<T> {
-                        type Response = super::ListLogsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListLogsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::list_logs(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListLogsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Cluster/DescribeLog" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeLogSvc<T: Cluster>(pub Arc<T>);
-                    impl<
-                        T: Cluster,
-                    > tonic::server::UnaryService<super::DescribeLogRequest>
-                    for DescribeLogSvc<T> {
-                        type Response = super::DescribeLogResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeLogRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::describe_log(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeLogSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Cluster/Status" => {
-                    #[allow(non_camel_case_types)]
-                    struct StatusSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::StatusRequest>
-                    for StatusSvc<T> {
-                        type Response = super::StatusResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StatusRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::status(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StatusSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Cluster/AllocateProducer" => {
-                    #[allow(non_camel_case_types)]
-                    struct AllocateProducerSvc<T: Cluster>(pub Arc<T>);
-                    impl<
-                        T: Cluster,
-                    > tonic::server::UnaryService<super::AllocateProducerRequest>
-                    for AllocateProducerSvc<T> {
-                        type Response = super::AllocateProducerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AllocateProducerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::allocate_producer(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AllocateProducerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
             }
         }
     }
     impl<T> Clone for ClusterServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                ..*self
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quipu.v1.Cluster";
     impl<T> tonic::server::NamedService for ClusterServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "quipu.v1.Cluster";
+    }
+    impl<T: Cluster> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for ClusterServer<T> {
+        type Response = grpc::http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = grpc::HttpAnswer;
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
+            std::task::Poll::Ready(Ok(()))
+        }
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
+            let service = self.service.clone();
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
+            match exchange.request.uri().path() {
+                "/quipu.v1.Cluster/CreateLog" => {
+                    exchange
+                        .unary(service, |service, request| service.create_log(request))
+                }
+                "/quipu.v1.Cluster/AlterLog" => {
+                    exchange
+                        .unary(service, |service, request| service.alter_log(request))
+                }
+                "/quipu.v1.Cluster/DeleteLog" => {
+                    exchange
+                        .unary(service, |service, request| service.delete_log(request))
+                }
+                "/quipu.v1.Cluster/ListLogs" => {
+                    exchange
+                        .unary(service, |service, request| service.list_logs(request))
+                }
+                "/quipu.v1.Cluster/DescribeLog" => {
+                    exchange
+                        .unary(service, |service, request| service.describe_log(request))
+                }
+                "/quipu.v1.Cluster/Status" => {
+                    exchange.unary(service, |service, request| service.status(request))
+                }
+                "/quipu.v1.Cluster/AllocateProducer" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.allocate_producer(request),
+                        )
+                }
+                _ => exchange.unimplemented(),
+            }
+        }
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8288,309 +4634,116 @@ pub struct ChangeLogFilterResponse {
     #[prost(string, tag = "2")]
     pub now: ::prost::alloc::string::String,
 }
-/// Generated client implementations.
+/// The client of `Operator`.
 pub mod operator_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use crate::grpc;
     /// Operations on a single node, for operators. Calls are for the node that receives them,
     /// and are never forwarded.
-    #[derive(Debug, Clone)]
-    pub struct OperatorClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl OperatorClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    #[derive(Clone, Debug)]
+    pub struct OperatorClient(grpc::Client);
+    impl OperatorClient {
+        /// Creates a client that sends its calls over `transport`.
+        pub fn new(transport: impl grpc::Transport) -> Self {
+            Self(transport.into_client())
         }
-    }
-    impl<T> OperatorClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> OperatorClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            OperatorClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(self.0.max_decoding_message_size(limit))
         }
         /// Changes the node's log filter, until the next change or the end of the process.
-        pub async fn change_log_filter(
+        pub fn change_log_filter(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeLogFilterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ChangeLogFilterResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Operator/ChangeLogFilter",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Operator", "ChangeLogFilter"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ChangeLogFilterResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ChangeLogFilterRequest>,
+            ) -> grpc::Answer<'_, super::ChangeLogFilterResponse> {
+                client.unary("/quipu.v1.Operator/ChangeLogFilter", request)
+            }
+            call(&mut self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Operator`.
 pub mod operator_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with OperatorServer.
-    #[async_trait]
-    pub trait Operator: std::marker::Send + std::marker::Sync + 'static {
+    use crate::grpc;
+    /// Operations on a single node, for operators. Calls are for the node that receives them,
+    /// and are never forwarded.
+    #[tonic::async_trait]
+    pub trait Operator: Send + Sync + 'static {
         /// Changes the node's log filter, until the next change or the end of the process.
         async fn change_log_filter(
             &self,
             request: tonic::Request<super::ChangeLogFilterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ChangeLogFilterResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ChangeLogFilterResponse>, tonic::Status>;
     }
-    /// Operations on a single node, for operators. Calls are for the node that receives them,
-    /// and are never forwarded.
+    /// Passes calls to an implementation of [`Operator`].
     #[derive(Debug)]
     pub struct OperatorServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: std::sync::Arc<T>,
+        max_message_bytes: Option<usize>,
     }
     impl<T> OperatorServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: service.into(),
+                max_message_bytes: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for OperatorServer<T>
-    where
-        T: Operator,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/quipu.v1.Operator/ChangeLogFilter" => {
-                    #[allow(non_camel_case_types)]
-                    struct ChangeLogFilterSvc<T: Operator>(pub Arc<T>);
-                    impl<
-                        T: Operator,
-                    > tonic::server::UnaryService<super::ChangeLogFilterRequest>
-                    for ChangeLogFilterSvc<T> {
-                        type Response = super::ChangeLogFilterResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ChangeLogFilterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Operator>::change_log_filter(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ChangeLogFilterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
             }
         }
     }
     impl<T> Clone for OperatorServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                ..*self
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quipu.v1.Operator";
     impl<T> tonic::server::NamedService for OperatorServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "quipu.v1.Operator";
+    }
+    impl<T: Operator> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for OperatorServer<T> {
+        type Response = grpc::http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = grpc::HttpAnswer;
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
+            std::task::Poll::Ready(Ok(()))
+        }
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
+            let service = self.service.clone();
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
+            match exchange.request.uri().path() {
+                "/quipu.v1.Operator/ChangeLogFilter" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.change_log_filter(request),
+                        )
+                }
+                _ => exchange.unimplemented(),
+            }
+        }
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8865,920 +5018,297 @@ impl NodePhase {
         }
     }
 }
-/// Generated client implementations.
+/// The client of `Placement`.
 pub mod placement_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use crate::grpc;
     /// The nodes of a cluster, and the places of its replicas. Changes return once the catalog has them.
     /// The cluster then carries them out, whichever nodes fail meanwhile. All calls may be repeated.
-    #[derive(Debug, Clone)]
-    pub struct PlacementClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl PlacementClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    #[derive(Clone, Debug)]
+    pub struct PlacementClient(grpc::Client);
+    impl PlacementClient {
+        /// Creates a client that sends its calls over `transport`.
+        pub fn new(transport: impl grpc::Transport) -> Self {
+            Self(transport.into_client())
         }
-    }
-    impl<T> PlacementClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> PlacementClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            PlacementClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(self.0.max_decoding_message_size(limit))
         }
         /// Returns the nodes and the moves, with every change that was acknowledged before.
-        pub async fn describe_placement(
+        pub fn describe_placement(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribePlacementRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribePlacementResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Placement/DescribePlacement",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Placement", "DescribePlacement"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::DescribePlacementResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::DescribePlacementRequest>,
+            ) -> grpc::Answer<'_, super::DescribePlacementResponse> {
+                client.unary("/quipu.v1.Placement/DescribePlacement", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Drains a node, removes it, or makes it active again.
-        pub async fn change_node(
+        pub fn change_node(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PlacementChanged>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Placement/ChangeNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Placement", "ChangeNode"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::PlacementChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ChangeNodeRequest>,
+            ) -> grpc::Answer<'_, super::PlacementChanged> {
+                client.unary("/quipu.v1.Placement/ChangeNode", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Tells which groups would lose their majority if nodes were stopped now. Changes nothing.
-        pub async fn may_stop(
+        pub fn may_stop(
             &mut self,
             request: impl tonic::IntoRequest<super::MayStopRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::MayStopResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Placement/MayStop",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Placement", "MayStop"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::MayStopResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::MayStopRequest>,
+            ) -> grpc::Answer<'_, super::MayStopResponse> {
+                client.unary("/quipu.v1.Placement/MayStop", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Moves a log's replica to another node.
-        pub async fn move_log(
+        pub fn move_log(
             &mut self,
             request: impl tonic::IntoRequest<super::MoveLogRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PlacementChanged>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Placement/MoveLog",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Placement", "MoveLog"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::PlacementChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::MoveLogRequest>,
+            ) -> grpc::Answer<'_, super::PlacementChanged> {
+                client.unary("/quipu.v1.Placement/MoveLog", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Reverses a move.
-        pub async fn cancel_move(
+        pub fn cancel_move(
             &mut self,
             request: impl tonic::IntoRequest<super::CancelMoveRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PlacementChanged>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Placement/CancelMove",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Placement", "CancelMove"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::PlacementChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::CancelMoveRequest>,
+            ) -> grpc::Answer<'_, super::PlacementChanged> {
+                client.unary("/quipu.v1.Placement/CancelMove", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Transfers a log's leadership, and returns once its leader has given it up. The node becomes the
         /// log's preferred leader.
-        pub async fn lead_log(
+        pub fn lead_log(
             &mut self,
             request: impl tonic::IntoRequest<super::LeadLogRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PlacementChanged>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Placement/LeadLog",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Placement", "LeadLog"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::PlacementChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::LeadLogRequest>,
+            ) -> grpc::Answer<'_, super::PlacementChanged> {
+                client.unary("/quipu.v1.Placement/LeadLog", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Changes the fields of the policy that are set.
-        pub async fn change_policy(
+        pub fn change_policy(
             &mut self,
             request: impl tonic::IntoRequest<super::PlacementPolicy>,
-        ) -> std::result::Result<
-            tonic::Response<super::PlacementChanged>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Placement/ChangePolicy",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Placement", "ChangePolicy"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::PlacementChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::PlacementPolicy>,
+            ) -> grpc::Answer<'_, super::PlacementChanged> {
+                client.unary("/quipu.v1.Placement/ChangePolicy", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns the steps that would balance the cluster, after the moves in progress. Changes nothing.
-        pub async fn plan_rebalance(
+        pub fn plan_rebalance(
             &mut self,
             request: impl tonic::IntoRequest<super::RebalanceRequest>,
-        ) -> std::result::Result<tonic::Response<super::RebalancePlan>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Placement/PlanRebalance",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Placement", "PlanRebalance"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::RebalancePlan> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::RebalanceRequest>,
+            ) -> grpc::Answer<'_, super::RebalancePlan> {
+                client.unary("/quipu.v1.Placement/PlanRebalance", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Begins to balance now, whatever the policy says. Refused unless all active nodes are up.
-        pub async fn rebalance(
+        pub fn rebalance(
             &mut self,
             request: impl tonic::IntoRequest<super::RebalanceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PlacementChanged>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Placement/Rebalance",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Placement", "Rebalance"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::PlacementChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::RebalanceRequest>,
+            ) -> grpc::Answer<'_, super::PlacementChanged> {
+                client.unary("/quipu.v1.Placement/Rebalance", request)
+            }
+            call(&mut self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Placement`.
 pub mod placement_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with PlacementServer.
-    #[async_trait]
-    pub trait Placement: std::marker::Send + std::marker::Sync + 'static {
+    use crate::grpc;
+    /// The nodes of a cluster, and the places of its replicas. Changes return once the catalog has them.
+    /// The cluster then carries them out, whichever nodes fail meanwhile. All calls may be repeated.
+    #[tonic::async_trait]
+    pub trait Placement: Send + Sync + 'static {
         /// Returns the nodes and the moves, with every change that was acknowledged before.
         async fn describe_placement(
             &self,
             request: tonic::Request<super::DescribePlacementRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribePlacementResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::DescribePlacementResponse>, tonic::Status>;
         /// Drains a node, removes it, or makes it active again.
         async fn change_node(
             &self,
             request: tonic::Request<super::ChangeNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PlacementChanged>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::PlacementChanged>, tonic::Status>;
         /// Tells which groups would lose their majority if nodes were stopped now. Changes nothing.
         async fn may_stop(
             &self,
             request: tonic::Request<super::MayStopRequest>,
-        ) -> std::result::Result<tonic::Response<super::MayStopResponse>, tonic::Status>;
+        ) -> Result<tonic::Response<super::MayStopResponse>, tonic::Status>;
         /// Moves a log's replica to another node.
         async fn move_log(
             &self,
             request: tonic::Request<super::MoveLogRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PlacementChanged>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::PlacementChanged>, tonic::Status>;
         /// Reverses a move.
         async fn cancel_move(
             &self,
             request: tonic::Request<super::CancelMoveRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PlacementChanged>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::PlacementChanged>, tonic::Status>;
         /// Transfers a log's leadership, and returns once its leader has given it up. The node becomes the
         /// log's preferred leader.
         async fn lead_log(
             &self,
             request: tonic::Request<super::LeadLogRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PlacementChanged>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::PlacementChanged>, tonic::Status>;
         /// Changes the fields of the policy that are set.
         async fn change_policy(
             &self,
             request: tonic::Request<super::PlacementPolicy>,
-        ) -> std::result::Result<
-            tonic::Response<super::PlacementChanged>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::PlacementChanged>, tonic::Status>;
         /// Returns the steps that would balance the cluster, after the moves in progress. Changes nothing.
         async fn plan_rebalance(
             &self,
             request: tonic::Request<super::RebalanceRequest>,
-        ) -> std::result::Result<tonic::Response<super::RebalancePlan>, tonic::Status>;
+        ) -> Result<tonic::Response<super::RebalancePlan>, tonic::Status>;
         /// Begins to balance now, whatever the policy says. Refused unless all active nodes are up.
         async fn rebalance(
             &self,
             request: tonic::Request<super::RebalanceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PlacementChanged>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::PlacementChanged>, tonic::Status>;
     }
-    /// The nodes of a cluster, and the places of its replicas. Changes return once the catalog has them.
-    /// The cluster then carries them out, whichever nodes fail meanwhile. All calls may be repeated.
+    /// Passes calls to an implementation of [`Placement`].
     #[derive(Debug)]
     pub struct PlacementServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: std::sync::Arc<T>,
+        max_message_bytes: Option<usize>,
     }
     impl<T> PlacementServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: service.into(),
+                max_message_bytes: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for PlacementServer<T>
-    where
-        T: Placement,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/quipu.v1.Placement/DescribePlacement" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribePlacementSvc<T: Placement>(pub Arc<T>);
-                    impl<
-                        T: Placement,
-                    > tonic::server::UnaryService<super::DescribePlacementRequest>
-                    for DescribePlacementSvc<T> {
-                        type Response = super::DescribePlacementResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribePlacementRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Placement>::describe_placement(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribePlacementSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Placement/ChangeNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct ChangeNodeSvc<T: Placement>(pub Arc<T>);
-                    impl<
-                        T: Placement,
-                    > tonic::server::UnaryService<super::ChangeNodeRequest>
-                    for ChangeNodeSvc<T> {
-                        type Response = super::PlacementChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ChangeNodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Placement>::change_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ChangeNodeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Placement/MayStop" => {
-                    #[allow(non_camel_case_types)]
-                    struct MayStopSvc<T: Placement>(pub Arc<T>);
-                    impl<T: Placement> tonic::server::UnaryService<super::MayStopRequest>
-                    for MayStopSvc<T> {
-                        type Response = super::MayStopResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::MayStopRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Placement>::may_stop(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = MayStopSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Placement/MoveLog" => {
-                    #[allow(non_camel_case_types)]
-                    struct MoveLogSvc<T: Placement>(pub Arc<T>);
-                    impl<T: Placement> tonic::server::UnaryService<super::MoveLogRequest>
-                    for MoveLogSvc<T> {
-                        type Response = super::PlacementChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::MoveLogRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Placement>::move_log(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = MoveLogSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Placement/CancelMove" => {
-                    #[allow(non_camel_case_types)]
-                    struct CancelMoveSvc<T: Placement>(pub Arc<T>);
-                    impl<
-                        T: Placement,
-                    > tonic::server::UnaryService<super::CancelMoveRequest>
-                    for CancelMoveSvc<T> {
-                        type Response = super::PlacementChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CancelMoveRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Placement>::cancel_move(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CancelMoveSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Placement/LeadLog" => {
-                    #[allow(non_camel_case_types)]
-                    struct LeadLogSvc<T: Placement>(pub Arc<T>);
-                    impl<T: Placement> tonic::server::UnaryService<super::LeadLogRequest>
-                    for LeadLogSvc<T> {
-                        type Response = super::PlacementChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LeadLogRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Placement>::lead_log(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LeadLogSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Placement/ChangePolicy" => {
-                    #[allow(non_camel_case_types)]
-                    struct ChangePolicySvc<T: Placement>(pub Arc<T>);
-                    impl<
-                        T: Placement,
-                    > tonic::server::UnaryService<super::PlacementPolicy>
-                    for ChangePolicySvc<T> {
-                        type Response = super::PlacementChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PlacementPolicy>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Placement>::change_policy(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ChangePolicySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Placement/PlanRebalance" => {
-                    #[allow(non_camel_case_types)]
-                    struct PlanRebalanceSvc<T: Placement>(pub Arc<T>);
-                    impl<
-                        T: Placement,
-                    > tonic::server::UnaryService<super::RebalanceRequest>
-                    for PlanRebalanceSvc<T> {
-                        type Response = super::RebalancePlan;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RebalanceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Placement>::plan_rebalance(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PlanRebalanceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Placement/Rebalance" => {
-                    #[allow(non_camel_case_types)]
-                    struct RebalanceSvc<T: Placement>(pub Arc<T>);
-                    impl<
-                        T: Placement,
-                    > tonic::server::UnaryService<super::RebalanceRequest>
-                    for RebalanceSvc<T> {
-                        type Response = super::PlacementChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RebalanceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Placement>::rebalance(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RebalanceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
             }
         }
     }
     impl<T> Clone for PlacementServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                ..*self
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quipu.v1.Placement";
     impl<T> tonic::server::NamedService for PlacementServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "quipu.v1.Placement";
+    }
+    impl<T: Placement> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for PlacementServer<T> {
+        type Response = grpc::http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = grpc::HttpAnswer;
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
+            std::task::Poll::Ready(Ok(()))
+        }
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
+            let service = self.service.clone();
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
+            match exchange.request.uri().path() {
+                "/quipu.v1.Placement/DescribePlacement" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.describe_placement(request),
+                        )
+                }
+                "/quipu.v1.Placement/ChangeNode" => {
+                    exchange
+                        .unary(service, |service, request| service.change_node(request))
+                }
+                "/quipu.v1.Placement/MayStop" => {
+                    exchange.unary(service, |service, request| service.may_stop(request))
+                }
+                "/quipu.v1.Placement/MoveLog" => {
+                    exchange.unary(service, |service, request| service.move_log(request))
+                }
+                "/quipu.v1.Placement/CancelMove" => {
+                    exchange
+                        .unary(service, |service, request| service.cancel_move(request))
+                }
+                "/quipu.v1.Placement/LeadLog" => {
+                    exchange.unary(service, |service, request| service.lead_log(request))
+                }
+                "/quipu.v1.Placement/ChangePolicy" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.change_policy(request),
+                        )
+                }
+                "/quipu.v1.Placement/PlanRebalance" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.plan_rebalance(request),
+                        )
+                }
+                "/quipu.v1.Placement/Rebalance" => {
+                    exchange
+                        .unary(service, |service, request| service.rebalance(request))
+                }
+                _ => exchange.unimplemented(),
+            }
+        }
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9965,17 +5495,9 @@ pub struct ReaderGroupSummary {
     #[prost(string, tag = "6")]
     pub owner: ::prost::alloc::string::String,
 }
-/// Generated client implementations.
+/// The client of `ReaderGroups`.
 pub mod reader_groups_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use crate::grpc;
     /// Reader groups: members of a named group share the logs of a pattern. Calls are for the
     /// leader of the coordinator that stores the group; other nodes return its address
     /// (NotLeader), as for logs.
@@ -9983,699 +5505,226 @@ pub mod reader_groups_client {
     /// A log is assigned to a member at a generation, under which the member commits its
     /// positions there. The next member that gets the log has a higher generation, which
     /// fences the former one.
-    #[derive(Debug, Clone)]
-    pub struct ReaderGroupsClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl ReaderGroupsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    #[derive(Clone, Debug)]
+    pub struct ReaderGroupsClient(grpc::Client);
+    impl ReaderGroupsClient {
+        /// Creates a client that sends its calls over `transport`.
+        pub fn new(transport: impl grpc::Transport) -> Self {
+            Self(transport.into_client())
         }
-    }
-    impl<T> ReaderGroupsClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> ReaderGroupsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            ReaderGroupsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(self.0.max_decoding_message_size(limit))
         }
         /// Adds the caller to a group. Creates the group if it does not exist. Repeated with the
         /// same request id it gives the same answer.
-        pub async fn join(
+        pub fn join(
             &mut self,
             request: impl tonic::IntoRequest<super::JoinReaderGroupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::JoinReaderGroupResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.ReaderGroups/Join",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.ReaderGroups", "Join"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::JoinReaderGroupResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::JoinReaderGroupRequest>,
+            ) -> grpc::Answer<'_, super::JoinReaderGroupResponse> {
+                client.unary("/quipu.v1.ReaderGroups/Join", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Reports that a member is alive, and which logs it has released. Returns the logs of
         /// the member: at once if they have changed since the generation in the request,
         /// otherwise after `wait_ms`.
-        pub async fn heartbeat(
+        pub fn heartbeat(
             &mut self,
             request: impl tonic::IntoRequest<super::ReaderHeartbeatRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReaderHeartbeatResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.ReaderGroups/Heartbeat",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.ReaderGroups", "Heartbeat"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ReaderHeartbeatResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ReaderHeartbeatRequest>,
+            ) -> grpc::Answer<'_, super::ReaderHeartbeatResponse> {
+                client.unary("/quipu.v1.ReaderGroups/Heartbeat", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Ends a membership. The member's logs are assigned to others at once. May be repeated.
-        pub async fn leave(
+        pub fn leave(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaveReaderGroupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::LeaveReaderGroupResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.ReaderGroups/Leave",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.ReaderGroups", "Leave"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::LeaveReaderGroupResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::LeaveReaderGroupRequest>,
+            ) -> grpc::Answer<'_, super::LeaveReaderGroupResponse> {
+                client.unary("/quipu.v1.ReaderGroups/Leave", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Describes a group: its members, and the logs of each.
-        pub async fn describe(
+        pub fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeReaderGroupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeReaderGroupResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.ReaderGroups/Describe",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.ReaderGroups", "Describe"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::DescribeReaderGroupResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::DescribeReaderGroupRequest>,
+            ) -> grpc::Answer<'_, super::DescribeReaderGroupResponse> {
+                client.unary("/quipu.v1.ReaderGroups/Describe", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Lists the groups of one coordinator by name, in pages.
-        pub async fn list(
+        pub fn list(
             &mut self,
             request: impl tonic::IntoRequest<super::ListReaderGroupsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListReaderGroupsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.ReaderGroups/List",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.ReaderGroups", "List"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ListReaderGroupsResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ListReaderGroupsRequest>,
+            ) -> grpc::Answer<'_, super::ListReaderGroupsResponse> {
+                client.unary("/quipu.v1.ReaderGroups/List", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Deletes a group with its members. Its positions are cursors in the logs, and remain.
         /// May be repeated.
-        pub async fn delete(
+        pub fn delete(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteReaderGroupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteReaderGroupResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.ReaderGroups/Delete",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.ReaderGroups", "Delete"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::DeleteReaderGroupResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::DeleteReaderGroupRequest>,
+            ) -> grpc::Answer<'_, super::DeleteReaderGroupResponse> {
+                client.unary("/quipu.v1.ReaderGroups/Delete", request)
+            }
+            call(&mut self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
+/// The server of `ReaderGroups`.
 pub mod reader_groups_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with ReaderGroupsServer.
-    #[async_trait]
-    pub trait ReaderGroups: std::marker::Send + std::marker::Sync + 'static {
+    use crate::grpc;
+    /// Reader groups: members of a named group share the logs of a pattern. Calls are for the
+    /// leader of the coordinator that stores the group; other nodes return its address
+    /// (NotLeader), as for logs.
+    ///
+    /// A log is assigned to a member at a generation, under which the member commits its
+    /// positions there. The next member that gets the log has a higher generation, which
+    /// fences the former one.
+    #[tonic::async_trait]
+    pub trait ReaderGroups: Send + Sync + 'static {
         /// Adds the caller to a group. Creates the group if it does not exist. Repeated with the
         /// same request id it gives the same answer.
         async fn join(
             &self,
             request: tonic::Request<super::JoinReaderGroupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::JoinReaderGroupResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::JoinReaderGroupResponse>, tonic::Status>;
         /// Reports that a member is alive, and which logs it has released. Returns the logs of
         /// the member: at once if they have changed since the generation in the request,
         /// otherwise after `wait_ms`.
         async fn heartbeat(
             &self,
             request: tonic::Request<super::ReaderHeartbeatRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReaderHeartbeatResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ReaderHeartbeatResponse>, tonic::Status>;
         /// Ends a membership. The member's logs are assigned to others at once. May be repeated.
         async fn leave(
             &self,
             request: tonic::Request<super::LeaveReaderGroupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::LeaveReaderGroupResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::LeaveReaderGroupResponse>, tonic::Status>;
         /// Describes a group: its members, and the logs of each.
         async fn describe(
             &self,
             request: tonic::Request<super::DescribeReaderGroupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeReaderGroupResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::DescribeReaderGroupResponse>, tonic::Status>;
         /// Lists the groups of one coordinator by name, in pages.
         async fn list(
             &self,
             request: tonic::Request<super::ListReaderGroupsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListReaderGroupsResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ListReaderGroupsResponse>, tonic::Status>;
         /// Deletes a group with its members. Its positions are cursors in the logs, and remain.
         /// May be repeated.
         async fn delete(
             &self,
             request: tonic::Request<super::DeleteReaderGroupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteReaderGroupResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::DeleteReaderGroupResponse>, tonic::Status>;
     }
-    /// Reader groups: members of a named group share the logs of a pattern. Calls are for the
-    /// leader of the coordinator that stores the group; other nodes return its address
-    /// (NotLeader), as for logs.
-    ///
-    /// A log is assigned to a member at a generation, under which the member commits its
-    /// positions there. The next member that gets the log has a higher generation, which
-    /// fences the former one.
+    /// Passes calls to an implementation of [`ReaderGroups`].
     #[derive(Debug)]
     pub struct ReaderGroupsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: std::sync::Arc<T>,
+        max_message_bytes: Option<usize>,
     }
     impl<T> ReaderGroupsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: service.into(),
+                max_message_bytes: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for ReaderGroupsServer<T>
-    where
-        T: ReaderGroups,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/quipu.v1.ReaderGroups/Join" => {
-                    #[allow(non_camel_case_types)]
-                    struct JoinSvc<T: ReaderGroups>(pub Arc<T>);
-                    impl<
-                        T: ReaderGroups,
-                    > tonic::server::UnaryService<super::JoinReaderGroupRequest>
-                    for JoinSvc<T> {
-                        type Response = super::JoinReaderGroupResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::JoinReaderGroupRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ReaderGroups>::join(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = JoinSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.ReaderGroups/Heartbeat" => {
-                    #[allow(non_camel_case_types)]
-                    struct HeartbeatSvc<T: ReaderGroups>(pub Arc<T>);
-                    impl<
-                        T: ReaderGroups,
-                    > tonic::server::UnaryService<super::ReaderHeartbeatRequest>
-                    for HeartbeatSvc<T> {
-                        type Response = super::ReaderHeartbeatResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReaderHeartbeatRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ReaderGroups>::heartbeat(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = HeartbeatSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.ReaderGroups/Leave" => {
-                    #[allow(non_camel_case_types)]
-                    struct LeaveSvc<T: ReaderGroups>(pub Arc<T>);
-                    impl<
-                        T: ReaderGroups,
-                    > tonic::server::UnaryService<super::LeaveReaderGroupRequest>
-                    for LeaveSvc<T> {
-                        type Response = super::LeaveReaderGroupResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LeaveReaderGroupRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ReaderGroups>::leave(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LeaveSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.ReaderGroups/Describe" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeSvc<T: ReaderGroups>(pub Arc<T>);
-                    impl<
-                        T: ReaderGroups,
-                    > tonic::server::UnaryService<super::DescribeReaderGroupRequest>
-                    for DescribeSvc<T> {
-                        type Response = super::DescribeReaderGroupResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeReaderGroupRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ReaderGroups>::describe(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.ReaderGroups/List" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListSvc<T: ReaderGroups>(pub Arc<T>);
-                    impl<
-                        T: ReaderGroups,
-                    > tonic::server::UnaryService<super::ListReaderGroupsRequest>
-                    for ListSvc<T> {
-                        type Response = super::ListReaderGroupsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListReaderGroupsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ReaderGroups>::list(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.ReaderGroups/Delete" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteSvc<T: ReaderGroups>(pub Arc<T>);
-                    impl<
-                        T: ReaderGroups,
-                    > tonic::server::UnaryService<super::DeleteReaderGroupRequest>
-                    for DeleteSvc<T> {
-                        type Response = super::DeleteReaderGroupResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteReaderGroupRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ReaderGroups>::delete(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
             }
         }
     }
     impl<T> Clone for ReaderGroupsServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                ..*self
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quipu.v1.ReaderGroups";
     impl<T> tonic::server::NamedService for ReaderGroupsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "quipu.v1.ReaderGroups";
+    }
+    impl<T: ReaderGroups> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for ReaderGroupsServer<T> {
+        type Response = grpc::http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = grpc::HttpAnswer;
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
+            std::task::Poll::Ready(Ok(()))
+        }
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
+            let service = self.service.clone();
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
+            match exchange.request.uri().path() {
+                "/quipu.v1.ReaderGroups/Join" => {
+                    exchange.unary(service, |service, request| service.join(request))
+                }
+                "/quipu.v1.ReaderGroups/Heartbeat" => {
+                    exchange
+                        .unary(service, |service, request| service.heartbeat(request))
+                }
+                "/quipu.v1.ReaderGroups/Leave" => {
+                    exchange.unary(service, |service, request| service.leave(request))
+                }
+                "/quipu.v1.ReaderGroups/Describe" => {
+                    exchange.unary(service, |service, request| service.describe(request))
+                }
+                "/quipu.v1.ReaderGroups/List" => {
+                    exchange.unary(service, |service, request| service.list(request))
+                }
+                "/quipu.v1.ReaderGroups/Delete" => {
+                    exchange.unary(service, |service, request| service.delete(request))
+                }
+                _ => exchange.unimplemented(),
+            }
+        }
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10814,603 +5863,208 @@ pub struct PartitionDescription {
     #[prost(uint64, optional, tag = "6")]
     pub end: ::core::option::Option<u64>,
 }
-/// Generated client implementations.
+/// The client of `Topics`.
 pub mod topics_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use crate::grpc;
     /// Topics: numbered logs with one configuration. Partition 3 of `orders` is the log `orders/3`.
     /// A plain log whose name has no `/` counts as a topic with one partition. Any node answers,
     /// and every call may be repeated. An unknown topic is reported as UnknownLog.
-    #[derive(Debug, Clone)]
-    pub struct TopicsClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl TopicsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    #[derive(Clone, Debug)]
+    pub struct TopicsClient(grpc::Client);
+    impl TopicsClient {
+        /// Creates a client that sends its calls over `transport`.
+        pub fn new(transport: impl grpc::Transport) -> Self {
+            Self(transport.into_client())
         }
-    }
-    impl<T> TopicsClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> TopicsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            TopicsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(self.0.max_decoding_message_size(limit))
         }
         /// Creates all partitions at once. Succeeds if an equal topic exists, and fails with LogExists
         /// if a different one does.
-        pub async fn create_topic(
+        pub fn create_topic(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTopicRequest>,
-        ) -> std::result::Result<tonic::Response<super::TopicChanged>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Topics/CreateTopic",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Topics", "CreateTopic"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::TopicChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::CreateTopicRequest>,
+            ) -> grpc::Answer<'_, super::TopicChanged> {
+                client.unary("/quipu.v1.Topics/CreateTopic", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Changes all partitions at once, or adds partitions.
-        pub async fn alter_topic(
+        pub fn alter_topic(
             &mut self,
             request: impl tonic::IntoRequest<super::AlterTopicRequest>,
-        ) -> std::result::Result<tonic::Response<super::TopicChanged>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Topics/AlterTopic",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Topics", "AlterTopic"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::TopicChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::AlterTopicRequest>,
+            ) -> grpc::Answer<'_, super::TopicChanged> {
+                client.unary("/quipu.v1.Topics/AlterTopic", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Deletes all partitions with their records.
-        pub async fn delete_topic(
+        pub fn delete_topic(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteTopicRequest>,
-        ) -> std::result::Result<tonic::Response<super::TopicChanged>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Topics/DeleteTopic",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Topics", "DeleteTopic"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::TopicChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::DeleteTopicRequest>,
+            ) -> grpc::Answer<'_, super::TopicChanged> {
+                client.unary("/quipu.v1.Topics/DeleteTopic", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Lists the topics by name, in pages.
-        pub async fn list_topics(
+        pub fn list_topics(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTopicsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListTopicsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Topics/ListTopics",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Topics", "ListTopics"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ListTopicsResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ListTopicsRequest>,
+            ) -> grpc::Answer<'_, super::ListTopicsResponse> {
+                client.unary("/quipu.v1.Topics/ListTopics", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Describes a topic and its partitions. Wakes no log.
-        pub async fn describe_topic(
+        pub fn describe_topic(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeTopicRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeTopicResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Topics/DescribeTopic",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Topics", "DescribeTopic"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::DescribeTopicResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::DescribeTopicRequest>,
+            ) -> grpc::Answer<'_, super::DescribeTopicResponse> {
+                client.unary("/quipu.v1.Topics/DescribeTopic", request)
+            }
+            call(&mut self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Topics`.
 pub mod topics_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with TopicsServer.
-    #[async_trait]
-    pub trait Topics: std::marker::Send + std::marker::Sync + 'static {
+    use crate::grpc;
+    /// Topics: numbered logs with one configuration. Partition 3 of `orders` is the log `orders/3`.
+    /// A plain log whose name has no `/` counts as a topic with one partition. Any node answers,
+    /// and every call may be repeated. An unknown topic is reported as UnknownLog.
+    #[tonic::async_trait]
+    pub trait Topics: Send + Sync + 'static {
         /// Creates all partitions at once. Succeeds if an equal topic exists, and fails with LogExists
         /// if a different one does.
         async fn create_topic(
             &self,
             request: tonic::Request<super::CreateTopicRequest>,
-        ) -> std::result::Result<tonic::Response<super::TopicChanged>, tonic::Status>;
+        ) -> Result<tonic::Response<super::TopicChanged>, tonic::Status>;
         /// Changes all partitions at once, or adds partitions.
         async fn alter_topic(
             &self,
             request: tonic::Request<super::AlterTopicRequest>,
-        ) -> std::result::Result<tonic::Response<super::TopicChanged>, tonic::Status>;
+        ) -> Result<tonic::Response<super::TopicChanged>, tonic::Status>;
         /// Deletes all partitions with their records.
         async fn delete_topic(
             &self,
             request: tonic::Request<super::DeleteTopicRequest>,
-        ) -> std::result::Result<tonic::Response<super::TopicChanged>, tonic::Status>;
+        ) -> Result<tonic::Response<super::TopicChanged>, tonic::Status>;
         /// Lists the topics by name, in pages.
         async fn list_topics(
             &self,
             request: tonic::Request<super::ListTopicsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListTopicsResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ListTopicsResponse>, tonic::Status>;
         /// Describes a topic and its partitions. Wakes no log.
         async fn describe_topic(
             &self,
             request: tonic::Request<super::DescribeTopicRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeTopicResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::DescribeTopicResponse>, tonic::Status>;
     }
-    /// Topics: numbered logs with one configuration. Partition 3 of `orders` is the log `orders/3`.
-    /// A plain log whose name has no `/` counts as a topic with one partition. Any node answers,
-    /// and every call may be repeated. An unknown topic is reported as UnknownLog.
+    /// Passes calls to an implementation of [`Topics`].
     #[derive(Debug)]
     pub struct TopicsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: std::sync::Arc<T>,
+        max_message_bytes: Option<usize>,
     }
     impl<T> TopicsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: service.into(),
+                max_message_bytes: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for TopicsServer<T>
-    where
-        T: Topics,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/quipu.v1.Topics/CreateTopic" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateTopicSvc<T: Topics>(pub Arc<T>);
-                    impl<
-                        T: Topics,
-                    > tonic::server::UnaryService<super::CreateTopicRequest>
-                    for CreateTopicSvc<T> {
-                        type Response = super::TopicChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateTopicRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Topics>::create_topic(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateTopicSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Topics/AlterTopic" => {
-                    #[allow(non_camel_case_types)]
-                    struct AlterTopicSvc<T: Topics>(pub Arc<T>);
-                    impl<T: Topics> tonic::server::UnaryService<super::AlterTopicRequest>
-                    for AlterTopicSvc<T> {
-                        type Response = super::TopicChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AlterTopicRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Topics>::alter_topic(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AlterTopicSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Topics/DeleteTopic" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteTopicSvc<T: Topics>(pub Arc<T>);
-                    impl<
-                        T: Topics,
-                    > tonic::server::UnaryService<super::DeleteTopicRequest>
-                    for DeleteTopicSvc<T> {
-                        type Response = super::TopicChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteTopicRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Topics>::delete_topic(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteTopicSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Topics/ListTopics" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListTopicsSvc<T: Topics>(pub Arc<T>);
-                    impl<T: Topics> tonic::server::UnaryService<super::ListTopicsRequest>
-                    for ListTopicsSvc<T> {
-                        type Response = super::ListTopicsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListTopicsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Topics>::list_topics(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListTopicsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Topics/DescribeTopic" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeTopicSvc<T: Topics>(pub Arc<T>);
-                    impl<
-                        T: Topics,
-                    > tonic::server::UnaryService<super::DescribeTopicRequest>
-                    for DescribeTopicSvc<T> {
-                        type Response = super::DescribeTopicResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeTopicRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Topics>::describe_topic(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeTopicSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
             }
         }
     }
     impl<T> Clone for TopicsServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                ..*self
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quipu.v1.Topics";
     impl<T> tonic::server::NamedService for TopicsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "quipu.v1.Topics";
+    }
+    impl<T: Topics> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for TopicsServer<T> {
+        type Response = grpc::http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = grpc::HttpAnswer;
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
+            std::task::Poll::Ready(Ok(()))
+        }
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
+            let service = self.service.clone();
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
+            match exchange.request.uri().path() {
+                "/quipu.v1.Topics/CreateTopic" => {
+                    exchange
+                        .unary(service, |service, request| service.create_topic(request))
+                }
+                "/quipu.v1.Topics/AlterTopic" => {
+                    exchange
+                        .unary(service, |service, request| service.alter_topic(request))
+                }
+                "/quipu.v1.Topics/DeleteTopic" => {
+                    exchange
+                        .unary(service, |service, request| service.delete_topic(request))
+                }
+                "/quipu.v1.Topics/ListTopics" => {
+                    exchange
+                        .unary(service, |service, request| service.list_topics(request))
+                }
+                "/quipu.v1.Topics/DescribeTopic" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.describe_topic(request),
+                        )
+                }
+                _ => exchange.unimplemented(),
+            }
+        }
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -11580,235 +6234,98 @@ impl ConsumerGroupState {
         }
     }
 }
-/// Generated client implementations.
+/// The client of `ConsumerGroups`.
 pub mod consumer_groups_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use crate::grpc;
     /// Administration of the consumer groups of Kafka's clients. They share their names and their
     /// coordinators with reader groups. Calls are for the leader of the coordinator; other nodes return
     /// its address (NotLeader). Every call may be repeated. An unknown group is reported as
     /// UnknownReaderGroup.
-    #[derive(Debug, Clone)]
-    pub struct ConsumerGroupsClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl ConsumerGroupsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    #[derive(Clone, Debug)]
+    pub struct ConsumerGroupsClient(grpc::Client);
+    impl ConsumerGroupsClient {
+        /// Creates a client that sends its calls over `transport`.
+        pub fn new(transport: impl grpc::Transport) -> Self {
+            Self(transport.into_client())
         }
-    }
-    impl<T> ConsumerGroupsClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> ConsumerGroupsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            ConsumerGroupsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(self.0.max_decoding_message_size(limit))
         }
         /// Lists the groups of one coordinator by id, in pages.
-        pub async fn list_consumer_groups(
+        pub fn list_consumer_groups(
             &mut self,
             request: impl tonic::IntoRequest<super::ListConsumerGroupsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListConsumerGroupsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.ConsumerGroups/ListConsumerGroups",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("quipu.v1.ConsumerGroups", "ListConsumerGroups"),
-                );
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ListConsumerGroupsResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ListConsumerGroupsRequest>,
+            ) -> grpc::Answer<'_, super::ListConsumerGroupsResponse> {
+                client.unary("/quipu.v1.ConsumerGroups/ListConsumerGroups", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Describes a group with its members and offsets. Wakes no log.
-        pub async fn describe_consumer_group(
+        pub fn describe_consumer_group(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeConsumerGroupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeConsumerGroupResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.ConsumerGroups/DescribeConsumerGroup",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("quipu.v1.ConsumerGroups", "DescribeConsumerGroup"),
-                );
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::DescribeConsumerGroupResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::DescribeConsumerGroupRequest>,
+            ) -> grpc::Answer<'_, super::DescribeConsumerGroupResponse> {
+                client.unary("/quipu.v1.ConsumerGroups/DescribeConsumerGroup", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Sets offsets of a group without members. Creates the group if it does not exist.
-        pub async fn seek_consumer_group(
+        pub fn seek_consumer_group(
             &mut self,
             request: impl tonic::IntoRequest<super::SeekConsumerGroupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ConsumerGroupChanged>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.ConsumerGroups/SeekConsumerGroup",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.ConsumerGroups", "SeekConsumerGroup"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ConsumerGroupChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::SeekConsumerGroupRequest>,
+            ) -> grpc::Answer<'_, super::ConsumerGroupChanged> {
+                client.unary("/quipu.v1.ConsumerGroups/SeekConsumerGroup", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Deletes a group without members, with its offsets.
-        pub async fn delete_consumer_group(
+        pub fn delete_consumer_group(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteConsumerGroupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ConsumerGroupChanged>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.ConsumerGroups/DeleteConsumerGroup",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("quipu.v1.ConsumerGroups", "DeleteConsumerGroup"),
-                );
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ConsumerGroupChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::DeleteConsumerGroupRequest>,
+            ) -> grpc::Answer<'_, super::ConsumerGroupChanged> {
+                client.unary("/quipu.v1.ConsumerGroups/DeleteConsumerGroup", request)
+            }
+            call(&mut self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
+/// The server of `ConsumerGroups`.
 pub mod consumer_groups_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with ConsumerGroupsServer.
-    #[async_trait]
-    pub trait ConsumerGroups: std::marker::Send + std::marker::Sync + 'static {
+    use crate::grpc;
+    /// Administration of the consumer groups of Kafka's clients. They share their names and their
+    /// coordinators with reader groups. Calls are for the leader of the coordinator; other nodes return
+    /// its address (NotLeader). Every call may be repeated. An unknown group is reported as
+    /// UnknownReaderGroup.
+    #[tonic::async_trait]
+    pub trait ConsumerGroups: Send + Sync + 'static {
         /// Lists the groups of one coordinator by id, in pages.
         async fn list_consumer_groups(
             &self,
             request: tonic::Request<super::ListConsumerGroupsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListConsumerGroupsResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ListConsumerGroupsResponse>, tonic::Status>;
         /// Describes a group with its members and offsets. Wakes no log.
         async fn describe_consumer_group(
             &self,
             request: tonic::Request<super::DescribeConsumerGroupRequest>,
-        ) -> std::result::Result<
+        ) -> Result<
             tonic::Response<super::DescribeConsumerGroupResponse>,
             tonic::Status,
         >;
@@ -11816,327 +6333,99 @@ pub mod consumer_groups_server {
         async fn seek_consumer_group(
             &self,
             request: tonic::Request<super::SeekConsumerGroupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ConsumerGroupChanged>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ConsumerGroupChanged>, tonic::Status>;
         /// Deletes a group without members, with its offsets.
         async fn delete_consumer_group(
             &self,
             request: tonic::Request<super::DeleteConsumerGroupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ConsumerGroupChanged>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ConsumerGroupChanged>, tonic::Status>;
     }
-    /// Administration of the consumer groups of Kafka's clients. They share their names and their
-    /// coordinators with reader groups. Calls are for the leader of the coordinator; other nodes return
-    /// its address (NotLeader). Every call may be repeated. An unknown group is reported as
-    /// UnknownReaderGroup.
+    /// Passes calls to an implementation of [`ConsumerGroups`].
     #[derive(Debug)]
     pub struct ConsumerGroupsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: std::sync::Arc<T>,
+        max_message_bytes: Option<usize>,
     }
     impl<T> ConsumerGroupsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: service.into(),
+                max_message_bytes: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for ConsumerGroupsServer<T>
-    where
-        T: ConsumerGroups,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/quipu.v1.ConsumerGroups/ListConsumerGroups" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListConsumerGroupsSvc<T: ConsumerGroups>(pub Arc<T>);
-                    impl<
-                        T: ConsumerGroups,
-                    > tonic::server::UnaryService<super::ListConsumerGroupsRequest>
-                    for ListConsumerGroupsSvc<T> {
-                        type Response = super::ListConsumerGroupsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListConsumerGroupsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ConsumerGroups>::list_consumer_groups(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListConsumerGroupsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.ConsumerGroups/DescribeConsumerGroup" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeConsumerGroupSvc<T: ConsumerGroups>(pub Arc<T>);
-                    impl<
-                        T: ConsumerGroups,
-                    > tonic::server::UnaryService<super::DescribeConsumerGroupRequest>
-                    for DescribeConsumerGroupSvc<T> {
-                        type Response = super::DescribeConsumerGroupResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeConsumerGroupRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ConsumerGroups>::describe_consumer_group(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeConsumerGroupSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.ConsumerGroups/SeekConsumerGroup" => {
-                    #[allow(non_camel_case_types)]
-                    struct SeekConsumerGroupSvc<T: ConsumerGroups>(pub Arc<T>);
-                    impl<
-                        T: ConsumerGroups,
-                    > tonic::server::UnaryService<super::SeekConsumerGroupRequest>
-                    for SeekConsumerGroupSvc<T> {
-                        type Response = super::ConsumerGroupChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SeekConsumerGroupRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ConsumerGroups>::seek_consumer_group(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SeekConsumerGroupSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.ConsumerGroups/DeleteConsumerGroup" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteConsumerGroupSvc<T: ConsumerGroups>(pub Arc<T>);
-                    impl<
-                        T: ConsumerGroups,
-                    > tonic::server::UnaryService<super::DeleteConsumerGroupRequest>
-                    for DeleteConsumerGroupSvc<T> {
-                        type Response = super::ConsumerGroupChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteConsumerGroupRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ConsumerGroups>::delete_consumer_group(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteConsumerGroupSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
             }
         }
     }
     impl<T> Clone for ConsumerGroupsServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                ..*self
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quipu.v1.ConsumerGroups";
     impl<T> tonic::server::NamedService for ConsumerGroupsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "quipu.v1.ConsumerGroups";
+    }
+    impl<T: ConsumerGroups> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for ConsumerGroupsServer<T> {
+        type Response = grpc::http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = grpc::HttpAnswer;
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
+            std::task::Poll::Ready(Ok(()))
+        }
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
+            let service = self.service.clone();
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
+            match exchange.request.uri().path() {
+                "/quipu.v1.ConsumerGroups/ListConsumerGroups" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.list_consumer_groups(request),
+                        )
+                }
+                "/quipu.v1.ConsumerGroups/DescribeConsumerGroup" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.describe_consumer_group(request),
+                        )
+                }
+                "/quipu.v1.ConsumerGroups/SeekConsumerGroup" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.seek_consumer_group(request),
+                        )
+                }
+                "/quipu.v1.ConsumerGroups/DeleteConsumerGroup" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.delete_consumer_group(request),
+                        )
+                }
+                _ => exchange.unimplemented(),
+            }
+        }
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -12236,615 +6525,208 @@ pub struct RestoredLog {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImportLogResponse {}
-/// Generated client implementations.
+/// The client of `Backups`.
 pub mod backups_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use crate::grpc;
     /// Each call may be repeated.
-    #[derive(Debug, Clone)]
-    pub struct BackupsClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl BackupsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    #[derive(Clone, Debug)]
+    pub struct BackupsClient(grpc::Client);
+    impl BackupsClient {
+        /// Creates a client that sends its calls over `transport`.
+        pub fn new(transport: impl grpc::Transport) -> Self {
+            Self(transport.into_client())
         }
-    }
-    impl<T> BackupsClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> BackupsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            BackupsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(self.0.max_decoding_message_size(limit))
         }
         /// Returns the users, the revoked keys and the defaults of topics.
-        pub async fn export_cluster(
+        pub fn export_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::ExportClusterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExportClusterResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Backups/ExportCluster",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Backups", "ExportCluster"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ExportClusterResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ExportClusterRequest>,
+            ) -> grpc::Answer<'_, super::ExportClusterResponse> {
+                client.unary("/quipu.v1.Backups/ExportCluster", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Adds those of them that the cluster lacks, and skips all ids that the original can have issued.
-        pub async fn import_cluster(
+        pub fn import_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::ImportClusterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ImportClusterResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Backups/ImportCluster",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Backups", "ImportCluster"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ImportClusterResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ImportClusterRequest>,
+            ) -> grpc::Answer<'_, super::ImportClusterResponse> {
+                client.unary("/quipu.v1.Backups/ImportCluster", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns the state of a log without its records, as of one moment. Does not wake the log.
-        pub async fn export_log(
+        pub fn export_log(
             &mut self,
             request: impl tonic::IntoRequest<super::ExportLogRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExportLogResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Backups/ExportLog",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Backups", "ExportLog"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ExportLogResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ExportLogRequest>,
+            ) -> grpc::Answer<'_, super::ExportLogResponse> {
+                client.unary("/quipu.v1.Backups/ExportLog", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Adds batches with their offsets to a log that has the setting `restoring`.
-        pub async fn import_records(
+        pub fn import_records(
             &mut self,
             request: impl tonic::IntoRequest<super::ImportRecordsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ImportRecordsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Backups/ImportRecords",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Backups", "ImportRecords"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ImportRecordsResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ImportRecordsRequest>,
+            ) -> grpc::Answer<'_, super::ImportRecordsResponse> {
+                client.unary("/quipu.v1.Backups/ImportRecords", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Gives such a log its cursors and a new writer epoch. It accepts no further imports.
-        pub async fn import_log(
+        pub fn import_log(
             &mut self,
             request: impl tonic::IntoRequest<super::ImportLogRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ImportLogResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Backups/ImportLog",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Backups", "ImportLog"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ImportLogResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ImportLogRequest>,
+            ) -> grpc::Answer<'_, super::ImportLogResponse> {
+                client.unary("/quipu.v1.Backups/ImportLog", request)
+            }
+            call(&mut self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Backups`.
 pub mod backups_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with BackupsServer.
-    #[async_trait]
-    pub trait Backups: std::marker::Send + std::marker::Sync + 'static {
+    use crate::grpc;
+    /// Each call may be repeated.
+    #[tonic::async_trait]
+    pub trait Backups: Send + Sync + 'static {
         /// Returns the users, the revoked keys and the defaults of topics.
         async fn export_cluster(
             &self,
             request: tonic::Request<super::ExportClusterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExportClusterResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ExportClusterResponse>, tonic::Status>;
         /// Adds those of them that the cluster lacks, and skips all ids that the original can have issued.
         async fn import_cluster(
             &self,
             request: tonic::Request<super::ImportClusterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ImportClusterResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ImportClusterResponse>, tonic::Status>;
         /// Returns the state of a log without its records, as of one moment. Does not wake the log.
         async fn export_log(
             &self,
             request: tonic::Request<super::ExportLogRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExportLogResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ExportLogResponse>, tonic::Status>;
         /// Adds batches with their offsets to a log that has the setting `restoring`.
         async fn import_records(
             &self,
             request: tonic::Request<super::ImportRecordsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ImportRecordsResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ImportRecordsResponse>, tonic::Status>;
         /// Gives such a log its cursors and a new writer epoch. It accepts no further imports.
         async fn import_log(
             &self,
             request: tonic::Request<super::ImportLogRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ImportLogResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ImportLogResponse>, tonic::Status>;
     }
-    /// Each call may be repeated.
+    /// Passes calls to an implementation of [`Backups`].
     #[derive(Debug)]
     pub struct BackupsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: std::sync::Arc<T>,
+        max_message_bytes: Option<usize>,
     }
     impl<T> BackupsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: service.into(),
+                max_message_bytes: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for BackupsServer<T>
-    where
-        T: Backups,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/quipu.v1.Backups/ExportCluster" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExportClusterSvc<T: Backups>(pub Arc<T>);
-                    impl<
-                        T: Backups,
-                    > tonic::server::UnaryService<super::ExportClusterRequest>
-                    for ExportClusterSvc<T> {
-                        type Response = super::ExportClusterResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ExportClusterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::export_cluster(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExportClusterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Backups/ImportCluster" => {
-                    #[allow(non_camel_case_types)]
-                    struct ImportClusterSvc<T: Backups>(pub Arc<T>);
-                    impl<
-                        T: Backups,
-                    > tonic::server::UnaryService<super::ImportClusterRequest>
-                    for ImportClusterSvc<T> {
-                        type Response = super::ImportClusterResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ImportClusterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::import_cluster(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ImportClusterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Backups/ExportLog" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExportLogSvc<T: Backups>(pub Arc<T>);
-                    impl<T: Backups> tonic::server::UnaryService<super::ExportLogRequest>
-                    for ExportLogSvc<T> {
-                        type Response = super::ExportLogResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ExportLogRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::export_log(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExportLogSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Backups/ImportRecords" => {
-                    #[allow(non_camel_case_types)]
-                    struct ImportRecordsSvc<T: Backups>(pub Arc<T>);
-                    impl<
-                        T: Backups,
-                    > tonic::server::UnaryService<super::ImportRecordsRequest>
-                    for ImportRecordsSvc<T> {
-                        type Response = super::ImportRecordsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ImportRecordsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::import_records(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ImportRecordsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Backups/ImportLog" => {
-                    #[allow(non_camel_case_types)]
-                    struct ImportLogSvc<T: Backups>(pub Arc<T>);
-                    impl<T: Backups> tonic::server::UnaryService<super::ImportLogRequest>
-                    for ImportLogSvc<T> {
-                        type Response = super::ImportLogResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ImportLogRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::import_log(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ImportLogSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
             }
         }
     }
     impl<T> Clone for BackupsServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                ..*self
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quipu.v1.Backups";
     impl<T> tonic::server::NamedService for BackupsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "quipu.v1.Backups";
+    }
+    impl<T: Backups> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for BackupsServer<T> {
+        type Response = grpc::http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = grpc::HttpAnswer;
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
+            std::task::Poll::Ready(Ok(()))
+        }
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
+            let service = self.service.clone();
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
+            match exchange.request.uri().path() {
+                "/quipu.v1.Backups/ExportCluster" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.export_cluster(request),
+                        )
+                }
+                "/quipu.v1.Backups/ImportCluster" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.import_cluster(request),
+                        )
+                }
+                "/quipu.v1.Backups/ExportLog" => {
+                    exchange
+                        .unary(service, |service, request| service.export_log(request))
+                }
+                "/quipu.v1.Backups/ImportRecords" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.import_records(request),
+                        )
+                }
+                "/quipu.v1.Backups/ImportLog" => {
+                    exchange
+                        .unary(service, |service, request| service.import_log(request))
+                }
+                _ => exchange.unimplemented(),
+            }
+        }
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -13033,463 +6915,160 @@ impl LogSelection {
         }
     }
 }
-/// Generated client implementations.
+/// The client of `Inspection`.
 pub mod inspection_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use crate::grpc;
     /// Facts for consoles and checks. They come from the nodes that answer, need no majority, may be
     /// slightly old, and wake no log.
-    #[derive(Debug, Clone)]
-    pub struct InspectionClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl InspectionClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    #[derive(Clone, Debug)]
+    pub struct InspectionClient(grpc::Client);
+    impl InspectionClient {
+        /// Creates a client that sends its calls over `transport`.
+        pub fn new(transport: impl grpc::Transport) -> Self {
+            Self(transport.into_client())
         }
-    }
-    impl<T> InspectionClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InspectionClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            InspectionClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(self.0.max_decoding_message_size(limit))
         }
         /// Returns one page of the logs that the caller may monitor.
-        pub async fn inspect_logs(
+        pub fn inspect_logs(
             &mut self,
             request: impl tonic::IntoRequest<super::InspectLogsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::InspectLogsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Inspection/InspectLogs",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Inspection", "InspectLogs"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::InspectLogsResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::InspectLogsRequest>,
+            ) -> grpc::Answer<'_, super::InspectLogsResponse> {
+                client.unary("/quipu.v1.Inspection/InspectLogs", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Describes the node that receives the call.
-        pub async fn inspect_node(
+        pub fn inspect_node(
             &mut self,
             request: impl tonic::IntoRequest<super::InspectNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::InspectNodeResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Inspection/InspectNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Inspection", "InspectNode"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::InspectNodeResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::InspectNodeRequest>,
+            ) -> grpc::Answer<'_, super::InspectNodeResponse> {
+                client.unary("/quipu.v1.Inspection/InspectNode", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Tells the cluster that a backup is complete. Needs a majority. May be repeated.
-        pub async fn report_backup(
+        pub fn report_backup(
             &mut self,
             request: impl tonic::IntoRequest<super::BackupReport>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportBackupResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Inspection/ReportBackup",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Inspection", "ReportBackup"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ReportBackupResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::BackupReport>,
+            ) -> grpc::Answer<'_, super::ReportBackupResponse> {
+                client.unary("/quipu.v1.Inspection/ReportBackup", request)
+            }
+            call(&mut self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Inspection`.
 pub mod inspection_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with InspectionServer.
-    #[async_trait]
-    pub trait Inspection: std::marker::Send + std::marker::Sync + 'static {
+    use crate::grpc;
+    /// Facts for consoles and checks. They come from the nodes that answer, need no majority, may be
+    /// slightly old, and wake no log.
+    #[tonic::async_trait]
+    pub trait Inspection: Send + Sync + 'static {
         /// Returns one page of the logs that the caller may monitor.
         async fn inspect_logs(
             &self,
             request: tonic::Request<super::InspectLogsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::InspectLogsResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::InspectLogsResponse>, tonic::Status>;
         /// Describes the node that receives the call.
         async fn inspect_node(
             &self,
             request: tonic::Request<super::InspectNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::InspectNodeResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::InspectNodeResponse>, tonic::Status>;
         /// Tells the cluster that a backup is complete. Needs a majority. May be repeated.
         async fn report_backup(
             &self,
             request: tonic::Request<super::BackupReport>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportBackupResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ReportBackupResponse>, tonic::Status>;
     }
-    /// Facts for consoles and checks. They come from the nodes that answer, need no majority, may be
-    /// slightly old, and wake no log.
+    /// Passes calls to an implementation of [`Inspection`].
     #[derive(Debug)]
     pub struct InspectionServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: std::sync::Arc<T>,
+        max_message_bytes: Option<usize>,
     }
     impl<T> InspectionServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: service.into(),
+                max_message_bytes: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for InspectionServer<T>
-    where
-        T: Inspection,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/quipu.v1.Inspection/InspectLogs" => {
-                    #[allow(non_camel_case_types)]
-                    struct InspectLogsSvc<T: Inspection>(pub Arc<T>);
-                    impl<
-                        T: Inspection,
-                    > tonic::server::UnaryService<super::InspectLogsRequest>
-                    for InspectLogsSvc<T> {
-                        type Response = super::InspectLogsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::InspectLogsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Inspection>::inspect_logs(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InspectLogsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Inspection/InspectNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct InspectNodeSvc<T: Inspection>(pub Arc<T>);
-                    impl<
-                        T: Inspection,
-                    > tonic::server::UnaryService<super::InspectNodeRequest>
-                    for InspectNodeSvc<T> {
-                        type Response = super::InspectNodeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::InspectNodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Inspection>::inspect_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InspectNodeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Inspection/ReportBackup" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReportBackupSvc<T: Inspection>(pub Arc<T>);
-                    impl<T: Inspection> tonic::server::UnaryService<super::BackupReport>
-                    for ReportBackupSvc<T> {
-                        type Response = super::ReportBackupResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BackupReport>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Inspection>::report_backup(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReportBackupSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
             }
         }
     }
     impl<T> Clone for InspectionServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                ..*self
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quipu.v1.Inspection";
     impl<T> tonic::server::NamedService for InspectionServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "quipu.v1.Inspection";
+    }
+    impl<T: Inspection> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for InspectionServer<T> {
+        type Response = grpc::http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = grpc::HttpAnswer;
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
+            std::task::Poll::Ready(Ok(()))
+        }
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
+            let service = self.service.clone();
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
+            match exchange.request.uri().path() {
+                "/quipu.v1.Inspection/InspectLogs" => {
+                    exchange
+                        .unary(service, |service, request| service.inspect_logs(request))
+                }
+                "/quipu.v1.Inspection/InspectNode" => {
+                    exchange
+                        .unary(service, |service, request| service.inspect_node(request))
+                }
+                "/quipu.v1.Inspection/ReportBackup" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.report_backup(request),
+                        )
+                }
+                _ => exchange.unimplemented(),
+            }
+        }
     }
 }
 /// Holder of a transactional id. Its batches have this id and this epoch.
@@ -13657,699 +7236,242 @@ impl TransactionState {
         }
     }
 }
-/// Generated client implementations.
+/// The client of `Transactions`.
 pub mod transactions_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use crate::grpc;
     /// Atomic appends to several logs. AppendInTransaction is for the leader of its log. The other calls
     /// are for the leader of the coordinator; other nodes return its address (NotLeader). Every call may
     /// be repeated. Kafka's clients share the transactional ids.
-    #[derive(Debug, Clone)]
-    pub struct TransactionsClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl TransactionsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    #[derive(Clone, Debug)]
+    pub struct TransactionsClient(grpc::Client);
+    impl TransactionsClient {
+        /// Creates a client that sends its calls over `transport`.
+        pub fn new(transport: impl grpc::Transport) -> Self {
+            Self(transport.into_client())
         }
-    }
-    impl<T> TransactionsClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> TransactionsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            TransactionsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(self.0.max_decoding_message_size(limit))
         }
         /// Takes over a transactional id. Fences its former producer, and aborts its open transaction.
-        pub async fn init_transactions(
+        pub fn init_transactions(
             &mut self,
             request: impl tonic::IntoRequest<super::InitTransactionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TransactionalProducer>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Transactions/InitTransactions",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Transactions", "InitTransactions"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::TransactionalProducer> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::InitTransactionsRequest>,
+            ) -> grpc::Answer<'_, super::TransactionalProducer> {
+                client.unary("/quipu.v1.Transactions/InitTransactions", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Appends a batch. The first one under a producer epoch begins a transaction.
-        pub async fn append_in_transaction(
+        pub fn append_in_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::AppendInTransactionRequest>,
-        ) -> std::result::Result<tonic::Response<super::AppendResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Transactions/AppendInTransaction",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Transactions", "AppendInTransaction"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::AppendResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::AppendInTransactionRequest>,
+            ) -> grpc::Answer<'_, super::AppendResponse> {
+                client.unary("/quipu.v1.Transactions/AppendInTransaction", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Commits or aborts a transaction, unless it has ended. Returns its outcome.
-        pub async fn end_transaction(
+        pub fn end_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::EndTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::EndTransactionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Transactions/EndTransaction",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Transactions", "EndTransaction"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::EndTransactionResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::EndTransactionRequest>,
+            ) -> grpc::Answer<'_, super::EndTransactionResponse> {
+                client.unary("/quipu.v1.Transactions/EndTransaction", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Lists the transactional ids of one coordinator, in pages.
-        pub async fn list_transactions(
+        pub fn list_transactions(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTransactionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListTransactionsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Transactions/ListTransactions",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Transactions", "ListTransactions"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ListTransactionsResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ListTransactionsRequest>,
+            ) -> grpc::Answer<'_, super::ListTransactionsResponse> {
+                client.unary("/quipu.v1.Transactions/ListTransactions", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Describes the last transaction of an id.
-        pub async fn describe_transaction(
+        pub fn describe_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TransactionDescription>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Transactions/DescribeTransaction",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Transactions", "DescribeTransaction"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::TransactionDescription> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::DescribeTransactionRequest>,
+            ) -> grpc::Answer<'_, super::TransactionDescription> {
+                client.unary("/quipu.v1.Transactions/DescribeTransaction", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Aborts the transaction of another client, unless it has ended.
-        pub async fn abort_transaction(
+        pub fn abort_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::AbortTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TransactionDescription>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Transactions/AbortTransaction",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Transactions", "AbortTransaction"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::TransactionDescription> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::AbortTransactionRequest>,
+            ) -> grpc::Answer<'_, super::TransactionDescription> {
+                client.unary("/quipu.v1.Transactions/AbortTransaction", request)
+            }
+            call(&mut self.0, request.into_request())
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Transactions`.
 pub mod transactions_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with TransactionsServer.
-    #[async_trait]
-    pub trait Transactions: std::marker::Send + std::marker::Sync + 'static {
+    use crate::grpc;
+    /// Atomic appends to several logs. AppendInTransaction is for the leader of its log. The other calls
+    /// are for the leader of the coordinator; other nodes return its address (NotLeader). Every call may
+    /// be repeated. Kafka's clients share the transactional ids.
+    #[tonic::async_trait]
+    pub trait Transactions: Send + Sync + 'static {
         /// Takes over a transactional id. Fences its former producer, and aborts its open transaction.
         async fn init_transactions(
             &self,
             request: tonic::Request<super::InitTransactionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TransactionalProducer>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::TransactionalProducer>, tonic::Status>;
         /// Appends a batch. The first one under a producer epoch begins a transaction.
         async fn append_in_transaction(
             &self,
             request: tonic::Request<super::AppendInTransactionRequest>,
-        ) -> std::result::Result<tonic::Response<super::AppendResponse>, tonic::Status>;
+        ) -> Result<tonic::Response<super::AppendResponse>, tonic::Status>;
         /// Commits or aborts a transaction, unless it has ended. Returns its outcome.
         async fn end_transaction(
             &self,
             request: tonic::Request<super::EndTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::EndTransactionResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::EndTransactionResponse>, tonic::Status>;
         /// Lists the transactional ids of one coordinator, in pages.
         async fn list_transactions(
             &self,
             request: tonic::Request<super::ListTransactionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListTransactionsResponse>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ListTransactionsResponse>, tonic::Status>;
         /// Describes the last transaction of an id.
         async fn describe_transaction(
             &self,
             request: tonic::Request<super::DescribeTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TransactionDescription>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::TransactionDescription>, tonic::Status>;
         /// Aborts the transaction of another client, unless it has ended.
         async fn abort_transaction(
             &self,
             request: tonic::Request<super::AbortTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TransactionDescription>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::TransactionDescription>, tonic::Status>;
     }
-    /// Atomic appends to several logs. AppendInTransaction is for the leader of its log. The other calls
-    /// are for the leader of the coordinator; other nodes return its address (NotLeader). Every call may
-    /// be repeated. Kafka's clients share the transactional ids.
+    /// Passes calls to an implementation of [`Transactions`].
     #[derive(Debug)]
     pub struct TransactionsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: std::sync::Arc<T>,
+        max_message_bytes: Option<usize>,
     }
     impl<T> TransactionsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: service.into(),
+                max_message_bytes: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for TransactionsServer<T>
-    where
-        T: Transactions,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/quipu.v1.Transactions/InitTransactions" => {
-                    #[allow(non_camel_case_types)]
-                    struct InitTransactionsSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::InitTransactionsRequest>
-                    for InitTransactionsSvc<T> {
-                        type Response = super::TransactionalProducer;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::InitTransactionsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::init_transactions(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InitTransactionsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Transactions/AppendInTransaction" => {
-                    #[allow(non_camel_case_types)]
-                    struct AppendInTransactionSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::AppendInTransactionRequest>
-                    for AppendInTransactionSvc<T> {
-                        type Response = super::AppendResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AppendInTransactionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::append_in_transaction(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AppendInTransactionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Transactions/EndTransaction" => {
-                    #[allow(non_camel_case_types)]
-                    struct EndTransactionSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::EndTransactionRequest>
-                    for EndTransactionSvc<T> {
-                        type Response = super::EndTransactionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::EndTransactionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::end_transaction(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EndTransactionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Transactions/ListTransactions" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListTransactionsSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::ListTransactionsRequest>
-                    for ListTransactionsSvc<T> {
-                        type Response = super::ListTransactionsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListTransactionsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::list_transactions(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListTransactionsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Transactions/DescribeTransaction" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeTransactionSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::DescribeTransactionRequest>
-                    for DescribeTransactionSvc<T> {
-                        type Response = super::TransactionDescription;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeTransactionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::describe_transaction(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeTransactionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Transactions/AbortTransaction" => {
-                    #[allow(non_camel_case_types)]
-                    struct AbortTransactionSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::AbortTransactionRequest>
-                    for AbortTransactionSvc<T> {
-                        type Response = super::TransactionDescription;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AbortTransactionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::abort_transaction(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AbortTransactionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
             }
         }
     }
     impl<T> Clone for TransactionsServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                ..*self
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quipu.v1.Transactions";
     impl<T> tonic::server::NamedService for TransactionsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "quipu.v1.Transactions";
+    }
+    impl<T: Transactions> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for TransactionsServer<T> {
+        type Response = grpc::http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = grpc::HttpAnswer;
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
+            std::task::Poll::Ready(Ok(()))
+        }
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
+            let service = self.service.clone();
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
+            match exchange.request.uri().path() {
+                "/quipu.v1.Transactions/InitTransactions" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.init_transactions(request),
+                        )
+                }
+                "/quipu.v1.Transactions/AppendInTransaction" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.append_in_transaction(request),
+                        )
+                }
+                "/quipu.v1.Transactions/EndTransaction" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.end_transaction(request),
+                        )
+                }
+                "/quipu.v1.Transactions/ListTransactions" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.list_transactions(request),
+                        )
+                }
+                "/quipu.v1.Transactions/DescribeTransaction" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.describe_transaction(request),
+                        )
+                }
+                "/quipu.v1.Transactions/AbortTransaction" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.abort_transaction(request),
+                        )
+                }
+                _ => exchange.unimplemented(),
+            }
+        }
     }
 }

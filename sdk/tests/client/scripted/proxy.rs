@@ -109,7 +109,7 @@ impl Proxy {
         answers.message().await.expect("answered").and_then(|answer| answer.outcome).expect("an outcome")
     }
 
-    pub(super) fn records(&self) -> RecordsClient<Channel> {
+    pub(super) fn records(&self) -> RecordsClient {
         RecordsClient::new(self.channel.clone())
     }
 

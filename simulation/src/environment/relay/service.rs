@@ -14,7 +14,6 @@ use quipu_formats::peer::{
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::message_faults::Delivery;
@@ -46,7 +45,7 @@ impl RelayService {
         &self,
         request: Q,
         repeatable: Repeatable,
-        call: fn(PeersClient<Channel>, Q) -> F,
+        call: fn(PeersClient, Q) -> F,
     ) -> Result<Response<R>, Status>
     where
         Q: Clone + Send + 'static,
@@ -110,7 +109,7 @@ macro_rules! relay {
             type DataStream = Frames;
 
             $(async fn $call(&self, request: Request<$request>) -> Result<Response<$reply>, Status> {
-                let call = |mut node: PeersClient<_>, request| async move { node.$call(request).await };
+                let call = |mut node: PeersClient, request| async move { node.$call(request).await };
                 self.call(request.into_inner(), Repeatable::$repeatable, call).await
             })*
 

@@ -121,7 +121,7 @@ fn environment() -> Environment {
 
 /// A peer's end of a connection, and the record of the node at its other end.
 struct Connected {
-    peer: PeersClient<tonic::transport::Channel>,
+    peer: PeersClient,
     reached: mpsc::UnboundedReceiver<Vec<u8>>,
     message_faults: Arc<MessageFaults>,
 }

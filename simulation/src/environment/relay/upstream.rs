@@ -8,7 +8,6 @@ use quipu_protocol::environment::Environment;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use super::message_faults::MessageFaults;
@@ -19,7 +18,7 @@ pub(super) const QUEUE: usize = 4;
 /// Everything that a relay needs.
 #[derive(Clone)]
 pub(super) struct RelayService {
-    pub(super) node: PeersClient<Channel>,
+    pub(super) node: PeersClient,
     pub(super) environment: Environment,
     pub(super) message_faults: Arc<MessageFaults>,
     /// Cancelled when either side of the connection is gone.

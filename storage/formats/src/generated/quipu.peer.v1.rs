@@ -1159,483 +1159,263 @@ pub struct TransactReply {
     #[prost(uint64, repeated, tag = "5")]
     pub marked: ::prost::alloc::vec::Vec<u64>,
 }
-/// Generated client implementations.
+/// The client of `Peers`.
 pub mod peers_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    #[derive(Debug, Clone)]
-    pub struct PeersClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl PeersClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    use ::quipu_protocol::grpc;
+    #[derive(Clone, Debug)]
+    pub struct PeersClient(grpc::Client);
+    impl PeersClient {
+        /// Creates a client that sends its calls over `transport`.
+        pub fn new(transport: impl grpc::Transport) -> Self {
+            Self(transport.into_client())
         }
-    }
-    impl<T> PeersClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> PeersClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            PeersClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(self.0.max_decoding_message_size(limit))
         }
         /// Returns the identity of a node and of its cluster. The first call between two nodes,
         /// and the only one that a node without a cluster answers completely.
-        pub async fn hello(
+        pub fn hello(
             &mut self,
             request: impl tonic::IntoRequest<super::HelloRequest>,
-        ) -> std::result::Result<tonic::Response<super::HelloReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.peer.v1.Peers/Hello",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.peer.v1.Peers", "Hello"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::HelloReply> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::HelloRequest>,
+            ) -> grpc::Answer<'_, super::HelloReply> {
+                client.unary("/quipu.peer.v1.Peers/Hello", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Adds a node with a new disk to the cluster, or changes the address of a known one.
         /// The receiver forwards the request to the catalog's leader. Repeated calls get the
         /// same answer.
-        pub async fn join(
+        pub fn join(
             &mut self,
             request: impl tonic::IntoRequest<super::JoinRequest>,
-        ) -> std::result::Result<tonic::Response<super::JoinReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/quipu.peer.v1.Peers/Join");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.peer.v1.Peers", "Join"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::JoinReply> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::JoinRequest>,
+            ) -> grpc::Answer<'_, super::JoinReply> {
+                client.unary("/quipu.peer.v1.Peers/Join", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Proposes a command to the catalog. Only the catalog's leader accepts it.
-        pub async fn propose(
+        pub fn propose(
             &mut self,
             request: impl tonic::IntoRequest<super::ProposeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProposeReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.peer.v1.Peers/Propose",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.peer.v1.Peers", "Propose"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ProposeReply> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ProposeRequest>,
+            ) -> grpc::Answer<'_, super::ProposeReply> {
+                client.unary("/quipu.peer.v1.Peers/Propose", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Reports the state of a node and of its replicas.
-        pub async fn status(
+        pub fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::StatusReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.peer.v1.Peers/Status",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.peer.v1.Peers", "Status"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::StatusReply> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::StatusRequest>,
+            ) -> grpc::Answer<'_, super::StatusReply> {
+                client.unary("/quipu.peer.v1.Peers/Status", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns entries of a group. They replace damaged entries of the caller.
-        pub async fn fetch(
+        pub fn fetch(
             &mut self,
             request: impl tonic::IntoRequest<super::FetchRequest>,
-        ) -> std::result::Result<tonic::Response<super::FetchReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.peer.v1.Peers/Fetch",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.peer.v1.Peers", "Fetch"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::FetchReply> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::FetchRequest>,
+            ) -> grpc::Answer<'_, super::FetchReply> {
+                client.unary("/quipu.peer.v1.Peers/Fetch", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Checks that the process of a third node has ended, and returns the state of replicas
         /// that followed it. Changes no vote.
-        pub async fn confirm_down(
+        pub fn confirm_down(
             &mut self,
             request: impl tonic::IntoRequest<super::ConfirmDownRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ConfirmDownReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.peer.v1.Peers/ConfirmDown",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.peer.v1.Peers", "ConfirmDown"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::ConfirmDownReply> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ConfirmDownRequest>,
+            ) -> grpc::Answer<'_, super::ConfirmDownReply> {
+                client.unary("/quipu.peer.v1.Peers/ConfirmDown", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Compares the last entries of sleeping replicas with those of the receiver. Replicas that
         /// lack entries wake their logs later, a few at a time.
-        pub async fn compare(
+        pub fn compare(
             &mut self,
             request: impl tonic::IntoRequest<super::CompareRequest>,
-        ) -> std::result::Result<tonic::Response<super::CompareReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.peer.v1.Peers/Compare",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.peer.v1.Peers", "Compare"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::CompareReply> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::CompareRequest>,
+            ) -> grpc::Answer<'_, super::CompareReply> {
+                client.unary("/quipu.peer.v1.Peers/Compare", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Reports the last leaders of groups, as the replicas of this node know them. Wakes no log.
-        pub async fn locate(
+        pub fn locate(
             &mut self,
             request: impl tonic::IntoRequest<super::LocateRequest>,
-        ) -> std::result::Result<tonic::Response<super::LocateReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.peer.v1.Peers/Locate",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.peer.v1.Peers", "Locate"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::LocateReply> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::LocateRequest>,
+            ) -> grpc::Answer<'_, super::LocateReply> {
+                client.unary("/quipu.peer.v1.Peers/Locate", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// One step of a transaction, between its coordinator and its participants. May be repeated.
-        pub async fn transact(
+        pub fn transact(
             &mut self,
             request: impl tonic::IntoRequest<super::TransactRequest>,
-        ) -> std::result::Result<tonic::Response<super::TransactReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.peer.v1.Peers/Transact",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.peer.v1.Peers", "Transact"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::TransactReply> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::TransactRequest>,
+            ) -> grpc::Answer<'_, super::TransactReply> {
+                client.unary("/quipu.peer.v1.Peers/Transact", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Returns a chunk of a log's checkpoints, if the node has an intact copy.
-        pub async fn fetch_chunk(
+        pub fn fetch_chunk(
             &mut self,
             request: impl tonic::IntoRequest<super::FetchChunkRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::FetchChunkReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.peer.v1.Peers/FetchChunk",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.peer.v1.Peers", "FetchChunk"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::FetchChunkReply> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::FetchChunkRequest>,
+            ) -> grpc::Answer<'_, super::FetchChunkReply> {
+                client.unary("/quipu.peer.v1.Peers/FetchChunk", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Makes a replica fetch and fsync chunks, and reports if it has them all.
-        pub async fn secure_chunks(
+        pub fn secure_chunks(
             &mut self,
             request: impl tonic::IntoRequest<super::SecureChunksRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SecureChunksReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.peer.v1.Peers/SecureChunks",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.peer.v1.Peers", "SecureChunks"));
-            self.inner.unary(req, path, codec).await
+        ) -> grpc::Answer<'_, super::SecureChunksReply> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::SecureChunksRequest>,
+            ) -> grpc::Answer<'_, super::SecureChunksReply> {
+                client.unary("/quipu.peer.v1.Peers/SecureChunks", request)
+            }
+            call(&mut self.0, request.into_request())
         }
         /// Small and urgent messages of all groups: votes, pre-votes, heartbeats and leadership
         /// transfers. Both streams begin with an Introduction in each direction. Requests then
         /// go one way and replies the other, in any order.
-        pub async fn control(
+        pub fn control(
             &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::Frame>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::Frame>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.peer.v1.Peers/Control",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.peer.v1.Peers", "Control"));
-            self.inner.streaming(req, path, codec).await
+            requests: impl tonic::IntoStreamingRequest<Message = super::Frame>,
+        ) -> grpc::Answer<'_, tonic::Streaming<super::Frame>> {
+            self.0
+                .streaming(
+                    "/quipu.peer.v1.Peers/Control",
+                    requests.into_streaming_request(),
+                )
         }
         /// Large messages: appends with entries, and snapshots.
-        pub async fn data(
+        pub fn data(
             &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::Frame>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::Frame>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/quipu.peer.v1.Peers/Data");
-            let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.peer.v1.Peers", "Data"));
-            self.inner.streaming(req, path, codec).await
+            requests: impl tonic::IntoStreamingRequest<Message = super::Frame>,
+        ) -> grpc::Answer<'_, tonic::Streaming<super::Frame>> {
+            self.0
+                .streaming(
+                    "/quipu.peer.v1.Peers/Data",
+                    requests.into_streaming_request(),
+                )
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Peers`.
 pub mod peers_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with PeersServer.
-    #[async_trait]
-    pub trait Peers: std::marker::Send + std::marker::Sync + 'static {
+    use ::quipu_protocol::grpc;
+    #[tonic::async_trait]
+    pub trait Peers: Send + Sync + 'static {
         /// Returns the identity of a node and of its cluster. The first call between two nodes,
         /// and the only one that a node without a cluster answers completely.
         async fn hello(
             &self,
             request: tonic::Request<super::HelloRequest>,
-        ) -> std::result::Result<tonic::Response<super::HelloReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::HelloReply>, tonic::Status>;
         /// Adds a node with a new disk to the cluster, or changes the address of a known one.
         /// The receiver forwards the request to the catalog's leader. Repeated calls get the
         /// same answer.
         async fn join(
             &self,
             request: tonic::Request<super::JoinRequest>,
-        ) -> std::result::Result<tonic::Response<super::JoinReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::JoinReply>, tonic::Status>;
         /// Proposes a command to the catalog. Only the catalog's leader accepts it.
         async fn propose(
             &self,
             request: tonic::Request<super::ProposeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProposeReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::ProposeReply>, tonic::Status>;
         /// Reports the state of a node and of its replicas.
         async fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::StatusReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::StatusReply>, tonic::Status>;
         /// Returns entries of a group. They replace damaged entries of the caller.
         async fn fetch(
             &self,
             request: tonic::Request<super::FetchRequest>,
-        ) -> std::result::Result<tonic::Response<super::FetchReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::FetchReply>, tonic::Status>;
         /// Checks that the process of a third node has ended, and returns the state of replicas
         /// that followed it. Changes no vote.
         async fn confirm_down(
             &self,
             request: tonic::Request<super::ConfirmDownRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ConfirmDownReply>,
-            tonic::Status,
-        >;
+        ) -> Result<tonic::Response<super::ConfirmDownReply>, tonic::Status>;
         /// Compares the last entries of sleeping replicas with those of the receiver. Replicas that
         /// lack entries wake their logs later, a few at a time.
         async fn compare(
             &self,
             request: tonic::Request<super::CompareRequest>,
-        ) -> std::result::Result<tonic::Response<super::CompareReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::CompareReply>, tonic::Status>;
         /// Reports the last leaders of groups, as the replicas of this node know them. Wakes no log.
         async fn locate(
             &self,
             request: tonic::Request<super::LocateRequest>,
-        ) -> std::result::Result<tonic::Response<super::LocateReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::LocateReply>, tonic::Status>;
         /// One step of a transaction, between its coordinator and its participants. May be repeated.
         async fn transact(
             &self,
             request: tonic::Request<super::TransactRequest>,
-        ) -> std::result::Result<tonic::Response<super::TransactReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::TransactReply>, tonic::Status>;
         /// Returns a chunk of a log's checkpoints, if the node has an intact copy.
         async fn fetch_chunk(
             &self,
             request: tonic::Request<super::FetchChunkRequest>,
-        ) -> std::result::Result<tonic::Response<super::FetchChunkReply>, tonic::Status>;
+        ) -> Result<tonic::Response<super::FetchChunkReply>, tonic::Status>;
         /// Makes a replica fetch and fsync chunks, and reports if it has them all.
         async fn secure_chunks(
             &self,
             request: tonic::Request<super::SecureChunksRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SecureChunksReply>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the Control method.
-        type ControlStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::Frame, tonic::Status>,
-            >
-            + std::marker::Send
+        ) -> Result<tonic::Response<super::SecureChunksReply>, tonic::Status>;
+        /// The responses of `control`.
+        type ControlStream: grpc::Stream<Item = Result<super::Frame, tonic::Status>>
+            + Send
             + 'static;
         /// Small and urgent messages of all groups: votes, pre-votes, heartbeats and leadership
         /// transfers. Both streams begin with an Introduction in each direction. Requests then
@@ -1643,695 +1423,120 @@ pub mod peers_server {
         async fn control(
             &self,
             request: tonic::Request<tonic::Streaming<super::Frame>>,
-        ) -> std::result::Result<tonic::Response<Self::ControlStream>, tonic::Status>;
-        /// Server streaming response type for the Data method.
-        type DataStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::Frame, tonic::Status>,
-            >
-            + std::marker::Send
+        ) -> Result<tonic::Response<Self::ControlStream>, tonic::Status>;
+        /// The responses of `data`.
+        type DataStream: grpc::Stream<Item = Result<super::Frame, tonic::Status>>
+            + Send
             + 'static;
         /// Large messages: appends with entries, and snapshots.
         async fn data(
             &self,
             request: tonic::Request<tonic::Streaming<super::Frame>>,
-        ) -> std::result::Result<tonic::Response<Self::DataStream>, tonic::Status>;
+        ) -> Result<tonic::Response<Self::DataStream>, tonic::Status>;
     }
+    /// Passes calls to an implementation of [`Peers`].
     #[derive(Debug)]
     pub struct PeersServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: std::sync::Arc<T>,
+        max_message_bytes: Option<usize>,
     }
     impl<T> PeersServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: service.into(),
+                max_message_bytes: None,
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for PeersServer<T>
-    where
-        T: Peers,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/quipu.peer.v1.Peers/Hello" => {
-                    #[allow(non_camel_case_types)]
-                    struct HelloSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::UnaryService<super::HelloRequest>
-                    for HelloSvc<T> {
-                        type Response = super::HelloReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::HelloRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peers>::hello(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = HelloSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.peer.v1.Peers/Join" => {
-                    #[allow(non_camel_case_types)]
-                    struct JoinSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::UnaryService<super::JoinRequest>
-                    for JoinSvc<T> {
-                        type Response = super::JoinReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::JoinRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peers>::join(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = JoinSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.peer.v1.Peers/Propose" => {
-                    #[allow(non_camel_case_types)]
-                    struct ProposeSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::UnaryService<super::ProposeRequest>
-                    for ProposeSvc<T> {
-                        type Response = super::ProposeReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ProposeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peers>::propose(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ProposeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.peer.v1.Peers/Status" => {
-                    #[allow(non_camel_case_types)]
-                    struct StatusSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::UnaryService<super::StatusRequest>
-                    for StatusSvc<T> {
-                        type Response = super::StatusReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StatusRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peers>::status(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StatusSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.peer.v1.Peers/Fetch" => {
-                    #[allow(non_camel_case_types)]
-                    struct FetchSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::UnaryService<super::FetchRequest>
-                    for FetchSvc<T> {
-                        type Response = super::FetchReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::FetchRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peers>::fetch(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = FetchSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.peer.v1.Peers/ConfirmDown" => {
-                    #[allow(non_camel_case_types)]
-                    struct ConfirmDownSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::UnaryService<super::ConfirmDownRequest>
-                    for ConfirmDownSvc<T> {
-                        type Response = super::ConfirmDownReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ConfirmDownRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peers>::confirm_down(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ConfirmDownSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.peer.v1.Peers/Compare" => {
-                    #[allow(non_camel_case_types)]
-                    struct CompareSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::UnaryService<super::CompareRequest>
-                    for CompareSvc<T> {
-                        type Response = super::CompareReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CompareRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peers>::compare(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CompareSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.peer.v1.Peers/Locate" => {
-                    #[allow(non_camel_case_types)]
-                    struct LocateSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::UnaryService<super::LocateRequest>
-                    for LocateSvc<T> {
-                        type Response = super::LocateReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LocateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peers>::locate(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LocateSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.peer.v1.Peers/Transact" => {
-                    #[allow(non_camel_case_types)]
-                    struct TransactSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::UnaryService<super::TransactRequest>
-                    for TransactSvc<T> {
-                        type Response = super::TransactReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::TransactRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peers>::transact(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TransactSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.peer.v1.Peers/FetchChunk" => {
-                    #[allow(non_camel_case_types)]
-                    struct FetchChunkSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::UnaryService<super::FetchChunkRequest>
-                    for FetchChunkSvc<T> {
-                        type Response = super::FetchChunkReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::FetchChunkRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peers>::fetch_chunk(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = FetchChunkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.peer.v1.Peers/SecureChunks" => {
-                    #[allow(non_camel_case_types)]
-                    struct SecureChunksSvc<T: Peers>(pub Arc<T>);
-                    impl<
-                        T: Peers,
-                    > tonic::server::UnaryService<super::SecureChunksRequest>
-                    for SecureChunksSvc<T> {
-                        type Response = super::SecureChunksReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SecureChunksRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peers>::secure_chunks(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SecureChunksSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.peer.v1.Peers/Control" => {
-                    #[allow(non_camel_case_types)]
-                    struct ControlSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::StreamingService<super::Frame>
-                    for ControlSvc<T> {
-                        type Response = super::Frame;
-                        type ResponseStream = T::ControlStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::Frame>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peers>::control(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ControlSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.peer.v1.Peers/Data" => {
-                    #[allow(non_camel_case_types)]
-                    struct DataSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::StreamingService<super::Frame>
-                    for DataSvc<T> {
-                        type Response = super::Frame;
-                        type ResponseStream = T::DataStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::Frame>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peers>::data(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DataSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
             }
         }
     }
     impl<T> Clone for PeersServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                ..*self
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quipu.peer.v1.Peers";
     impl<T> tonic::server::NamedService for PeersServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "quipu.peer.v1.Peers";
+    }
+    impl<T: Peers> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for PeersServer<T> {
+        type Response = grpc::http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = grpc::HttpAnswer;
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
+            std::task::Poll::Ready(Ok(()))
+        }
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
+            let service = self.service.clone();
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
+            match exchange.request.uri().path() {
+                "/quipu.peer.v1.Peers/Hello" => {
+                    exchange.unary(service, |service, request| service.hello(request))
+                }
+                "/quipu.peer.v1.Peers/Join" => {
+                    exchange.unary(service, |service, request| service.join(request))
+                }
+                "/quipu.peer.v1.Peers/Propose" => {
+                    exchange.unary(service, |service, request| service.propose(request))
+                }
+                "/quipu.peer.v1.Peers/Status" => {
+                    exchange.unary(service, |service, request| service.status(request))
+                }
+                "/quipu.peer.v1.Peers/Fetch" => {
+                    exchange.unary(service, |service, request| service.fetch(request))
+                }
+                "/quipu.peer.v1.Peers/ConfirmDown" => {
+                    exchange
+                        .unary(service, |service, request| service.confirm_down(request))
+                }
+                "/quipu.peer.v1.Peers/Compare" => {
+                    exchange.unary(service, |service, request| service.compare(request))
+                }
+                "/quipu.peer.v1.Peers/Locate" => {
+                    exchange.unary(service, |service, request| service.locate(request))
+                }
+                "/quipu.peer.v1.Peers/Transact" => {
+                    exchange.unary(service, |service, request| service.transact(request))
+                }
+                "/quipu.peer.v1.Peers/FetchChunk" => {
+                    exchange
+                        .unary(service, |service, request| service.fetch_chunk(request))
+                }
+                "/quipu.peer.v1.Peers/SecureChunks" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| service.secure_chunks(request),
+                        )
+                }
+                "/quipu.peer.v1.Peers/Control" => {
+                    exchange
+                        .streaming(service, |service, request| service.control(request))
+                }
+                "/quipu.peer.v1.Peers/Data" => {
+                    exchange.streaming(service, |service, request| service.data(request))
+                }
+                _ => exchange.unimplemented(),
+            }
+        }
     }
 }
