@@ -59,7 +59,7 @@ pub fn replay_command(scenario: &Scenario, directory: &Path) -> String {
 
 /// Command that runs this program, with the seeded bug that is on.
 fn program() -> String {
-    let plain = "scripts/cargo run --release --bin quipu-simulation --";
+    let plain = "cargo run --release --bin quipu-simulation --";
     match std::env::var(BUG_VARIABLE) {
         Ok(bug) => format!("{BUG_VARIABLE}={bug} $({plain} bugs --build quipu-simulation)"),
         Err(_) => plain.to_owned(),
@@ -138,7 +138,7 @@ mod tests {
     fn seed_reproduces_the_scenario_that_was_drawn_from_it() {
         let drawn = Scenario::draw(17);
         let directory = Path::new("a place/17-no-lost-record");
-        let by_seed = "scripts/cargo run --release --bin quipu-simulation -- replay 17";
+        let by_seed = "cargo run --release --bin quipu-simulation -- replay 17";
         assert_eq!(replay_command(&drawn, directory), by_seed);
         let smaller = Scenario { faults: Vec::new(), ..drawn };
         let by_file = format!("{by_seed} --scenario 'a place/17-no-lost-record/scenario.json'");

@@ -80,10 +80,10 @@ const CRATES: &[(&str, &str, &[&str])] = &[
             "quipu-raft",
             "quipu-sdk",
             "quipu-server",
-            "quipu-output",
             "quipu-postgres",
         ],
     ),
+    ("simulation/cli", "quipu-simulation-cli", &["quipu-simulation", "quipu-output"]),
     (
         "simulation/fuzz",
         "quipu-fuzz",

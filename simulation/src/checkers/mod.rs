@@ -26,6 +26,7 @@ mod reference;
 pub(crate) mod replicas;
 pub(crate) mod rules;
 pub(crate) mod transactions;
+#[cfg(feature = "postgres")]
 pub(crate) mod wal;
 
 #[cfg(test)]

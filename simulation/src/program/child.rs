@@ -98,7 +98,11 @@ impl Test {
     }
 
     pub(super) fn command(&self) -> String {
-        let profile = if cfg!(debug_assertions) { "" } else { " --release" };
+        let is_release = env::current_exe().is_ok_and(|program| {
+            // Tests lie in PROFILE/deps, and programs in PROFILE.
+            program.ancestors().skip(1).take(2).any(|directory| directory.ends_with("release"))
+        });
+        let profile = if is_release { " --release" } else { "" };
         self.name
             .as_ref()
             .map_or(format!("cargo run{profile}"), |name| format!("cargo test{profile} -- --exact {name}"))

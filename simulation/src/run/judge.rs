@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use super::followers;
 use super::probe::{RETRY_DELAY, append_until_acknowledged};
 use crate::checkers::access::AuditLog;
+#[cfg(feature = "postgres")]
 use crate::checkers::wal::StoredWal;
 use crate::cluster::Cluster;
 use crate::environment::Host;
@@ -22,8 +23,10 @@ use crate::environment::clock::now;
 use crate::history::{Call, Copies, Outcome, UNSEEN};
 use crate::scenario::{BurstPlan, LogPlan, names};
 use crate::violation::Violation;
+#[cfg(feature = "postgres")]
+use crate::workloads::wal;
 use crate::workloads::{
-    Context, Shared, burst, checkpoints, create, filling, groups, kafka, pipeline, placement, read, wal,
+    Context, Shared, burst, checkpoints, create, filling, groups, kafka, pipeline, placement, read,
 };
 
 /// Client number of the judge.
@@ -53,6 +56,7 @@ pub(super) enum JudgeTask {
     /// Read the audit log.
     Audit,
     /// Read the log of PostgreSQL's WAL.
+    #[cfg(feature = "postgres")]
     Wal,
     /// Create the logs of a burst.
     PrepareBurst(BurstPlan),
@@ -80,6 +84,7 @@ pub(super) enum JudgeResult {
     /// Contents of the audit log.
     Audit(AuditLog),
     /// Contents of the log of PostgreSQL's WAL.
+    #[cfg(feature = "postgres")]
     Wal(StoredWal),
     /// Longest time that an append took beside a burst.
     LongestAppend(Duration),
@@ -200,6 +205,7 @@ async fn execute(context: &Context, question: JudgeTask) -> JudgeResult {
             JudgeResult::Done
         }
         JudgeTask::Copies => JudgeResult::Copies(all_copies(context).await),
+        #[cfg(feature = "postgres")]
         JudgeTask::Wal => loop {
             if let Some(stored) = Box::pin(wal::read(context)).await {
                 break JudgeResult::Wal(stored);

@@ -85,6 +85,7 @@ impl Run<'_> {
         if self.scenario.judgement == Judgement::Full {
             self.check_followers();
         }
+        #[cfg(feature = "postgres")]
         self.check_wal();
         self.ask_kafka(KafkaTask::UseEverything);
         let mut jobs = self.scenario.clients.iter().flat_map(|client| &client.jobs);

@@ -31,6 +31,7 @@ mod program;
 mod readiness;
 mod recovered_copy;
 mod sleep;
+#[cfg(feature = "postgres")]
 mod wal;
 
 use std::cell::{Cell, RefCell};
@@ -57,6 +58,7 @@ use crate::violation::Violation;
 use crate::workloads::kafka::{KafkaClients, Task as KafkaTask};
 use crate::workloads::program::Program;
 use crate::workloads::recreate::RecreatedLogs;
+#[cfg(feature = "postgres")]
 use crate::workloads::wal::Database;
 use crate::workloads::{self, Shared, Stage};
 use judge::{Judge, JudgeResult, JudgeTask};
@@ -127,6 +129,7 @@ pub(crate) struct Run<'a> {
     recreated: Arc<Mutex<RecreatedLogs>>,
     groups: Arc<Mutex<Groups>>,
     access: Arc<Mutex<AccessHistory>>,
+    #[cfg(feature = "postgres")]
     database: Arc<Mutex<Database>>,
     kafka: Arc<Mutex<KafkaClients>>,
     verdicts: Judge,
@@ -196,6 +199,7 @@ impl<'a> Run<'a> {
             replicas: Arc::default(),
             disks: Arc::default(),
             access: Arc::default(),
+            #[cfg(feature = "postgres")]
             database: Arc::default(),
             kafka: Arc::default(),
             objects: cluster.nodes.values().find_map(|node| node.objects.clone()).unwrap_or_default(),
@@ -239,6 +243,7 @@ impl<'a> Run<'a> {
             recreated: Arc::clone(&shared.recreated),
             groups: Arc::clone(&shared.groups),
             access: Arc::clone(&shared.access),
+            #[cfg(feature = "postgres")]
             database: Arc::clone(&shared.database),
             kafka: Arc::clone(&shared.kafka),
             verdicts,
@@ -265,6 +270,7 @@ impl<'a> Run<'a> {
         self.check_catch_up();
         self.check_liveness();
         self.check_candidates();
+        #[cfg(feature = "postgres")]
         self.check_receivers();
         self.stage.send_replace(Stage::Finish);
         self.check_jobs_end();

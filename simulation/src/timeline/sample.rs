@@ -296,7 +296,7 @@ fn heading() -> Heading {
     Heading {
         seed: 4_711,
         commit: "d4c2fd5".to_owned(),
-        replay: "scripts/cargo run --release --bin quipu-simulation --bin simulate -- --seed 4711 --nodes 5 --chaos 8s"
+        replay: "cargo run --release --bin quipu-simulation --bin simulate -- --seed 4711 --nodes 5 --chaos 8s"
             .to_owned(),
         settings: settings.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec(),
         groups: vec![(1, "orders".to_owned()), (2, "payments".to_owned())],

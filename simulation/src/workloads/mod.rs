@@ -28,6 +28,7 @@ mod repeat;
 pub(crate) mod replica;
 mod resync;
 pub(crate) mod trim;
+#[cfg(feature = "postgres")]
 pub(crate) mod wal;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -106,6 +107,7 @@ pub(crate) struct Shared {
     /// Changes of access, and calls of users.
     pub(crate) access: Arc<Mutex<AccessHistory>>,
     /// The primaries of PostgreSQL, and the reports to them.
+    #[cfg(feature = "postgres")]
     pub(crate) database: Arc<Mutex<wal::Database>>,
     /// Requests and answers of Kafka's clients.
     pub(crate) kafka: Arc<Mutex<kafka::KafkaClients>>,
@@ -320,8 +322,12 @@ async fn do_job(context: Context, job: Job) {
         Job::Kafka { role, pause_ms } => Box::pin(kafka::run(context, role, pause_ms)).await,
         Job::Transactions { is_tiered } => Box::pin(kafka::transactions::run(&context, is_tiered)).await,
         Job::RevokeKeys => Box::pin(access::revoke_keys(context)).await,
+        #[cfg(feature = "postgres")]
         Job::Receive { log, plan } => Box::pin(wal::run(context, log, plan)).await,
+        #[cfg(feature = "postgres")]
         Job::Promote { log, after_ms } => Box::pin(wal::promote(context, log, after_ms)).await,
+        #[cfg(not(feature = "postgres"))]
+        Job::Receive { .. } | Job::Promote { .. } => panic!("this scenario needs the cargo feature postgres"),
         Job::Barrier { log, pause_ms } => barrier::run(context, log, pause_ms).await,
         Job::BarrierAtEachNode { log, pause_ms } => barrier::at_each_node(context, log, pause_ms).await,
         Job::Late { log, pause_ms } => late::run(context, log, pause_ms).await,

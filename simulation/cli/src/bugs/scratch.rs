@@ -13,7 +13,7 @@ use anyhow::{Context as _, bail};
 
 use super::bug::Bug;
 use super::seeding::{Sources, seed};
-use crate::cli::place;
+use crate::place;
 
 /// Dependencies in which bugs can be seeded: they make Raft's decisions.
 const VENDORED: [&str; 2] = ["openraft", "quorum-set"];
@@ -84,9 +84,11 @@ impl Scratch {
     /// Builds a program from the copy, and returns its path.
     pub(super) fn build(&self, program: &str) -> anyhow::Result<PathBuf> {
         self.seed_target()?;
-        let mut command = Command::new(self.source.join("scripts/cargo"));
+        let mut command = cargo();
         command.args(["build", "--release", "--offline", "--message-format", "short", "--bin", program]);
         command.env("QUIPU_HAS_BUGS", "1").env_remove("RUSTC_WORKSPACE_WRAPPER");
+        // These would replace the flags of .cargo/config.toml.
+        command.env_remove("RUSTFLAGS").env_remove("CARGO_ENCODED_RUSTFLAGS");
         let status = command.env("CARGO_TARGET_DIR", &self.target).current_dir(&self.source).status()?;
         anyhow::ensure!(
             status.success(),

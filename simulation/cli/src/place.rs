@@ -50,7 +50,7 @@ pub(crate) fn repository() -> &'static Path {
     static ROOT: LazyLock<PathBuf> = LazyLock::new(|| {
         let (current, built) = (std::env::current_dir().unwrap_or_default(), Path::new(env!("CARGO_MANIFEST_DIR")));
         let around = current.ancestors().find(|it| it.join("simulation/regressions.txt").exists());
-        around.or(built.parent()).expect("the crate lies in the repository").to_owned()
+        around.or(built.ancestors().nth(2)).expect("the crate lies in the repository").to_owned()
     });
     &ROOT
 }

@@ -1,6 +1,16 @@
-//! Command line: parses the arguments, runs the command, and returns an exit code.
+//! Command line of the simulator: runs seeds, repeats failures, and shrinks them.
 //!
-//! Only this module uses wall clocks, processes and files. Simulated runs do not.
+//! A package of its own, so that a user's tests compile the simulator without it. Only this program uses wall clocks,
+//! processes and files. Simulated runs do not.
+//!
+//! Exit codes: 0 all promises were kept, 1 a promise was broken, 2 wrong usage or the command could
+//! not do its work.
+#![forbid(unsafe_code)]
+
+#[cfg(not(tokio_unstable))]
+compile_error!(
+    "simulated runs repeat only with `--cfg tokio_unstable`; RUSTFLAGS in the environment replace those of .cargo/config.toml"
+);
 
 mod bugs;
 mod one;
@@ -19,6 +29,10 @@ use std::io;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+
+/// The allocator of `quipu`. That of the C library takes a tenth of a run.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Exit code if a command could not do its work, as for wrong usage.
 const EXIT_ERROR: u8 = 2;
@@ -56,8 +70,8 @@ enum Command {
     One(one::OneArguments),
 }
 
-/// Runs the command that the process was started with.
-pub(crate) fn run() -> ExitCode {
+fn main() -> ExitCode {
+    quipu_simulation::outside::fix_random_numbers();
     // A usage error ends the process here, with exit code 2.
     let command = Arguments::parse().command;
     let checked = if matches!(command, Command::Bugs(_) | Command::One(_)) { Ok(()) } else { bugs::check_variable() };
