@@ -2,3 +2,4 @@
 #![forbid(unsafe_code)]
 
 pub mod local_cluster;
+pub mod this_build;

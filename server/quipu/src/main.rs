@@ -43,7 +43,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// A record is acknowledged after a majority of its log's replicas has written it to disk. Nodes
 /// that failed, fell behind or lost their disk catch up by themselves.
 #[derive(Debug, Parser)]
-#[command(name = "quipu", version, max_term_width = 100, after_help = AFTER_HELP)]
+#[command(name = "quipu", version = quipu::this_build::version(), max_term_width = 100, after_help = AFTER_HELP)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,

@@ -18,7 +18,7 @@ Every command of `quipu` and of [`quipu-postgres`](#quipu-postgres), as `--help`
 take `--bootstrap`, `--timeout`, `--certs`, `--user`, `--secret-file` and `--profile`, which are described once for each program.
 
 <!-- Generated. After a change to the commands: \
-QUIPU_WRITE_DOCS=1 scripts/cargo test --release --workspace --bins generated_one -->
+QUIPU_WRITE_DOCS=1 cargo test --bins generated_one -->
 ";
 
 /// Columns of the help text, as on a wide terminal.

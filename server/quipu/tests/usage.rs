@@ -97,6 +97,22 @@ fn help_lists_connection_options_only_for_commands_that_connect() {
 }
 
 #[test]
+fn build_says_whether_it_is_optimized_and_what_it_lacks() {
+    let is_quick = std::path::Path::new(env!("CARGO_BIN_EXE_quipu")).ends_with("debug/quipu");
+    let version = text(&quipu(&["--version"]).stdout);
+    assert_eq!(version.contains("not optimized"), is_quick, "{version}");
+    assert_eq!(version.contains("without RocksDB"), !cfg!(feature = "rocksdb"), "{version}");
+    assert_eq!(version.contains("without cloud stores"), !cfg!(feature = "cloud"), "{version}");
+    // Both commands warn before they fail: one has no cluster, and the other no directory.
+    let node = ["serve", "--node-id", "1", "--peers", "1=127.0.0.1:1", "--data-dir", "/dev/null/data"];
+    for command in [&["bench", "append"][..], &node] {
+        let failed = quipu(command);
+        let output = text(&failed.stdout) + &text(&failed.stderr);
+        assert_eq!(output.contains("this build is not optimized"), is_quick, "{failed:?}");
+    }
+}
+
+#[test]
 fn variables_of_a_client_do_not_configure_a_node() {
     let variables = [("QUIPU_CERTS", "/of-a-client"), ("QUIPU_USER", "ann"), ("QUIPU_SECRET", "quipu_secret_marked")];
     let shown = quipu_with(&variables, &["config", "show"]);

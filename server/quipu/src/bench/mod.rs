@@ -20,6 +20,9 @@ pub(crate) enum BenchCommand {
 
 impl BenchCommand {
     pub(crate) async fn run(self, connection: &ConnectionArguments, environment: &Environment) -> Result<(), Failure> {
+        if let Some(warning) = quipu::this_build::speed_warning() {
+            quipu_cli::report(warning);
+        }
         match self {
             Self::Append(arguments) => bench::append(arguments, connection, environment).await,
             Self::Read(arguments) => bench::read(arguments, connection, environment).await,

@@ -119,6 +119,9 @@ async fn serve(
     {
         tracing::warn!(%error, "cannot protect the keys in memory from core dumps and debuggers");
     }
+    if let Some(warning) = quipu::this_build::speed_warning() {
+        tracing::warn!("{warning}");
+    }
     let mut signals = Signals::listen()?;
     system::raise_descriptor_limit();
     let mut outside = system::environment(&directory, config.settings(), quipu_rocksdb::OPEN)?;
