@@ -1,16 +1,25 @@
 //! A client that appends continuously and records the result of each append.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quipu_protocol::{LogName, Offset};
 use quipu_sdk::{AppendError, Client, Delivery, Producer, ProducerConfig, system};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::pace::Pace;
+
 /// Appends in flight at a time.
 const IN_FLIGHT: usize = 64;
+/// Appends in a burst.
+const BURST: u64 = 16;
+/// Time between two bursts, while no test waits for acknowledgements.
+const REST: Duration = Duration::from_millis(250);
 
 /// An appender that runs in the background.
 pub struct Appender {
     log: LogName,
+    pace: Pace,
     stop: watch::Sender<bool>,
     acknowledged: watch::Receiver<u64>,
     ledger: oneshot::Receiver<Ledger>,
@@ -36,12 +45,15 @@ impl Appender {
         let (finished, ledger) = oneshot::channel();
         let (deliveries, delivered) = mpsc::channel(IN_FLIGHT);
         let (log, sent_to) = (log.clone(), log.clone());
+        let pace = Pace::resting_for(REST);
+        let shared_pace = pace.clone();
         let run = async move {
-            let ((), ledger) = tokio::join!(send(producer, &sent_to, deliveries, stopped), keep(delivered, progress));
+            let ((), ledger) =
+                tokio::join!(send(producer, &sent_to, &shared_pace, deliveries, stopped), keep(delivered, progress));
             let _ = finished.send(ledger);
         };
         system::environment().tasks.spawn("appender", Box::pin(run)).detach();
-        Self { log, stop, acknowledged, ledger }
+        Self { log, pace, stop, acknowledged, ledger }
     }
 
     /// Waits until it has `records` acknowledged records since its start.
@@ -50,7 +62,7 @@ impl Appender {
         // `wait_for` returns a read lock. It is dropped before the count is read again:
         // otherwise an acknowledgement in between would cause a deadlock.
         let reaching = async { acknowledged.wait_for(|&n| n >= records).await.map(drop) };
-        let reached = tokio::time::timeout(crate::TIMEOUT, reaching).await;
+        let reached = self.pace.at_full_speed(tokio::time::timeout(crate::TIMEOUT, reaching)).await;
         let so_far = *self.acknowledged.borrow();
         match reached {
             Ok(Ok(())) => {}
@@ -85,10 +97,11 @@ impl Appender {
 async fn send(
     producer: Producer,
     log: &LogName,
+    pace: &Pace,
     deliveries: mpsc::Sender<(Bytes, Delivery)>,
     stop: watch::Receiver<bool>,
 ) {
-    for number in 0.. {
+    for number in 0_u64.. {
         if *stop.borrow() {
             break;
         }
@@ -97,6 +110,9 @@ async fn send(
         let delivery = producer.send(record).await.unwrap_or_else(|error| panic!("record {number}: {error:?}"));
         if deliveries.send((value, delivery)).await.is_err() {
             break;
+        }
+        if (number + 1).is_multiple_of(BURST) {
+            pace.end_burst().await;
         }
     }
 }
@@ -120,12 +136,14 @@ async fn keep(mut delivered: mpsc::Receiver<(Bytes, Delivery)>, progress: watch:
 pub(crate) fn payload(log: &LogName, number: u64) -> Bytes {
     let mut value = format!("{log}/{number:08}/").into_bytes();
     let mut state = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    for _ in 0..state % 601 {
+    let length = value.len() + (state % 601) as usize;
+    while value.len() < length {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
-        value.push(state.to_le_bytes()[3]);
+        value.extend_from_slice(&state.to_le_bytes());
     }
+    value.truncate(length);
     value.into()
 }
 

@@ -1,15 +1,22 @@
 //! A client that reads a log continuously and compares each record with the one that an
 //! [`Appender`](crate::Appender) sent.
 
+use std::time::Duration;
+
 use quipu_protocol::LogName;
 use quipu_sdk::{Client, NodeId, ReadError, ReadRecord, ReaderConfig, system};
 use tokio::sync::{oneshot, watch};
 
 use crate::TIMEOUT;
 use crate::appender::{number_of, payload};
+use crate::pace::Pace;
+
+/// Time between two passes, while no test waits for one.
+const REST: Duration = Duration::from_secs(1);
 
 /// A reader in the background. It repeats linearizable reads of the whole log.
 pub struct Auditor {
+    pace: Pace,
     stop: watch::Sender<bool>,
     passes: watch::Receiver<u64>,
     found: oneshot::Receiver<Result<(), String>>,
@@ -22,11 +29,13 @@ impl Auditor {
         let (progress, passes) = watch::channel(0);
         let (finished, found) = oneshot::channel();
         let (client, log) = (client.clone(), log.clone());
+        let pace = Pace::resting_for(REST);
+        let shared_pace = pace.clone();
         let run = async move {
-            let _ = finished.send(audit(&client, &log, &stopped, &progress).await);
+            let _ = finished.send(audit(&client, &log, &shared_pace, &stopped, &progress).await);
         };
         system::environment().tasks.spawn("auditor", Box::pin(run)).detach();
-        Self { stop, passes, found }
+        Self { pace, stop, passes, found }
     }
 
     /// Waits until it has read every record that the log has now.
@@ -37,7 +46,7 @@ impl Auditor {
         // The current pass may have begun earlier.
         let enough = *self.passes.borrow() + 2;
         let reaching = async { self.passes.wait_for(|&passes| passes >= enough).await.map(drop) };
-        let reached = tokio::time::timeout(TIMEOUT, reaching).await;
+        let reached = self.pace.at_full_speed(tokio::time::timeout(TIMEOUT, reaching)).await;
         let reached = reached.unwrap_or_else(|_| panic!("the log was not read twice within {TIMEOUT:?}"));
         if reached.is_err() {
             let found = self.found.try_recv();
@@ -76,6 +85,7 @@ pub async fn reads_own_copy(client: &Client, log: &LogName, node: NodeId) -> Res
 async fn audit(
     client: &Client,
     log: &LogName,
+    pace: &Pace,
     stopped: &watch::Receiver<bool>,
     progress: &watch::Sender<u64>,
 ) -> Result<(), String> {
@@ -92,6 +102,7 @@ async fn audit(
             }
         }
         progress.send_modify(|passes| *passes += 1);
+        pace.end_burst().await;
     }
     Ok(())
 }

@@ -2,13 +2,16 @@
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::OnceLock;
 use std::time::SystemTime;
 use std::{env, fs};
 
+use crate::not_tested;
+
 /// Binary under test.
 ///
-/// `cargo test --workspace` builds it into the directory above that of the tests.
+/// `cargo test` builds it into the directory above that of the tests.
 /// `QUIPU_BINARY` names another one.
 ///
 /// # Panics
@@ -16,6 +19,26 @@ use std::{env, fs};
 pub fn quipu() -> &'static Path {
     static FOUND: OnceLock<PathBuf> = OnceLock::new();
     FOUND.get_or_init(|| find("quipu", "QUIPU_BINARY"))
+}
+
+/// Returns true if the binary under test was built with RocksDB. Otherwise reports that the test is skipped.
+///
+/// # Panics
+/// If it was not, and `QUIPU_REQUIRE_ROCKSDB` is set.
+pub fn has_rocksdb() -> bool {
+    let is_built = has("RocksDB");
+    assert!(is_built || env::var_os("QUIPU_REQUIRE_ROCKSDB").is_none(), "{} lacks RocksDB", quipu().display());
+    is_built
+}
+
+/// Returns false, and reports that the test is skipped, if the version of the binary says "without `part`".
+pub(crate) fn has(part: &str) -> bool {
+    let version = Command::new(quipu()).arg("--version").output().expect("quipu can be started");
+    let is_missing = String::from_utf8_lossy(&version.stdout).contains(&format!("without {part}"));
+    if is_missing {
+        not_tested(&format!("quipu was built without {part} (make test builds it in)"));
+    }
+    !is_missing
 }
 
 /// The binary `quipu-postgres`, found like [`quipu`]. `QUIPU_POSTGRES_BINARY` names another one.
@@ -35,7 +58,7 @@ fn find(name: &str, variable: &str) -> PathBuf {
     path
 }
 
-/// Directory of this test's profile, to which cargo writes binaries, such as `target/release`.
+/// Directory of this test's profile, to which cargo writes binaries, such as `target/debug`.
 pub(crate) fn artifacts() -> PathBuf {
     let test = env::current_exe().expect("the running test's path");
     test.ancestors().nth(2).expect("a test lies in PROFILE/deps").to_owned()

@@ -32,6 +32,7 @@ mod load;
 mod lossy_disk;
 mod minio;
 mod node;
+mod pace;
 mod ports;
 pub mod postgres;
 mod program;
@@ -43,7 +44,7 @@ mod waiting;
 
 pub use appender::{Appender, Ledger};
 pub use auditor::{Auditor, reads_own_copy};
-pub use binary::quipu;
+pub use binary::{has_rocksdb, quipu};
 pub use browser::Browser;
 pub use client_runtime::ClientRuntime;
 pub use cluster::{Cluster, ClusterShape};

@@ -11,16 +11,20 @@ use quipu_sdk::{Client, Producer, ProducerConfig, Reader, ReaderConfig, system};
 use tokio::sync::watch;
 
 use crate::appender::payload;
+use crate::pace::Pace;
 use crate::{Ledger, TIMEOUT};
 
 /// Appends in flight at a time. Few, so that commands and nodes get their share of the machine.
 const IN_FLIGHT: usize = 4;
+/// Time between two bursts of that many appends, while no test waits for them.
+const REST: Duration = Duration::from_millis(200);
 /// Records that show that the load continues.
 const STEP: u64 = 50;
 
 /// Load in the background. Dropping it ends its tasks.
 pub struct Load {
     log: LogName,
+    pace: Pace,
     progress: watch::Sender<Progress>,
     _tasks: [Task; 2],
 }
@@ -57,11 +61,12 @@ impl Load {
         let producer = writer.producer(log, ProducerConfig { batch_records: 1, ..ProducerConfig::default() });
         let reader = reader.reader(log, ReaderConfig { follow: true, ..ReaderConfig::default() });
         let progress = watch::Sender::new(Progress::default());
+        let pace = Pace::resting_for(REST);
         let tasks = [
-            spawn(&progress, append(producer.expect("a producer"), log.clone(), progress.clone())),
+            spawn(&progress, append(producer.expect("a producer"), log.clone(), pace.clone(), progress.clone())),
             spawn(&progress, follow(reader.expect("a reader"), log.clone(), progress.clone())),
         ];
-        Self { log: log.clone(), progress, _tasks: tasks }
+        Self { log: log.clone(), pace, progress, _tasks: tasks }
     }
 
     /// Waits until further records are acknowledged and read.
@@ -74,7 +79,7 @@ impl Load {
     }
 
     /// Stops appending, waits until every record is acknowledged and read, and returns the ledger.
-    /// Prints the longest stalls, which `--show-output` shows.
+    /// Prints the longest stalls, which `--show-output` shows. They include rests, unless `QUIPU_FULL_LOAD` is set.
     ///
     /// # Panics
     /// See [`Self::continues`].
@@ -91,7 +96,7 @@ impl Load {
     async fn reaches(&self, is_reached: impl Fn(&Progress) -> bool) -> Progress {
         let mut progress = self.progress.subscribe();
         let reaching = async { progress.wait_for(|now| now.failure.is_some() || is_reached(now)).await.is_ok() };
-        let in_time = tokio::time::timeout(TIMEOUT, reaching).await.is_ok();
+        let in_time = self.pace.at_full_speed(tokio::time::timeout(TIMEOUT, reaching)).await.is_ok();
         let now = self.progress.borrow().clone();
         assert!(now.failure.is_none(), "the load on {} has failed: {now:?}", self.log);
         assert!(in_time, "the load on {} is stuck after {TIMEOUT:?}: {now:?}", self.log);
@@ -109,9 +114,9 @@ fn spawn(progress: &watch::Sender<Progress>, work: impl Future<Output = Result<(
     system::environment().tasks.spawn("load", Box::pin(run))
 }
 
-async fn append(producer: Producer, log: LogName, progress: watch::Sender<Progress>) -> Result<(), String> {
+async fn append(producer: Producer, log: LogName, pace: Pace, progress: watch::Sender<Progress>) -> Result<(), String> {
     let clock = system::environment().clock;
-    let (mut in_flight, mut sent) = (VecDeque::new(), 0);
+    let (mut in_flight, mut sent) = (VecDeque::new(), 0_u64);
     loop {
         let is_stopping = progress.borrow().is_stopping;
         while !is_stopping && in_flight.len() < IN_FLIGHT {
@@ -128,6 +133,9 @@ async fn append(producer: Producer, log: LogName, progress: watch::Sender<Progre
             now.acknowledged += 1;
             now.append_stall.end(clock.monotonic());
         });
+        if (number + 1).is_multiple_of(IN_FLIGHT as u64) {
+            pace.end_burst().await;
+        }
     }
     progress.send_modify(|now| now.has_stopped = true);
     Ok(())

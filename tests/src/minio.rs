@@ -5,7 +5,7 @@ use std::process::{Child, Stdio};
 
 use tempfile::TempDir;
 
-use crate::{Command, Ports, eventually, not_tested};
+use crate::{Command, Ports, binary, eventually, not_tested};
 
 const LOGIN: &str = "testtest";
 
@@ -21,8 +21,11 @@ impl Minio {
     /// Address of its bucket, with a prefix.
     pub const STORE: &str = "s3://bucket/quipu";
 
-    /// Starts one; `None` if MinIO is not installed.
+    /// Starts one; `None` if MinIO is not installed, or `quipu` has no client for it.
     pub async fn find() -> Option<Self> {
+        if !binary::has("cloud stores") {
+            return None;
+        }
         let variable = |name| std::env::var_os(name).unwrap_or_default();
         let cache =
             std::env::var_os("QUIPU_CACHE").map_or(Path::new(&variable("HOME")).join(".cache/quipu"), PathBuf::from);

@@ -7,7 +7,7 @@
 //!   drop    ──► control file is gone ──► shim calls the real fdatasync, returns
 //! ```
 //!
-//! The test compiles the library with the C compiler that builds RocksDB.
+//! The test compiles the library with the C compiler that every build needs.
 
 use std::ffi::OsString;
 use std::fs;

@@ -7,8 +7,9 @@ use std::time::Duration;
 /// busy. Only failing tests wait so long.
 pub const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Time between two polls.
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// Time between two polls. It grows during a long wait, in which polls would take much of the nodes' time.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(25);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Calls `look` until it succeeds, and returns the result.
 ///
@@ -17,12 +18,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 pub async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Result<T, String>) -> T {
     let mut last = String::from("it was never checked");
     let looking = async {
+        let mut interval = MIN_POLL_INTERVAL;
         loop {
             match look().await {
                 Ok(seen) => return seen,
                 Err(complaint) => last = complaint,
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(interval).await;
+            interval = MAX_POLL_INTERVAL.min(interval + interval / 4);
         }
     };
     match tokio::time::timeout(TIMEOUT, looking).await {

@@ -145,6 +145,7 @@ async fn leader_that_finds_damage_while_it_replicates_hands_over_before_it_stops
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: a slow variant"]
 async fn leader_that_gets_read_errors_while_it_replicates_hands_over_before_it_stops() {
     a_leader_that_cannot_send_hands_over_before_it_stops(lose).await;
 }

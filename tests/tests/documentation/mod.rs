@@ -81,6 +81,23 @@ fn named_tests_and_promises_exist() {
     assert!(missing.is_empty(), "no test or promise has this name:\n{}", missing.join("\n"));
 }
 
+#[test]
+fn quick_tests_cover_every_guarantee() {
+    let (pages, sources) = (pages(), sources());
+    let functions = functions(&sources);
+    // Each guarantee begins with a paragraph in bold.
+    let guarantees: Vec<&str> = pages[Path::new("docs/verification.md")].split("\n\n**").skip(1).collect();
+    assert!(guarantees.len() > 50, "only {} guarantees were recognized", guarantees.len());
+    let mut uncovered = Vec::new();
+    for guarantee in guarantees {
+        let tests: Vec<String> = code_spans(guarantee).into_iter().filter(|name| is_test(name)).collect();
+        if !tests.is_empty() && tests.iter().all(|name| is_long(&functions, name)) {
+            uncovered.push(tests.join(", "));
+        }
+    }
+    assert!(uncovered.is_empty(), "`make test` runs no test of these guarantees:\n{}", uncovered.join("\n"));
+}
+
 /// Markdown files of the repository's root, the book and the seeded bugs, by path relative to the repository.
 fn pages() -> BTreeMap<PathBuf, String> {
     let mut pages = BTreeMap::new();
@@ -194,6 +211,18 @@ fn is_defined(functions: &Functions<'_>, name: &str) -> bool {
     let modules: Vec<&str> = modules.split("::").filter(|module| !module.is_empty()).collect();
     functions.get(function).is_some_and(|files| {
         files.iter().any(|(path, source)| modules.iter().all(|module| is_in_module(path, source, module)))
+    })
+}
+
+/// True if the test has the attribute `ignore`, which leaves it to `make test-long`.
+fn is_long(functions: &Functions<'_>, name: &str) -> bool {
+    let function = name.rsplit("::").next().unwrap_or(name);
+    let definition = format!("fn {function}(");
+    let mut sources = functions.get(function).into_iter().flatten();
+    sources.any(|(_, source)| {
+        let before = source.split_once(&definition).map_or("", |(before, _)| before);
+        let attributes = before.rsplit("\n\n").next().unwrap_or_default();
+        attributes.contains("#[ignore")
     })
 }
 

@@ -17,6 +17,7 @@ pub(crate) async fn comes_to_be_on(cluster: &Cluster, log: &str, nodes: &[u64]) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: scale"]
 async fn three_more_nodes_get_their_share_of_300_logs_with_the_fewest_moves() {
     let cluster = Cluster::of(6).founded_by(3).setting("raft.sleep_after_ms", 300).prepare();
     start(&cluster, &[1, 2, 3]).await;
@@ -63,6 +64,7 @@ async fn three_more_nodes_get_their_share_of_300_logs_with_the_fewest_moves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn zone_of_three_dies_under_load_and_its_replica_is_restored_and_returned() {
     let cluster = Secured::of(Cluster::of(6).prepare()).await;
     for (node, zone) in cluster.nodes().iter().zip(["a", "a", "b", "b", "c", "c"]) {

@@ -76,6 +76,7 @@ async fn put_and_get_transfer_only_the_chunks_that_the_other_side_lacks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: scale"]
 async fn download_of_a_trailer_skips_earlier_chunks_and_their_lists() {
     const AVERAGE_CHUNK: usize = 256;
     let cluster = Cluster::start(1).await;
@@ -153,6 +154,7 @@ async fn abort_ends_only_an_upload_and_delete_only_a_checkpoint() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: scale"]
 async fn upload_and_download_continue_after_kills_and_need_a_majority() {
     let cluster = Cluster::start(3).await;
     let log = cluster.create("orders").await;

@@ -97,9 +97,10 @@ async fn pipeline_that_is_stopped_at_any_moment_copies_each_record_once() {
 
     let (mut runs, mut kills) = (0, 0);
     while values(cluster.client(), &output).await.len() < usize::try_from(RECORDS).expect("few") {
-        // Interrupted at any point: an append in flight may be stored later.
+        // Interrupted at any point: an append in flight may be stored later. The time grows, so that a slow machine
+        // gets beyond the pipeline's start too.
         let pipeline = exactly_once_pipeline::run(cluster.client(), &input, &output);
-        let _ = tokio::time::timeout(Duration::from_millis(150 + 37 * (runs % 9)), pipeline).await;
+        let _ = tokio::time::timeout(Duration::from_millis(150 + 37 * runs), pipeline).await;
         runs += 1;
         if runs % 3 == 1 && kills < 3 {
             let killed = cluster.leader_of(output.as_str()).await.kill();

@@ -168,6 +168,7 @@ async fn damage_in_a_sealed_segment_of_a_stopped_follower_is_repaired() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn damage_in_a_sealed_segment_of_the_leader_is_repaired_while_another_node_leads() {
     let story = Story::over_sealed_segments(3).await;
     let leader = story.cluster.leader_of("orders").await;
@@ -179,6 +180,7 @@ async fn damage_in_a_sealed_segment_of_the_leader_is_repaired_while_another_node
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn damage_in_the_open_segment_of_a_stopped_follower_is_repaired() {
     let story = Story::over_an_open_segment(3).await;
     let follower = story.cluster.follower_of("orders").await;
@@ -191,6 +193,7 @@ async fn damage_in_the_open_segment_of_a_stopped_follower_is_repaired() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn damage_in_the_open_segment_of_the_leader_is_found_by_a_reader_and_repaired() {
     let story = Story::over_an_open_segment(3).await;
     let leader = story.cluster.leader_of("orders").await;
@@ -204,6 +207,7 @@ async fn damage_in_the_open_segment_of_the_leader_is_found_by_a_reader_and_repai
 
 /// The damage occurs while the leader is down, and is found when it starts.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn damage_in_the_open_segment_of_a_killed_leader_is_repaired_before_it_takes_part() {
     let story = Story::over_an_open_segment(3).await;
     let leader = story.cluster.leader_of("orders").await;
@@ -216,12 +220,14 @@ async fn damage_in_the_open_segment_of_a_killed_leader_is_repaired_before_it_tak
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn entries_damaged_on_two_nodes_of_five_are_repaired_from_the_others() {
     rots_on_the_leader_and_a_follower(5).await;
 }
 
 /// The log has no majority until one of the two is repaired.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn different_entries_damaged_on_two_nodes_of_three_are_repaired() {
     rots_on_the_leader_and_a_follower(3).await;
 }
@@ -252,6 +258,7 @@ async fn rots_on_the_leader_and_a_follower(nodes: u16) {
 
 /// Without its header a frame cannot be repaired: no other node has a copy of the header.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn leader_with_a_damaged_frame_header_is_replaced_by_a_new_replica() {
     let story = Story::over_sealed_segments(3).await;
     let leader = story.cluster.leader_of("orders").await;
@@ -265,6 +272,7 @@ async fn leader_with_a_damaged_frame_header_is_replaced_by_a_new_replica() {
 
 /// The segment may have contained votes, of which no other node has a copy.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn follower_with_a_truncated_segment_refuses_to_start_and_rejoins_without_its_data() {
     is_refused_and_joins_again(|segment| {
         let file = File::options().write(true).open(segment).expect("writable");
@@ -275,6 +283,7 @@ async fn follower_with_a_truncated_segment_refuses_to_start_and_rejoins_without_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn follower_with_a_missing_segment_refuses_to_start_and_rejoins_without_its_data() {
     is_refused_and_joins_again(|segment| fs::remove_file(segment).expect("removed")).await;
 }

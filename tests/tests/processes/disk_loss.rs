@@ -34,6 +34,7 @@ async fn leader_that_lost_its_disk_rejoins_under_a_new_replica_id() {
 /// At the end, none of the disks is left on which the records were acknowledged, and nodes that
 /// lost their disks have led the catalog.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn every_disk_can_be_lost_in_turn() {
     let cluster = Cluster::start(3).await;
     let ledger = cluster.appends("orders", 1_000).await;

@@ -11,11 +11,13 @@ async fn doctor_mends_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: scale"]
 async fn doctor_mends_a_full_disk() {
     play("full-disk", "The largest log is debug").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn doctor_mends_a_flipped_bit_and_a_forgotten_hold() {
     play("flipped-bit", "has returned wrong bytes").await;
     play("forgotten-hold", "the unused hold migration").await;

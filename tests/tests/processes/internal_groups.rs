@@ -51,6 +51,7 @@ async fn reader_groups_and_leaderships_survive_two_lost_nodes_of_five_and_a_thir
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn coordinators_and_the_audit_log_grow_with_a_cluster_from_one_node_to_five() {
     let cluster = Secured::of(Cluster::of(5).growing().prepare()).await;
     let is_about = |log: &'static str| move |record: &serde_json::Value| record["target"].to_string().contains(log);

@@ -1,7 +1,7 @@
 //! Tests with real `quipu serve` processes on a real disk.
 //!
 //! All of them are in one program, since linking takes longer than most tests. Run one module with
-//! `scripts/cargo test --release --test processes failover::`.
+//! `cargo test --test processes failover::`.
 #![forbid(unsafe_code)]
 
 mod administration;
@@ -20,6 +20,7 @@ mod damage_under_load;
 mod data_directory;
 mod disk_loss;
 mod durability;
+mod engines;
 mod failover;
 mod full_disks;
 mod gameday;

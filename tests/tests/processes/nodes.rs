@@ -38,6 +38,7 @@ async fn ends_as_removed(node: &Node) {
 
 /// The client knows only node 1, which is gone in the end.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn cluster_grows_from_one_node_to_five_and_shrinks_to_three_under_load() {
     let cluster = Secured::of(Cluster::of(5).founded_by(1).prepare()).await;
     start(&cluster, &[1]).await;
@@ -77,6 +78,7 @@ async fn cluster_grows_from_one_node_to_five_and_shrinks_to_three_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn all_three_original_nodes_are_replaced_under_load() {
     let cluster = Secured::of(Cluster::of(6).founded_by(3).prepare()).await;
     start(&cluster, &[1, 2, 3]).await;

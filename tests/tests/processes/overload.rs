@@ -12,6 +12,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 const LOGS: usize = 1_000;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: scale"]
 async fn burst_of_wake_ups_is_served_beside_other_logs_and_ends() {
     let cluster = Cluster::of(3).with_http().setting("raft.sleep_after_ms", 5_000).start().await;
     let logs = create_logs(&cluster, LOGS).await;
@@ -41,6 +42,7 @@ async fn burst_of_wake_ups_is_served_beside_other_logs_and_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: scale"]
 async fn more_busy_logs_than_may_be_awake_are_all_served() {
     let cluster =
         Cluster::of(3).setting("raft.max_awake_logs", 16).setting("raft.concurrent_wake_ups", 2).start().await;
@@ -59,6 +61,7 @@ async fn more_busy_logs_than_may_be_awake_are_all_served() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: scale"]
 async fn replicas_without_a_majority_do_not_keep_waking_each_other() {
     let cluster = Cluster::of(5).with_http().setting("raft.sleep_after_ms", 500).start().await;
     let five = LogConfig { replicas: Some(5), ..LogConfig::default() };

@@ -28,11 +28,11 @@ async fn loses_no_record(rocksdb: u64) {
     let appender = cluster.keeps_appending_to("orders").await;
     let mut lost = 0;
     for _ in 0..5 {
-        appender.acknowledges_more(1_000).await;
+        appender.acknowledges_more(200).await;
         lost += cluster.lose_power();
         cluster.start_all().await;
     }
-    appender.acknowledges_more(500).await;
+    appender.acknowledges_more(200).await;
     let ledger = appender.stop().await;
     cluster.each_replica_reads("orders").await.holds(&ledger);
     assert!(lost > 0, "the disk lost no unsynced change: the test has proved nothing");

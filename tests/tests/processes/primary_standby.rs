@@ -31,6 +31,7 @@ const PRIMARY: &[&str] = &["primary: "];
 const LIVE_STANDBY: &[&str] = &["standby: live"];
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a search"]
 async fn stores_are_equal_and_complete_after_ten_random_kills_of_them_and_of_nodes() -> Result<(), BoxError> {
     if Program::is_this_process() {
         return example::run(&env::var(NAME)?, Duration::from_millis(env::var(SESSION_MS)?.parse()?)).await;

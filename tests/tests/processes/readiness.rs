@@ -87,6 +87,7 @@ async fn is_ready_in_every_way(cluster: &Cluster, node: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn next_disk_may_go_as_soon_as_a_replaced_node_is_ready() {
     let (cluster, logs) = with_sleeping_logs().await;
     is_ready_in_any_way(&cluster, cluster.node(3).kill().erase_data().start()).await;
@@ -137,6 +138,7 @@ async fn restarted_node_is_ready_only_with_the_checkpoint_that_it_missed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn node_whose_new_disk_is_too_small_is_not_up_and_names_the_log() {
     if !LossyDisk::can_be_mounted() {
         not_tested("no file system can be mounted here (that takes root and /dev/fuse)");

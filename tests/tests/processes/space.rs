@@ -138,6 +138,7 @@ async fn keeps(cluster: &Cluster, kept: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: scale"]
 async fn trim_on_a_nearly_full_disk_makes_space_for_appends_even_after_a_kill() {
     if !LossyDisk::can_be_mounted() {
         not_tested("no file system can be mounted here (that takes root and /dev/fuse)");

@@ -78,7 +78,17 @@ async fn reads(cluster: &Cluster, log: &str, expected: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn transfers_add_up_while_each_node_and_the_tellers_are_killed() {
+    transfers_add_up(3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a search"]
 async fn transfers_add_up_while_nodes_and_tellers_are_killed_twenty_times() {
+    transfers_add_up(20).await;
+}
+
+async fn transfers_add_up(kills_of_nodes: usize) {
     let cluster = &Cluster::start(3).await;
     let (logs, moved, kills, is_over) =
         (&accounts(cluster).await, &watch::Sender::new(0), &watch::Sender::new(()), &AtomicBool::new(false));
@@ -117,7 +127,7 @@ async fn transfers_add_up_while_nodes_and_tellers_are_killed_twenty_times() {
             let goal = *moved.borrow() + 5;
             within(moved.subscribe().wait_for(|sum| *sum >= goal)).await.expect("a sender");
         };
-        for node in cluster.nodes().iter().cycle().take(20) {
+        for node in cluster.nodes().iter().cycle().take(kills_of_nodes) {
             progress().await;
             node.kill();
             progress().await;

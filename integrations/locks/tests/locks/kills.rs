@@ -11,10 +11,13 @@ use futures_util::future::join_all;
 use quipu_locks::Answer;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 
 const TTL: Duration = Duration::from_secs(1);
+
+/// The tests use the same ports, one after the other.
+static PORTS: Mutex<()> = Mutex::const_new(());
 
 /// Each run of the tests has a loopback address of its own.
 fn address(port: u64) -> String {
@@ -46,7 +49,18 @@ async fn call(request: &str, body: &str) -> Option<Answer> {
 }
 
 #[tokio::test]
+async fn two_kills_lose_no_write_and_give_no_lock_to_two_owners() {
+    lose_no_write_and_give_no_lock_to_two_owners(2).await;
+}
+
+#[tokio::test]
+#[ignore = "long: a search"]
 async fn ten_kills_lose_no_write_and_give_no_lock_to_two_owners() {
+    lose_no_write_and_give_no_lock_to_two_owners(10).await;
+}
+
+async fn lose_no_write_and_give_no_lock_to_two_owners(kills: u32) {
+    let _ports = PORTS.lock().await;
     let directory = tempfile::tempdir().unwrap();
     let mut processes: BTreeMap<_, _> =
         (1..).zip(join_all((1..=3).map(|id| start(id, directory.path()))).await).collect();
@@ -75,7 +89,7 @@ async fn ten_kills_lose_no_write_and_give_no_lock_to_two_owners() {
         writes.subscribe().wait_for(|writes| writes.len() > before + 2).await.map(drop).unwrap();
     };
     let kill = async {
-        for _ in 0..10 {
+        for _ in 0..kills {
             progress().await;
             let id = 1 + below(3);
             processes.get_mut(&id).unwrap().kill().await.unwrap();
@@ -94,5 +108,8 @@ async fn ten_kills_lose_no_write_and_give_no_lock_to_two_owners() {
     }
     for (key, written) in writes.send_replace(Vec::new()) {
         assert_eq!(call(&format!("GET /values/{key}"), "").await, Some(written));
+    }
+    for process in processes.values_mut() {
+        process.kill().await.unwrap();
     }
 }

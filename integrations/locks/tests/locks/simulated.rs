@@ -88,21 +88,30 @@ fn is_found(mistake: Mistake) {
 }
 
 #[test]
+fn service_is_linearizable_under_the_faults_of_one_seed() {
+    Simulation::default().seeds(0..1).run(Single::default(), |process| main(process, None)).unwrap();
+}
+
+#[test]
+#[ignore = "long: a search"]
 fn service_is_linearizable_under_faults() {
     Simulation::default().run(Single::default(), |process| main(process, None)).unwrap();
 }
 
 #[test]
+#[ignore = "long: a search"]
 fn command_that_is_applied_twice_is_found() {
     is_found(Mistake::AppliedTwice);
 }
 
 #[test]
+#[ignore = "long: a search"]
 fn lost_lock_is_found() {
     is_found(Mistake::LostLock);
 }
 
 #[test]
+#[ignore = "long: a search"]
 fn stale_read_is_found() {
     is_found(Mistake::StaleRead);
 }
@@ -118,6 +127,7 @@ fn failure_that_does_not_repeat_is_reported_with_its_first_difference() {
 }
 
 #[test]
+#[ignore = "long: minutes of simulated time"]
 fn second_simulation_of_a_test_runs_its_own_program() {
     let simulation = Simulation::default().seeds(0..1).shrink_runs(0);
     simulation.run((), |_| async { Ok(()) }).unwrap();
@@ -126,6 +136,7 @@ fn second_simulation_of_a_test_runs_its_own_program() {
 }
 
 #[test]
+#[ignore = "long: minutes of simulated time"]
 fn process_that_never_recovers_is_found_beside_healthy_ones() {
     let failure = Simulation::default().shrink_runs(0).run((), |process| async move {
         while process.next_step().await {

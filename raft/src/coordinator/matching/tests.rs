@@ -186,6 +186,7 @@ fn new_leader_scans_every_group_and_repeats_a_scan_that_was_lost() {
 /// A coordinator with many groups in a cluster with many logs. If every change cost as much as the
 /// first scan of a new leader, it would take `GROUPS * LOGS` comparisons.
 #[test]
+#[ignore = "long: scale"]
 fn changed_log_is_matched_once_per_group() {
     const GROUPS: usize = 1_000;
     const LOGS: usize = 10_000;

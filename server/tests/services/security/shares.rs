@@ -183,6 +183,7 @@ async fn fill(width: usize, call: impl AsyncFn() -> Result<(), Kind>) -> String 
 }
 
 #[tokio::test]
+#[ignore = "long: scale"]
 async fn user_with_default_quotas_takes_all_it_can_and_another_one_still_succeeds() {
     let cluster =
         Cluster::start_with(&[1], &[("storage.low_space_bytes", LOW_SPACE), ("server.max_connections", 128)]).await;

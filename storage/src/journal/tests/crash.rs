@@ -125,6 +125,7 @@ fn completed_operations_survive_a_power_cut_that_loses_the_index() {
 }
 
 #[test]
+#[ignore = "long: a search"]
 fn completed_operations_survive_a_power_cut_during_gc() {
     for seed in 41..=43 {
         survives_a_cut_at_every_operation(seed, Run::Trims, Loss::Unflushed);
@@ -139,6 +140,7 @@ fn completed_operations_survive_a_power_cut_that_loses_the_index_during_gc() {
 }
 
 #[test]
+#[ignore = "long: a search"]
 fn completed_operations_survive_an_emergency_gc_with_a_power_cut() {
     for seed in 61..=62 {
         survives_a_cut_at_every_operation(seed, Run::IsLow, Loss::Unflushed);

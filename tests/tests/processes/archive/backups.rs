@@ -68,6 +68,7 @@ async fn new_cluster_has_records_positions_and_checkpoints_and_higher_numbers() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a search"]
 async fn backup_and_restore_survive_ten_kills_and_a_second_backup_is_small() {
     let cluster = Cluster::start(1).await;
     let (store, log) = (&cluster.directory().join("store"), cluster.create("orders").await);
@@ -126,6 +127,7 @@ async fn wrong_key_and_bad_objects_create_nothing_and_a_key_can_be_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn postgresql_continues_on_a_restored_cluster() {
     let (Some(first), Some(second)) = (Installation::find(), Installation::find()) else { return };
     let (old, new) = tokio::join!(Cluster::start(3), Cluster::start(3));

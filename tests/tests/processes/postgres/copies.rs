@@ -20,6 +20,7 @@ async fn is_refused(site: &Site, flags: &[&str], reason: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn tablespace_after_the_backup_is_replayed_only_into_an_empty_directory() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;
@@ -131,6 +132,7 @@ async fn target_that_recovery_would_not_reach_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn abandoned_commits_need_their_timeline_and_standbys_inherit_no_target() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;

@@ -16,6 +16,7 @@ use quipu_tests::postgres::{Commits, Installation, LOG, Server, Site};
 use quipu_tests::{Cluster, eventually, within};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a search"]
 async fn log_that_is_cut_at_any_byte_yields_exactly_that_wal() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;
@@ -31,6 +32,7 @@ async fn log_that_is_cut_at_any_byte_yields_exactly_that_wal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn recovery_ends_at_the_last_whole_record_and_receivers_continue_a_cut_log() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;
@@ -104,6 +106,7 @@ async fn serve_sends_whole_records_and_ends_a_timeline_once_the_client_has_it() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn standby_that_fetches_follows_a_timeline_that_abandons_a_record_at_a_segments_end() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;

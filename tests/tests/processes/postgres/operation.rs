@@ -2,7 +2,7 @@
 
 use quipu_postgres::client::Mode;
 use quipu_tests::postgres::{Clients, Commits, Installation, LOG, Site};
-use quipu_tests::{Cluster, Command, LossyDisk, eventually, http_get, not_tested, within};
+use quipu_tests::{Cluster, LossyDisk, eventually, http_get, not_tested, within};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_that_init_prints_make_a_server_ready() {

@@ -43,6 +43,7 @@ enum Victim {
 /// `TEST_SEED` repeats an order.
 #[tokio::test(flavor = "multi_thread")]
 #[expect(clippy::print_stderr, reason = "a failing test shows its seed")]
+#[ignore = "long: a search"]
 async fn ten_kills_in_a_row_lose_no_commit() {
     use Victim::{AllNodes, Leader, Receiver, Server};
     let Some(postgres) = Installation::find() else { return };

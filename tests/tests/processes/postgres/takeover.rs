@@ -89,6 +89,7 @@ async fn standby_whose_wal_was_trimmed_is_refused_before_the_fence() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn standby_whose_replay_a_query_blocks_is_refused_before_the_fence() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;
@@ -137,6 +138,7 @@ async fn planned_switchover_loses_nothing_and_init_finds_the_old_slot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn forced_takeover_fences_no_timeline_after_the_named_one() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;
@@ -166,6 +168,7 @@ async fn forced_takeover_fences_no_timeline_after_the_named_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn receiver_of_a_standby_waits_for_its_promotion() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;
@@ -186,6 +189,7 @@ async fn receiver_of_a_standby_waits_for_its_promotion() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn loser_of_a_race_is_neither_backed_up_nor_promoted_again() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;
@@ -220,6 +224,7 @@ async fn loser_of_a_race_is_neither_backed_up_nor_promoted_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a search"]
 async fn takeover_can_be_repeated_after_a_kill_at_each_step() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;
@@ -266,6 +271,7 @@ async fn takeover_can_be_repeated_after_a_kill_at_each_step() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn oldest_backup_restores_through_three_promotions() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;
@@ -303,6 +309,7 @@ async fn oldest_backup_restores_through_three_promotions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn rewound_primary_joins_again_with_equal_tables() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;

@@ -53,6 +53,7 @@ async fn fetched_files_equal_those_of_the_servers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn pg_receivewal_follows_serve_across_a_promotion() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;

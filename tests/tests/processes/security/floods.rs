@@ -29,6 +29,7 @@ async fn thousand_connections_beyond_the_limits_do_not_disturb_a_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: scale"]
 async fn thousand_connections_that_stay_open_do_not_disturb_a_client() {
     let shape = Cluster::of(1).setting("security.logins_per_address", 1_024);
     let Some([at_grpc, _]) = closed_in_floods(shape.setting("security.login_timeout_ms", 600_000)).await else {

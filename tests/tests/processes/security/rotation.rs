@@ -10,6 +10,7 @@ const LOGS: [&str; 2] = ["orders", "payments"];
 const WRONG_SECRET: &str = "wrong user name or secret";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn certificates_are_renewed_and_old_keys_revoked_under_load() {
     let story = Story::start().await;
     let cluster = &story.cluster;
@@ -38,6 +39,7 @@ async fn certificates_are_renewed_and_old_keys_revoked_under_load() {
 
 /// New connections read the files at most once a second, and a handshake keeps the key that it began with.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn key_may_be_revoked_as_soon_as_the_client_has_the_files_of_its_next_one() {
     let story = Story::start().await;
     let cluster = &story.cluster;
@@ -94,6 +96,7 @@ async fn ca_is_replaced_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn secret_is_rotated_under_load_and_the_old_one_ends() {
     let mut story = Story::start().await;
     let cluster = &story.cluster;
