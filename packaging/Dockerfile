@@ -34,7 +34,8 @@ WORKDIR /source
 COPY . .
 # The caches keep what was compiled, RocksDB among it, for the next build.
 RUN --mount=type=cache,target=/root/.cache/quipu --mount=type=cache,target=/usr/local/cargo/registry \
-    CARGO_TARGET_DIR=/root/.cache/quipu/target scripts/cargo build --profile dist --locked --features quipu/cloud --bin quipu \
+    CARGO_TARGET_DIR=/root/.cache/quipu/target \
+    scripts/rocksdb exec cargo build --profile dist --locked --features quipu/cloud,quipu/rocksdb --bin quipu \
     && packaging/rootfs /root/.cache/quipu/target/dist/quipu /image
 
 # What both kinds of image have in common.

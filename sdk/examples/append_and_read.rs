@@ -1,6 +1,6 @@
 //! Creates a log, appends to it and reads it back.
 //!
-//! `cargo run --release --example append_and_read -- 127.0.0.1:7001`
+//! `cargo run --example append_and_read -- 127.0.0.1:7001`
 #![allow(clippy::print_stdout, reason = "an example")]
 
 use quipu_sdk::{Client, ClientConfig, LogConfig, LogName, ProducerConfig, ReaderConfig, system};

@@ -1,7 +1,7 @@
 //! Appends records that belong together: all of them get consecutive offsets, or none is appended.
 //! Also shows what to do if an append fails.
 //!
-//! `cargo run --release --example atomic_batch -- 127.0.0.1:7001`
+//! `cargo run --example atomic_batch -- 127.0.0.1:7001`
 #![allow(clippy::print_stdout, reason = "an example")]
 
 use quipu_sdk::{

@@ -1,7 +1,7 @@
 //! Reads records that were just appended, from any replica. Also reads without a barrier, with a
 //! limit for the age of the data.
 //!
-//! `cargo run --release --example barrier_read -- 127.0.0.1:7001`
+//! `cargo run --example barrier_read -- 127.0.0.1:7001`
 #![allow(clippy::print_stdout, reason = "an example")]
 
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Several writers share a log, without locks or epochs. Each decides by the records that it has
 //! read, and appends only if no other record came in between.
 //!
-//! `cargo run --release --example compare_and_append -- 127.0.0.1:7001`
+//! `cargo run --example compare_and_append -- 127.0.0.1:7001`
 #![allow(clippy::print_stdout, reason = "an example")]
 
 use quipu_sdk::{

@@ -5,7 +5,7 @@
 //! moves the cursor: both take effect, or neither. A second cursor, of the *input*, holds the records
 //! that are not processed yet, so that neither retention nor a trim deletes them.
 //!
-//! `cargo run --release --example exactly_once_pipeline -- 127.0.0.1:7001`
+//! `cargo run --example exactly_once_pipeline -- 127.0.0.1:7001`
 #![allow(clippy::print_stdout, reason = "an example")]
 
 use std::time::Duration;

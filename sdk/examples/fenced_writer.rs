@@ -2,7 +2,7 @@
 //! replays the records of its predecessors, and writes until another primary takes over. There is
 //! never more than one writer.
 //!
-//! `cargo run --release --example fenced_writer -- 127.0.0.1:7001 db-1`
+//! `cargo run --example fenced_writer -- 127.0.0.1:7001 db-1`
 #![allow(clippy::print_stdout, reason = "an example")]
 
 use std::collections::BTreeMap;

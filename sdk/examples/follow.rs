@@ -1,6 +1,6 @@
 //! Follows a log: waits for new records, even if its leader changes.
 //!
-//! `cargo run --release --example follow -- 127.0.0.1:7001`
+//! `cargo run --example follow -- 127.0.0.1:7001`
 #![allow(clippy::print_stdout, reason = "an example")]
 
 use quipu_sdk::{Client, ClientConfig, LogConfig, LogName, Position, ReaderConfig, system};

@@ -2,7 +2,7 @@
 //! or `get KEY`, with one line. docs/primary-standby.md explains it.
 //!
 //! The arguments are its name, and its session timeout in milliseconds:
-//! `QUIPU_BOOTSTRAP=127.0.0.1:7001 cargo run --release --example primary_standby -- a 1000`
+//! `QUIPU_BOOTSTRAP=127.0.0.1:7001 cargo run --example primary_standby -- a 1000`
 #![allow(clippy::print_stdout, clippy::disallowed_methods, reason = "an example, with a thread for its input")]
 
 use std::collections::BTreeMap;

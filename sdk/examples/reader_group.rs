@@ -1,7 +1,7 @@
 //! A worker that shares logs with others. Run it twice, and each worker gets half of them. Stop
 //! one, and the other continues at its last commits.
 //!
-//! `cargo run --release --example reader_group -- 127.0.0.1:7001 worker-1`
+//! `cargo run --example reader_group -- 127.0.0.1:7001 worker-1`
 #![allow(clippy::print_stdout, reason = "an example")]
 
 use std::pin::pin;

@@ -2,7 +2,7 @@
 //! resync session while changes continue.
 //!
 //! `make demo-cache` starts a cluster and this program. With a cluster of your own:
-//! `cargo run --release --example cache -- 127.0.0.1:7001`
+//! `cargo run --example cache -- 127.0.0.1:7001`
 //!
 //! `node.rs` is the part to copy. `story.rs` runs it as a process, and kills it.
 #![allow(clippy::print_stdout, reason = "an example")]
