@@ -17,13 +17,13 @@ fn main() -> ExitCode {
 // One thread: a commit passes the socket, the producer and the connection to the leader without a thread switch.
 #[tokio::main(flavor = "current_thread")]
 async fn run() -> ExitCode {
-    let forced_exit = exit_before_run(env::args_os());
+    let exit = exit_before_run(env::args_os()).unwrap_or(Exit::Usage);
     let CommandLine { command, connection } = match CommandLine::of_process() {
         Ok(command_line) => command_line,
         Err(error) => {
             // There is no other place to report a failure of the output.
             let _ = error.print();
-            return if error.use_stderr() { forced_exit.unwrap_or(Exit::Usage) } else { Exit::Success }.into();
+            return if error.use_stderr() { exit } else { Exit::Success }.into();
         }
     };
     let level = env::var("QUIPU_LOG").ok().and_then(|level| level.parse().ok()).unwrap_or(LevelFilter::INFO);
@@ -35,10 +35,8 @@ async fn run() -> ExitCode {
         return code;
     }
     match connection.connect(&environment) {
-        Ok((client, environment)) => command.run(&client, &environment).await,
-        Err(error) => {
-            let usual_exit = if error.is_usage() { Exit::Usage } else { Exit::Failed };
-            Failure::new(forced_exit.unwrap_or(usual_exit), &error).report()
-        }
+        Ok((client, environment)) => command.run(&connection, &client, &environment).await,
+        // No restart helps, and the units of systemd know this code.
+        Err(error) => Failure::new(exit, &error).report(),
     }
 }

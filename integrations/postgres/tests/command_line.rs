@@ -69,7 +69,7 @@ fn profiles_of_quipu_name_the_cluster() {
     check(&[], 2, "of a");
     check(&["--profile", "b"], 2, "of b");
     check(&["--profile", "none"], 2, "no cluster is given");
-    check(&["--profile", "c"], 1, "there is no profile");
+    check(&["--profile", "c"], 2, "there is no profile");
 }
 
 #[test]

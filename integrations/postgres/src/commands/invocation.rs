@@ -1,50 +1,43 @@
 //! The command line that runs this program again, with the same connection to the cluster.
 
-use std::path;
+use std::path::{self, PathBuf};
+use std::time::Duration;
+use std::{env, io};
 
-/// The connection's flags, each with its environment variable. No value of them is a secret.
-const FLAGS: [(&str, Option<&str>); 6] = [
-    ("--bootstrap", Some("QUIPU_BOOTSTRAP")),
-    ("--certs", Some("QUIPU_CERTS")),
-    ("--user", Some("QUIPU_USER")),
-    ("--secret-file", Some("QUIPU_SECRET_FILE")),
-    ("--profile", Some("QUIPU_PROFILE")),
-    ("--timeout", None),
-];
+use quipu_connection::ConnectionFlags;
+use quipu_connection::profiles::{NO_PROFILE, Profile};
 
-/// Returns the flags that select the connection, as `arguments` did. Variables become flags and paths absolute,
-/// since a server has another environment.
-pub(super) fn connection_arguments(
-    arguments: impl IntoIterator<Item = String>,
-    variable: impl Fn(&str) -> Option<String>,
-) -> std::io::Result<Vec<String>> {
-    let mut values = FLAGS.map(|(_, name)| name.and_then(&variable).filter(|value| !value.is_empty()));
-    let mut arguments = arguments.into_iter();
-    let mut given = FLAGS.map(|_| Vec::new());
-    while let Some(argument) = arguments.next() {
-        let (flag, value) = argument.split_once('=').map_or((&*argument, None), |(flag, value)| (flag, Some(value)));
-        if let Some(index) = FLAGS.iter().position(|(known, _)| *known == flag) {
-            given[index].extend(value.map(str::to_owned).or_else(|| arguments.next()));
-        }
+/// Returns this program, and the arguments that connect it to the cluster.
+pub(super) fn program(connection: &ConnectionFlags) -> io::Result<Vec<String>> {
+    let values = connection.resolved().map_err(io::Error::other)?;
+    let mut words = vec![text(env::current_exe()?)?];
+    words.extend(connection_arguments(values, connection.timeout())?);
+    Ok(words)
+}
+
+/// Returns flags for all values, none of which is a secret. They depend on no variable, profile or working directory:
+/// a server has others, and a profile may name another cluster tomorrow.
+fn connection_arguments(values: Profile, timeout: Option<Duration>) -> io::Result<Vec<String>> {
+    let Profile { bootstrap, certs, user, secret_file } = values;
+    let mut words = vec![format!("--profile={NO_PROFILE}"), format!("--bootstrap={}", bootstrap.join(","))];
+    if let Some(certs) = certs {
+        words.push(format!("--certs={}", text(path::absolute(certs)?)?));
     }
-    let mut words = Vec::new();
-    for (((flag, _), default), mut given) in FLAGS.into_iter().zip(&mut values).zip(given) {
-        if given.is_empty() {
-            given.extend(default.take());
-        }
-        for mut value in given {
-            if matches!(flag, "--certs" | "--secret-file") {
-                value = text(path::absolute(&value)?)?;
-            }
-            words.push(format!("{flag}={value}"));
-        }
+    if let Some(user) = user {
+        words.push(format!("--user={user}"));
+    }
+    if let Some(secret_file) = secret_file {
+        words.push(format!("--secret-file={}", text(path::absolute(secret_file)?)?));
+    }
+    if let Some(timeout) = timeout {
+        words.push(format!("--timeout={}", timeout.as_secs()));
     }
     Ok(words)
 }
 
 /// Returns a path as text for a configuration file.
-pub(super) fn text(path: path::PathBuf) -> std::io::Result<String> {
-    path.into_os_string().into_string().map_err(|path| std::io::Error::other(format!("the path {path:?} is not UTF-8")))
+fn text(path: PathBuf) -> io::Result<String> {
+    path.into_os_string().into_string().map_err(|path| io::Error::other(format!("the path {path:?} is not UTF-8")))
 }
 
 #[cfg(test)]
@@ -52,16 +45,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connection_is_repeated_without_a_secret() {
-        let variable = |name: &str| match name {
-            "QUIPU_BOOTSTRAP" => Some("b:2".to_owned()),
-            "QUIPU_SECRET" => Some("secret".to_owned()),
-            _ => None,
+    fn connection_is_repeated_without_a_profile_or_a_relative_path() {
+        let values = Profile {
+            bootstrap: vec!["a:1".to_owned(), "b:2".to_owned()],
+            certs: Some("/c".into()),
+            user: Some("ann".to_owned()),
+            secret_file: Some("secret".into()),
         };
-        let repeated =
-            |line: &str| connection_arguments(line.split(' ').map(str::to_owned), variable).expect("valid").join(" ");
-        assert_eq!(repeated("--user postgres restore --log postgres"), "--bootstrap=b:2 --user=postgres");
-        assert_eq!(repeated("--certs=/c restore --bootstrap a:1"), "--bootstrap=a:1 --certs=/c");
-        assert_eq!(repeated("restore --profile eu"), "--bootstrap=b:2 --profile=eu");
+        let repeated = connection_arguments(values, Some(Duration::from_secs(9))).expect("valid").join(" ");
+        let secret_file = env::current_dir().expect("exists").join("secret");
+        let login = format!("--user=ann --secret-file={}", secret_file.display());
+        assert_eq!(repeated, format!("--profile=none --bootstrap=a:1,b:2 --certs=/c {login} --timeout=9"));
     }
 }

@@ -110,18 +110,23 @@ impl PostgresCommand {
         })
     }
 
-    /// Runs the command. Prints a failure to standard error.
-    pub fn run<'a>(self, client: &'a Client, environment: &'a Environment) -> LocalBoxFuture<'a, ExitCode> {
+    /// Runs the command with a `client` that was made from `connection`. Prints a failure to standard error.
+    pub fn run<'a>(
+        self,
+        connection: &'a ConnectionFlags,
+        client: &'a Client,
+        environment: &'a Environment,
+    ) -> LocalBoxFuture<'a, ExitCode> {
         // Boxed, so that the commands are compiled here, and not in the program.
-        Box::pin(self.execute(client, environment))
+        Box::pin(self.execute(connection, client, environment))
     }
 
-    async fn execute(self, client: &Client, environment: &Environment) -> ExitCode {
+    async fn execute(self, connection: &ConnectionFlags, client: &Client, environment: &Environment) -> ExitCode {
         let outcome = match self {
             Self::Receive(arguments) => arguments.run(client, environment).await.map(|()| Exit::Success),
             Self::Fetch(arguments) => arguments.run(client).await,
             Self::Backup(arguments) => arguments.run(client, environment).await.map(|()| Exit::Success),
-            Self::Restore(arguments) => arguments.run(client, environment).await.map(|()| Exit::Success),
+            Self::Restore(arguments) => arguments.run(connection, client, environment).await.map(|()| Exit::Success),
             Self::Serve(arguments) => arguments.run(client, environment).await.map(|()| Exit::Success),
             Self::Takeover(arguments) => arguments.run(client, environment).await.map(|()| Exit::Success),
             Self::Status(arguments) => arguments.run(client, environment).await,

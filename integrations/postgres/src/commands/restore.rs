@@ -1,15 +1,16 @@
 //! The command `restore`.
 
+use std::env;
 use std::path::PathBuf;
 use std::time::Duration;
-use std::{env, io};
 
 use clap::Args;
+use quipu_connection::ConnectionFlags;
 use quipu_sdk::{CheckpointId, Client, Environment};
 
 use super::arguments::LogArgument;
 use super::exit::{Exit, Failure};
-use super::invocation::{connection_arguments, text};
+use super::invocation::program;
 use crate::backup::recovery_hold;
 use crate::log::WalLog;
 use crate::restore::{Recovery, RestoreConfig, RestoreError, Target, TargetTime, restore};
@@ -52,8 +53,13 @@ pub struct RestoreArguments {
 }
 
 impl RestoreArguments {
-    pub(super) async fn run(self, client: &Client, environment: &Environment) -> Result<(), Failure> {
-        let program = program().map_err(|error| Failure::new(Exit::Failed, &error))?;
+    pub(super) async fn run(
+        self,
+        connection: &ConnectionFlags,
+        client: &Client,
+        environment: &Environment,
+    ) -> Result<(), Failure> {
+        let program = program(connection).map_err(|error| Failure::new(Exit::Failed, &error))?;
         let target = self.to_time.map(Target::Time).or(self.to_lsn.map(Target::Lsn)).or(self.to_name.map(Target::Name));
         let config = RestoreConfig {
             data_directory: self.data_dir,
@@ -77,20 +83,9 @@ impl RestoreArguments {
     }
 }
 
-/// Returns this program, and the arguments that connect it to the cluster.
-fn program() -> io::Result<Vec<String>> {
-    let arguments = env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
-    let mut words = vec![text(env::current_exe()?)?];
-    words.extend(connection_arguments(arguments, |name| env::var(name).ok())?);
-    Ok(words)
-}
-
 /// Reports the steps that are left to the operator.
 fn advise(recovery: &Recovery) {
     let has = |flag: &str| recovery.program.iter().any(|word| word.starts_with(flag));
-    if !has("--bootstrap=") {
-        tracing::warn!("restore_command depends on a profile: the server's user needs the same one");
-    }
     if !has("--secret-file=") && env::var_os("QUIPU_SECRET").is_some() {
         tracing::warn!("restore_command contains no secret: set QUIPU_SECRET for the server, or add --secret-file");
     }

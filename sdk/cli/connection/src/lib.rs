@@ -91,6 +91,11 @@ impl ConnectionFlags {
         self.chosen()?.addresses()
     }
 
+    /// Returns the values from the flags, the variables and the profile together.
+    pub fn resolved(&self) -> Result<Profile, ConnectError> {
+        Ok(self.chosen()?.values)
+    }
+
     /// Returns the values of the flags and the variables, without those of a profile.
     pub fn given(&self) -> Profile {
         self.flags_or_variables().values
