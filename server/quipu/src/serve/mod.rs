@@ -122,6 +122,9 @@ async fn serve(
     if let Some(warning) = quipu::this_build::speed_warning() {
         tracing::warn!("{warning}");
     }
+    if config.settings().rocksdb == 1 && quipu_rocksdb::OPEN.is_none() {
+        tracing::info!("this build has no RocksDB: the metadata is in the engine in Rust");
+    }
     let mut signals = Signals::listen()?;
     system::raise_descriptor_limit();
     let mut outside = system::environment(&directory, config.settings(), quipu_rocksdb::OPEN)?;
