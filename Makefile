@@ -56,7 +56,7 @@ test: set-up-tests ## test every feature and guarantee, or with NAMES="a b" run 
 
 .PHONY: test-long
 test-long: set-up-tests ## run the tests of scale, sweeps, seeded bugs, fuzzing and Kafka's programs, or the PARTS named
-	scripts/test-long $(PARTS)
+	$(if $(NAMES),scripts/test --long $(NAMES),scripts/test-long $(PARTS))
 
 .PHONY: test-kafka
 test-kafka: release ## test with Kafka's clients and tools: all, or those in NAMES, such as "kcat connect:kill"

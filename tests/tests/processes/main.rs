@@ -1,7 +1,7 @@
 //! Tests with real `quipu serve` processes on a real disk.
 //!
 //! All of them are in one program, since linking takes longer than most tests. Run one module with
-//! `cargo test --test processes failover::`.
+//! `make test NAMES=failover::`.
 #![forbid(unsafe_code)]
 
 mod administration;
