@@ -34,7 +34,7 @@ impl Program {
         let addresses: Vec<&str> = cluster.nodes().iter().map(Node::address).collect();
         let mut process = Command::new(env::current_exe().expect("the running test's path"))
             // Without `--quiet`, the first line may begin with the test's name.
-            .args(["--exact", test, "--nocapture", "--quiet"])
+            .args(["--exact", test, "--include-ignored", "--nocapture", "--quiet"])
             .env(MARKER, "1")
             .env("QUIPU_BOOTSTRAP", addresses.join(","))
             .envs(variables.iter().copied())

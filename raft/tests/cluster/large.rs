@@ -9,6 +9,7 @@ use crate::cluster::{Cluster, batch, settled_voters};
 const MIB: usize = 1 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: scale"]
 async fn append_of_64_mib_at_10_mb_per_second_causes_no_election() {
     let mut cluster = Cluster::new(2).with_segments_of(80 << 20);
     cluster.start_all().await;
