@@ -103,9 +103,9 @@ impl Test {
             program.ancestors().skip(1).take(2).any(|directory| directory.ends_with("release"))
         });
         let profile = if is_release { " --release" } else { "" };
-        self.name
-            .as_ref()
-            .map_or(format!("cargo run{profile}"), |name| format!("cargo test{profile} -- --exact {name}"))
+        self.name.as_ref().map_or(format!("cargo run{profile}"), |name| {
+            format!("cargo test{profile} -- --include-ignored --exact {name}")
+        })
     }
 
     /// Creates the directory of a failure, beside the results of the build.
