@@ -22,7 +22,6 @@ macro_rules! calls {
         $services.$call(sender(&$request)?, $request.into_inner())
     };
     ($service:path { $($call:ident($request:ty) -> $response:ty $(= $method:ident)?;)* } $({ $($more:tt)* })?) => {
-        #[tonic::async_trait]
         impl $service for Grpc {
             $(async fn $call(&self, request: Request<$request>) -> Answer<$response> {
                 Ok(Response::new(calls!(@method self.0, request, $($method,)? $call).await?))

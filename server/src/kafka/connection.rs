@@ -321,8 +321,11 @@ fn run<'a, R: Request, F>(
 where
     F: Future<Output = Result<R::Response, Close>> + Send + 'a,
 {
+    // The future does not hold `call`: rustc takes seconds to prove here that a whole node may move between threads.
+    let header = &call.header;
+    let answer = decode_request(header, body, MAX_ELEMENTS).map(|request| handler(call, request));
     Box::pin(async move {
-        let response = handler(call, decode_request(&call.header, body, MAX_ELEMENTS)?).await?;
-        Ok(Response { pieces: encode_response::<R>(&call.header, &response), _memory: None })
+        let response = answer?.await?;
+        Ok(Response { pieces: encode_response::<R>(header, &response), _memory: None })
     })
 }

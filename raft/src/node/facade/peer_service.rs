@@ -78,7 +78,6 @@ fn of_its_sender<T>(request: Request<T>, from: fn(&T) -> &Option<peer::Introduct
     Ok(request.into_inner())
 }
 
-#[tonic::async_trait]
 impl PeersRpc for PeersService {
     type ControlStream = Frames;
     type DataStream = Frames;

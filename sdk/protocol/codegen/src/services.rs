@@ -50,8 +50,7 @@ fn server(service: &Service, calls: &[Call]) -> String {
     let methods: String = calls.iter().map(Call::trait_method).collect();
     let routes: String = calls.iter().map(Call::route).collect();
     format!(
-        "{docs}#[tonic::async_trait]
-        pub trait {name}: Send + Sync + 'static {{ {methods} }}
+        "{docs}pub trait {name}: Send + Sync + 'static {{ {methods} }}
         /// Passes calls to an implementation of [`{name}`].
         #[derive(Debug)]
         pub struct {name}Server<T> {{ service: std::sync::Arc<T>, max_message_bytes: Option<usize> }}
@@ -161,12 +160,14 @@ impl Call {
         )
     }
 
+    /// An implementation writes the method as an `async fn`. With the macro `async_trait`, each method would have bounds
+    /// on lifetimes, under which rustc caches no proof that a future is `Send`: that doubles the time to compile a server.
     fn trait_method(&self) -> String {
         let Self { kind, docs, method, request, response, stream, .. } = self;
         let signature = |request: &str, response: &str| {
             format!(
-                "{docs}async fn {method}(&self, request: tonic::Request<{request}>)
-                    -> Result<tonic::Response<{response}>, tonic::Status>;"
+                "{docs}fn {method}(&self, request: tonic::Request<{request}>)
+                    -> impl Future<Output = Result<tonic::Response<{response}>, tonic::Status>> + Send;"
             )
         };
         let request = match kind {
@@ -184,7 +185,8 @@ impl Call {
 
     fn route(&self) -> String {
         let Self { kind, method, path, .. } = self;
-        format!("{path:?} => exchange.{}(service, |service, request| service.{method}(request)),", kind.function())
+        let function = kind.function();
+        format!("{path:?} => exchange.{function}(service, |service, request| Box::pin(service.{method}(request))),")
     }
 }
 

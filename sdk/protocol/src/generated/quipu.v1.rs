@@ -1260,81 +1260,120 @@ pub mod access_server {
     ///
     /// Each change has a `request_id` of 16 random bytes. A change that is repeated with the same id
     /// takes effect once, and gets the same answer. The cluster remembers the last 1024 ids.
-    #[tonic::async_trait]
     pub trait Access: Send + Sync + 'static {
         /// Fails with UserExists if the name is in use.
-        async fn create_user(
+        fn create_user(
             &self,
             request: tonic::Request<super::CreateUserRequest>,
-        ) -> Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
+        > + Send;
         /// Deletes a user with its permissions, join tokens and reader groups, and closes its
         /// connections. Its logs remain.
-        async fn delete_user(
+        fn delete_user(
             &self,
             request: tonic::Request<super::DeleteUserRequest>,
-        ) -> Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
+        > + Send;
         /// Gives a user a new secret.
-        async fn rotate_secret(
+        fn rotate_secret(
             &self,
             request: tonic::Request<super::RotateSecretRequest>,
-        ) -> Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
+        > + Send;
         /// Replaces all quotas of a user.
-        async fn set_quotas(
+        fn set_quotas(
             &self,
             request: tonic::Request<super::SetQuotasRequest>,
-        ) -> Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
+        > + Send;
         /// Lists users by name.
-        async fn list_users(
+        fn list_users(
             &self,
             request: tonic::Request<super::ListUsersRequest>,
-        ) -> Result<tonic::Response<super::ListUsersResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListUsersResponse>, tonic::Status>,
+        > + Send;
         /// Adds permissions to a user.
-        async fn grant(
+        fn grant(
             &self,
             request: tonic::Request<super::ChangePermissionsRequest>,
-        ) -> Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
+        > + Send;
         /// Removes permissions, each exactly as it was granted.
-        async fn revoke(
+        fn revoke(
             &self,
             request: tonic::Request<super::ChangePermissionsRequest>,
-        ) -> Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
+        > + Send;
         /// Tells if a user may perform an action on a log.
-        async fn check_permission(
+        fn check_permission(
             &self,
             request: tonic::Request<super::CheckPermissionRequest>,
-        ) -> Result<tonic::Response<super::CheckPermissionResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::CheckPermissionResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Makes the nodes refuse all certificates with a key, for good.
-        async fn revoke_key(
+        fn revoke_key(
             &self,
             request: tonic::Request<super::RevokeKeyRequest>,
-        ) -> Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
+        > + Send;
         /// Lists the revoked keys.
-        async fn list_revoked_keys(
+        fn list_revoked_keys(
             &self,
             request: tonic::Request<super::ListRevokedKeysRequest>,
-        ) -> Result<tonic::Response<super::ListRevokedKeysResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ListRevokedKeysResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Stores a token for which a node gets one certificate. It ends when its creator loses
         /// `administer` on `*`, or the key or secret that it has logged in with.
-        async fn create_join_token(
+        fn create_join_token(
             &self,
             request: tonic::Request<super::CreateJoinTokenRequest>,
-        ) -> Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
+        > + Send;
         /// Lists the tokens that have not ended.
-        async fn list_join_tokens(
+        fn list_join_tokens(
             &self,
             request: tonic::Request<super::ListJoinTokensRequest>,
-        ) -> Result<tonic::Response<super::ListJoinTokensResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ListJoinTokensResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Ends a token. A certificate that it has yielded stays valid.
-        async fn revoke_join_token(
+        fn revoke_join_token(
             &self,
             request: tonic::Request<super::RevokeJoinTokenRequest>,
-        ) -> Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
+        > + Send;
         /// Returns the certificate for a token. Needs no login. May be repeated with the same key.
         /// Only nodes that have the CA's key can answer.
-        async fn redeem_join_token(
+        fn redeem_join_token(
             &self,
             request: tonic::Request<super::RedeemJoinTokenRequest>,
-        ) -> Result<tonic::Response<super::RedeemJoinTokenResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::RedeemJoinTokenResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Access`].
     #[derive(Debug)]
@@ -1393,77 +1432,112 @@ pub mod access_server {
             match exchange.request.uri().path() {
                 "/quipu.v1.Access/CreateUser" => {
                     exchange
-                        .unary(service, |service, request| service.create_user(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.create_user(request)),
+                        )
                 }
                 "/quipu.v1.Access/DeleteUser" => {
                     exchange
-                        .unary(service, |service, request| service.delete_user(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.delete_user(request)),
+                        )
                 }
                 "/quipu.v1.Access/RotateSecret" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.rotate_secret(request),
+                            |service, request| Box::pin(service.rotate_secret(request)),
                         )
                 }
                 "/quipu.v1.Access/SetQuotas" => {
                     exchange
-                        .unary(service, |service, request| service.set_quotas(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.set_quotas(request)),
+                        )
                 }
                 "/quipu.v1.Access/ListUsers" => {
                     exchange
-                        .unary(service, |service, request| service.list_users(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.list_users(request)),
+                        )
                 }
                 "/quipu.v1.Access/Grant" => {
-                    exchange.unary(service, |service, request| service.grant(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.grant(request)),
+                        )
                 }
                 "/quipu.v1.Access/Revoke" => {
-                    exchange.unary(service, |service, request| service.revoke(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.revoke(request)),
+                        )
                 }
                 "/quipu.v1.Access/CheckPermission" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.check_permission(request),
+                            |service, request| Box::pin(
+                                service.check_permission(request),
+                            ),
                         )
                 }
                 "/quipu.v1.Access/RevokeKey" => {
                     exchange
-                        .unary(service, |service, request| service.revoke_key(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.revoke_key(request)),
+                        )
                 }
                 "/quipu.v1.Access/ListRevokedKeys" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.list_revoked_keys(request),
+                            |service, request| Box::pin(
+                                service.list_revoked_keys(request),
+                            ),
                         )
                 }
                 "/quipu.v1.Access/CreateJoinToken" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.create_join_token(request),
+                            |service, request| Box::pin(
+                                service.create_join_token(request),
+                            ),
                         )
                 }
                 "/quipu.v1.Access/ListJoinTokens" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.list_join_tokens(request),
+                            |service, request| Box::pin(
+                                service.list_join_tokens(request),
+                            ),
                         )
                 }
                 "/quipu.v1.Access/RevokeJoinToken" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.revoke_join_token(request),
+                            |service, request| Box::pin(
+                                service.revoke_join_token(request),
+                            ),
                         )
                 }
                 "/quipu.v1.Access/RedeemJoinToken" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.redeem_join_token(request),
+                            |service, request| Box::pin(
+                                service.redeem_join_token(request),
+                            ),
                         )
                 }
                 _ => exchange.unimplemented(),
@@ -1857,43 +1931,54 @@ pub mod cursors_server {
     /// Commits are coalesced. The first one is written at once. Those of the next second are
     /// written together, or with the next append. A commit that begins a hold, or moves one
     /// backward, is written at once.
-    #[tonic::async_trait]
     pub trait Cursors: Send + Sync + 'static {
         /// Moves a cursor, forward or backward. Creates it if it does not exist. A repeat with
         /// the same request id changes nothing.
-        async fn commit_cursor(
+        fn commit_cursor(
             &self,
             request: tonic::Request<super::CommitCursorRequest>,
-        ) -> Result<tonic::Response<super::CommitCursorResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CommitCursorResponse>, tonic::Status>,
+        > + Send;
         /// Raises a cursor's generation and returns its position, in one step. Creates the
         /// cursor if it does not exist. Commits under a lower generation are rejected from then
         /// on. May be repeated.
-        async fn claim_cursor(
+        fn claim_cursor(
             &self,
             request: tonic::Request<super::ClaimCursorRequest>,
-        ) -> Result<tonic::Response<super::ClaimCursorResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ClaimCursorResponse>, tonic::Status>,
+        > + Send;
         /// Returns a cursor, in its state when the request was sent or later.
-        async fn get_cursor(
+        fn get_cursor(
             &self,
             request: tonic::Request<super::GetCursorRequest>,
-        ) -> Result<tonic::Response<super::GetCursorResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::GetCursorResponse>, tonic::Status>,
+        > + Send;
         /// Lists a log's cursors by name, in pages, in their state when the request was sent or
         /// later.
-        async fn list_cursors(
+        fn list_cursors(
             &self,
             request: tonic::Request<super::ListCursorsRequest>,
-        ) -> Result<tonic::Response<super::ListCursorsResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListCursorsResponse>, tonic::Status>,
+        > + Send;
         /// Deletes a cursor, unless it has an active hold. May be repeated.
-        async fn delete_cursor(
+        fn delete_cursor(
             &self,
             request: tonic::Request<super::DeleteCursorRequest>,
-        ) -> Result<tonic::Response<super::DeleteCursorResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::DeleteCursorResponse>, tonic::Status>,
+        > + Send;
         /// Ends the hold of a cursor, which keeps its position. Works on a full disk too. May be
         /// repeated.
-        async fn release_hold(
+        fn release_hold(
             &self,
             request: tonic::Request<super::ReleaseHoldRequest>,
-        ) -> Result<tonic::Response<super::ReleaseHoldResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ReleaseHoldResponse>, tonic::Status>,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Cursors`].
     #[derive(Debug)]
@@ -1954,31 +2039,43 @@ pub mod cursors_server {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.commit_cursor(request),
+                            |service, request| Box::pin(service.commit_cursor(request)),
                         )
                 }
                 "/quipu.v1.Cursors/ClaimCursor" => {
                     exchange
-                        .unary(service, |service, request| service.claim_cursor(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.claim_cursor(request)),
+                        )
                 }
                 "/quipu.v1.Cursors/GetCursor" => {
                     exchange
-                        .unary(service, |service, request| service.get_cursor(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.get_cursor(request)),
+                        )
                 }
                 "/quipu.v1.Cursors/ListCursors" => {
                     exchange
-                        .unary(service, |service, request| service.list_cursors(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.list_cursors(request)),
+                        )
                 }
                 "/quipu.v1.Cursors/DeleteCursor" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.delete_cursor(request),
+                            |service, request| Box::pin(service.delete_cursor(request)),
                         )
                 }
                 "/quipu.v1.Cursors/ReleaseHold" => {
                     exchange
-                        .unary(service, |service, request| service.release_hold(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.release_hold(request)),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -2145,18 +2242,21 @@ pub mod resync_server {
     use crate::grpc;
     /// Support for resync sessions. In such a session, a client brings its state up to date: it reads a
     /// checkpoint if it needs one, and then the records after it. The client has all state of the session.
-    #[tonic::async_trait]
     pub trait Resync: Send + Sync + 'static {
         /// Returns the size of the batches between two offsets. Needs the log's leader. Reads no records.
-        async fn count_bytes(
+        fn count_bytes(
             &self,
             request: tonic::Request<super::CountBytesRequest>,
-        ) -> Result<tonic::Response<super::CountBytesResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CountBytesResponse>, tonic::Status>,
+        > + Send;
         /// Returns the sessions that have a read open at this node, or had one within the last 3 s.
-        async fn list_sessions(
+        fn list_sessions(
             &self,
             request: tonic::Request<super::ListSessionsRequest>,
-        ) -> Result<tonic::Response<super::ListSessionsResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListSessionsResponse>, tonic::Status>,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Resync`].
     #[derive(Debug)]
@@ -2215,13 +2315,16 @@ pub mod resync_server {
             match exchange.request.uri().path() {
                 "/quipu.v1.Resync/CountBytes" => {
                     exchange
-                        .unary(service, |service, request| service.count_bytes(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.count_bytes(request)),
+                        )
                 }
                 "/quipu.v1.Resync/ListSessions" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.list_sessions(request),
+                            |service, request| Box::pin(service.list_sessions(request)),
                         )
                 }
                 _ => exchange.unimplemented(),
@@ -2524,47 +2627,69 @@ pub mod checkpoints_server {
     ///
     /// To write one: BeginUpload, PutChunks for all its chunks, CommitCheckpoint. All calls but
     /// ReadChunk need the log's leader, and all may be repeated. For `log_id`, see AppendRequest.
-    #[tonic::async_trait]
     pub trait Checkpoints: Send + Sync + 'static {
         /// Begins an upload, which holds the log's records from its offset on. It ends after 10 minutes
         /// without a call. A ninth upload to a log ends the one that was idle for longest.
-        async fn begin_upload(
+        fn begin_upload(
             &self,
             request: tonic::Request<super::BeginUploadRequest>,
-        ) -> Result<tonic::Response<super::BeginUploadResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::BeginUploadResponse>, tonic::Status>,
+        > + Send;
         /// Stores chunks on a majority of the replicas, and keeps them while the upload lasts.
-        async fn put_chunks(
+        fn put_chunks(
             &self,
             request: tonic::Request<super::PutChunksRequest>,
-        ) -> Result<tonic::Response<super::PutChunksResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::PutChunksResponse>, tonic::Status>,
+        > + Send;
         /// Turns an upload into a checkpoint, once a majority has fsynced all its chunks. Deletes the
         /// checkpoints beyond the log's keep_checkpoints.
-        async fn commit_checkpoint(
+        fn commit_checkpoint(
             &self,
             request: tonic::Request<super::CommitCheckpointRequest>,
-        ) -> Result<tonic::Response<super::CommitCheckpointResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::CommitCheckpointResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Ends an upload. Never deletes a checkpoint: that is refused with REASON_ALREADY_COMMITTED.
         /// Works on a full disk too.
-        async fn abort_upload(
+        fn abort_upload(
             &self,
             request: tonic::Request<super::AbortUploadRequest>,
-        ) -> Result<tonic::Response<super::AbortUploadResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AbortUploadResponse>, tonic::Status>,
+        > + Send;
         /// Includes every checkpoint that was acknowledged before.
-        async fn list_checkpoints(
+        fn list_checkpoints(
             &self,
             request: tonic::Request<super::ListCheckpointsRequest>,
-        ) -> Result<tonic::Response<super::ListCheckpointsResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ListCheckpointsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Deletes a checkpoint. Never ends an upload: that is refused with REASON_NOT_COMMITTED. Works
         /// on a full disk too.
-        async fn delete_checkpoint(
+        fn delete_checkpoint(
             &self,
             request: tonic::Request<super::DeleteCheckpointRequest>,
-        ) -> Result<tonic::Response<super::DeleteCheckpointResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DeleteCheckpointResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns a chunk. Any replica answers, as a background read (see ReadRequest).
-        async fn read_chunk(
+        fn read_chunk(
             &self,
             request: tonic::Request<super::ReadChunkRequest>,
-        ) -> Result<tonic::Response<super::ReadChunkResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ReadChunkResponse>, tonic::Status>,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Checkpoints`].
     #[derive(Debug)]
@@ -2623,40 +2748,58 @@ pub mod checkpoints_server {
             match exchange.request.uri().path() {
                 "/quipu.v1.Checkpoints/BeginUpload" => {
                     exchange
-                        .unary(service, |service, request| service.begin_upload(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.begin_upload(request)),
+                        )
                 }
                 "/quipu.v1.Checkpoints/PutChunks" => {
                     exchange
-                        .unary(service, |service, request| service.put_chunks(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.put_chunks(request)),
+                        )
                 }
                 "/quipu.v1.Checkpoints/CommitCheckpoint" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.commit_checkpoint(request),
+                            |service, request| Box::pin(
+                                service.commit_checkpoint(request),
+                            ),
                         )
                 }
                 "/quipu.v1.Checkpoints/AbortUpload" => {
                     exchange
-                        .unary(service, |service, request| service.abort_upload(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.abort_upload(request)),
+                        )
                 }
                 "/quipu.v1.Checkpoints/ListCheckpoints" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.list_checkpoints(request),
+                            |service, request| Box::pin(
+                                service.list_checkpoints(request),
+                            ),
                         )
                 }
                 "/quipu.v1.Checkpoints/DeleteCheckpoint" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.delete_checkpoint(request),
+                            |service, request| Box::pin(
+                                service.delete_checkpoint(request),
+                            ),
                         )
                 }
                 "/quipu.v1.Checkpoints/ReadChunk" => {
                     exchange
-                        .unary(service, |service, request| service.read_chunk(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.read_chunk(request)),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -2832,37 +2975,52 @@ pub mod writer_sessions_server {
     ///
     /// Calls are for the leader of the coordinator that stores the session; other nodes return
     /// its address (NotLeader), as for logs. Heartbeats are not written to any disk.
-    #[tonic::async_trait]
     pub trait WriterSessions: Send + Sync + 'static {
         /// Opens a session. A repeated request opens another one, which expires.
-        async fn open(
+        fn open(
             &self,
             request: tonic::Request<super::OpenWriterSessionRequest>,
-        ) -> Result<tonic::Response<super::OpenWriterSessionResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::OpenWriterSessionResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Renews a session. Answered after a majority has confirmed the coordinator's leader.
         /// If the answer is `alive`, the session does not expire earlier than its timeout after
         /// the request was sent, as measured by the clocks of the nodes.
-        async fn heartbeat(
+        fn heartbeat(
             &self,
             request: tonic::Request<super::WriterHeartbeatRequest>,
-        ) -> Result<tonic::Response<super::WriterSessionState>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::WriterSessionState>, tonic::Status>,
+        > + Send;
         /// Returns at once if a session has ended, otherwise when it ends or after `wait_ms`.
-        async fn watch(
+        fn watch(
             &self,
             request: tonic::Request<super::WatchWriterSessionRequest>,
-        ) -> Result<tonic::Response<super::WriterSessionState>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::WriterSessionState>, tonic::Status>,
+        > + Send;
         /// Reports that a writer epoch of a session was fenced: raises its `fences`. May be
         /// repeated.
-        async fn report_fence(
+        fn report_fence(
             &self,
             request: tonic::Request<super::ReportFenceRequest>,
-        ) -> Result<tonic::Response<super::ReportFenceResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ReportFenceResponse>, tonic::Status>,
+        > + Send;
         /// Ends a session at once. For its own client only, which must not answer as a leader
         /// from the moment of the call. May be repeated.
-        async fn close(
+        fn close(
             &self,
             request: tonic::Request<super::CloseWriterSessionRequest>,
-        ) -> Result<tonic::Response<super::CloseWriterSessionResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::CloseWriterSessionResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Passes calls to an implementation of [`WriterSessions`].
     #[derive(Debug)]
@@ -2920,21 +3078,39 @@ pub mod writer_sessions_server {
             };
             match exchange.request.uri().path() {
                 "/quipu.v1.WriterSessions/Open" => {
-                    exchange.unary(service, |service, request| service.open(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.open(request)),
+                        )
                 }
                 "/quipu.v1.WriterSessions/Heartbeat" => {
                     exchange
-                        .unary(service, |service, request| service.heartbeat(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.heartbeat(request)),
+                        )
                 }
                 "/quipu.v1.WriterSessions/Watch" => {
-                    exchange.unary(service, |service, request| service.watch(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.watch(request)),
+                        )
                 }
                 "/quipu.v1.WriterSessions/ReportFence" => {
                     exchange
-                        .unary(service, |service, request| service.report_fence(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.report_fence(request)),
+                        )
                 }
                 "/quipu.v1.WriterSessions/Close" => {
-                    exchange.unary(service, |service, request| service.close(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.close(request)),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -3538,7 +3714,6 @@ pub mod records_client {
 pub mod records_server {
     use crate::grpc;
     /// Appending to logs and reading them.
-    #[tonic::async_trait]
     pub trait Records: Send + Sync + 'static {
         /// The responses of `append`.
         type AppendStream: grpc::Stream<
@@ -3549,15 +3724,19 @@ pub mod records_server {
         /// Appends batches. Many requests may be in flight. Answers arrive as appends complete,
         /// and repeat the number `request`. Appends to one log on one stream are proposed in the
         /// order in which they were sent.
-        async fn append(
+        fn append(
             &self,
             request: tonic::Request<tonic::Streaming<super::AppendRequest>>,
-        ) -> Result<tonic::Response<Self::AppendStream>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::AppendStream>, tonic::Status>,
+        > + Send;
         /// Appends one batch. Errors are returned as the status of the RPC.
-        async fn append_one(
+        fn append_one(
             &self,
             request: tonic::Request<super::AppendRequest>,
-        ) -> Result<tonic::Response<super::AppendResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AppendResponse>, tonic::Status>,
+        > + Send;
         /// The responses of `read`.
         type ReadStream: grpc::Stream<
                 Item = Result<crate::read_response::ReadResponse, tonic::Status>,
@@ -3566,49 +3745,68 @@ pub mod records_server {
             + 'static;
         /// Returns records from an offset on, as stored, until `max_records` or the end of the
         /// log. With `follow`, the stream does not end there, but waits for more records.
-        async fn read(
+        fn read(
             &self,
             request: tonic::Request<super::ReadRequest>,
-        ) -> Result<tonic::Response<Self::ReadStream>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::ReadStream>, tonic::Status>,
+        > + Send;
         /// Returns the start and the end of a log.
-        async fn offsets(
+        fn offsets(
             &self,
             request: tonic::Request<super::OffsetsRequest>,
-        ) -> Result<tonic::Response<super::OffsetsResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::OffsetsResponse>, tonic::Status>,
+        > + Send;
         /// Returns the first record at or after a time.
-        async fn offset_at(
+        fn offset_at(
             &self,
             request: tonic::Request<super::OffsetAtRequest>,
-        ) -> Result<tonic::Response<super::OffsetAtResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::OffsetAtResponse>, tonic::Status>,
+        > + Send;
         /// Moves a log's start forward. Records before it cannot be read any more.
         /// May be repeated: a start is never moved back.
-        async fn trim(
+        fn trim(
             &self,
             request: tonic::Request<super::TrimRequest>,
-        ) -> Result<tonic::Response<super::TrimResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::TrimResponse>, tonic::Status>,
+        > + Send;
         /// Raises a log's writer epoch and returns the log's end. No append of an older epoch
         /// succeeds after that. Repeated with the same request id it gives the same answer.
-        async fn acquire_writer(
+        fn acquire_writer(
             &self,
             request: tonic::Request<super::AcquireWriterRequest>,
-        ) -> Result<tonic::Response<super::AcquireWriterResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AcquireWriterResponse>, tonic::Status>,
+        > + Send;
         /// Ends the lease of an acquisition, so that another client can take over at once. The
         /// epoch stays. May be repeated.
-        async fn release_writer(
+        fn release_writer(
             &self,
             request: tonic::Request<super::ReleaseWriterRequest>,
-        ) -> Result<tonic::Response<super::ReleaseWriterResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ReleaseWriterResponse>, tonic::Status>,
+        > + Send;
         /// Returns the holder of a log's writer epoch, at once or after a change.
-        async fn describe_writer(
+        fn describe_writer(
             &self,
             request: tonic::Request<super::DescribeWriterRequest>,
-        ) -> Result<tonic::Response<super::DescribeWriterResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DescribeWriterResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Settles the outcome of an append if it is unknown. If its batch was not appended, it
         /// never will be, because its producer's epoch is ended. May be repeated.
-        async fn resolve(
+        fn resolve(
             &self,
             request: tonic::Request<super::ResolveRequest>,
-        ) -> Result<tonic::Response<super::ResolveResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ResolveResponse>, tonic::Status>,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Records`].
     #[derive(Debug)]
@@ -3667,52 +3865,73 @@ pub mod records_server {
             match exchange.request.uri().path() {
                 "/quipu.v1.Records/Append" => {
                     exchange
-                        .streaming(service, |service, request| service.append(request))
+                        .streaming(
+                            service,
+                            |service, request| Box::pin(service.append(request)),
+                        )
                 }
                 "/quipu.v1.Records/AppendOne" => {
                     exchange
-                        .unary(service, |service, request| service.append_one(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.append_one(request)),
+                        )
                 }
                 "/quipu.v1.Records/Read" => {
                     exchange
                         .server_streaming(
                             service,
-                            |service, request| service.read(request),
+                            |service, request| Box::pin(service.read(request)),
                         )
                 }
                 "/quipu.v1.Records/Offsets" => {
-                    exchange.unary(service, |service, request| service.offsets(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.offsets(request)),
+                        )
                 }
                 "/quipu.v1.Records/OffsetAt" => {
                     exchange
-                        .unary(service, |service, request| service.offset_at(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.offset_at(request)),
+                        )
                 }
                 "/quipu.v1.Records/Trim" => {
-                    exchange.unary(service, |service, request| service.trim(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.trim(request)),
+                        )
                 }
                 "/quipu.v1.Records/AcquireWriter" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.acquire_writer(request),
+                            |service, request| Box::pin(service.acquire_writer(request)),
                         )
                 }
                 "/quipu.v1.Records/ReleaseWriter" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.release_writer(request),
+                            |service, request| Box::pin(service.release_writer(request)),
                         )
                 }
                 "/quipu.v1.Records/DescribeWriter" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.describe_writer(request),
+                            |service, request| Box::pin(service.describe_writer(request)),
                         )
                 }
                 "/quipu.v1.Records/Resolve" => {
-                    exchange.unary(service, |service, request| service.resolve(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.resolve(request)),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -4490,45 +4709,61 @@ pub mod cluster_server {
     /// the decimal number that Status returned as `cluster_id` at the first contact. A node of
     /// another cluster then rejects the call with OtherCluster, instead of using its own logs
     /// of the same names. Calls without it are accepted.
-    #[tonic::async_trait]
     pub trait Cluster: Send + Sync + 'static {
         /// Creates a log. Succeeds if it exists with an equal configuration.
-        async fn create_log(
+        fn create_log(
             &self,
             request: tonic::Request<super::CreateLogRequest>,
-        ) -> Result<tonic::Response<super::CreateLogResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CreateLogResponse>, tonic::Status>,
+        > + Send;
         /// Changes a log's configuration. Each replica applies it once its node has received the
         /// change. Replicas are added or dropped afterwards, one at a time.
-        async fn alter_log(
+        fn alter_log(
             &self,
             request: tonic::Request<super::AlterLogRequest>,
-        ) -> Result<tonic::Response<super::AlterLogResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AlterLogResponse>, tonic::Status>,
+        > + Send;
         /// Deletes a log with all its records. Its name is free at once, and a new log
         /// of that name has another id.
-        async fn delete_log(
+        fn delete_log(
             &self,
             request: tonic::Request<super::DeleteLogRequest>,
-        ) -> Result<tonic::Response<super::DeleteLogResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::DeleteLogResponse>, tonic::Status>,
+        > + Send;
         /// Lists logs by name, in pages.
-        async fn list_logs(
+        fn list_logs(
             &self,
             request: tonic::Request<super::ListLogsRequest>,
-        ) -> Result<tonic::Response<super::ListLogsResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListLogsResponse>, tonic::Status>,
+        > + Send;
         /// Describes a log and each of its replicas.
-        async fn describe_log(
+        fn describe_log(
             &self,
             request: tonic::Request<super::DescribeLogRequest>,
-        ) -> Result<tonic::Response<super::DescribeLogResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::DescribeLogResponse>, tonic::Status>,
+        > + Send;
         /// Returns the state of the nodes, and the number of logs.
-        async fn status(
+        fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
-        ) -> Result<tonic::Response<super::StatusResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::StatusResponse>, tonic::Status>,
+        > + Send;
         /// Allocates a new producer id.
-        async fn allocate_producer(
+        fn allocate_producer(
             &self,
             request: tonic::Request<super::AllocateProducerRequest>,
-        ) -> Result<tonic::Response<super::AllocateProducerResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::AllocateProducerResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Cluster`].
     #[derive(Debug)]
@@ -4587,32 +4822,53 @@ pub mod cluster_server {
             match exchange.request.uri().path() {
                 "/quipu.v1.Cluster/CreateLog" => {
                     exchange
-                        .unary(service, |service, request| service.create_log(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.create_log(request)),
+                        )
                 }
                 "/quipu.v1.Cluster/AlterLog" => {
                     exchange
-                        .unary(service, |service, request| service.alter_log(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.alter_log(request)),
+                        )
                 }
                 "/quipu.v1.Cluster/DeleteLog" => {
                     exchange
-                        .unary(service, |service, request| service.delete_log(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.delete_log(request)),
+                        )
                 }
                 "/quipu.v1.Cluster/ListLogs" => {
                     exchange
-                        .unary(service, |service, request| service.list_logs(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.list_logs(request)),
+                        )
                 }
                 "/quipu.v1.Cluster/DescribeLog" => {
                     exchange
-                        .unary(service, |service, request| service.describe_log(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.describe_log(request)),
+                        )
                 }
                 "/quipu.v1.Cluster/Status" => {
-                    exchange.unary(service, |service, request| service.status(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.status(request)),
+                        )
                 }
                 "/quipu.v1.Cluster/AllocateProducer" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.allocate_producer(request),
+                            |service, request| Box::pin(
+                                service.allocate_producer(request),
+                            ),
                         )
                 }
                 _ => exchange.unimplemented(),
@@ -4671,13 +4927,17 @@ pub mod operator_server {
     use crate::grpc;
     /// Operations on a single node, for operators. Calls are for the node that receives them,
     /// and are never forwarded.
-    #[tonic::async_trait]
     pub trait Operator: Send + Sync + 'static {
         /// Changes the node's log filter, until the next change or the end of the process.
-        async fn change_log_filter(
+        fn change_log_filter(
             &self,
             request: tonic::Request<super::ChangeLogFilterRequest>,
-        ) -> Result<tonic::Response<super::ChangeLogFilterResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ChangeLogFilterResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Operator`].
     #[derive(Debug)]
@@ -4738,7 +4998,9 @@ pub mod operator_server {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.change_log_filter(request),
+                            |service, request| Box::pin(
+                                service.change_log_filter(request),
+                            ),
                         )
                 }
                 _ => exchange.unimplemented(),
@@ -5160,54 +5422,74 @@ pub mod placement_server {
     use crate::grpc;
     /// The nodes of a cluster, and the places of its replicas. Changes return once the catalog has them.
     /// The cluster then carries them out, whichever nodes fail meanwhile. All calls may be repeated.
-    #[tonic::async_trait]
     pub trait Placement: Send + Sync + 'static {
         /// Returns the nodes and the moves, with every change that was acknowledged before.
-        async fn describe_placement(
+        fn describe_placement(
             &self,
             request: tonic::Request<super::DescribePlacementRequest>,
-        ) -> Result<tonic::Response<super::DescribePlacementResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DescribePlacementResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Drains a node, removes it, or makes it active again.
-        async fn change_node(
+        fn change_node(
             &self,
             request: tonic::Request<super::ChangeNodeRequest>,
-        ) -> Result<tonic::Response<super::PlacementChanged>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::PlacementChanged>, tonic::Status>,
+        > + Send;
         /// Tells which groups would lose their majority if nodes were stopped now. Changes nothing.
-        async fn may_stop(
+        fn may_stop(
             &self,
             request: tonic::Request<super::MayStopRequest>,
-        ) -> Result<tonic::Response<super::MayStopResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::MayStopResponse>, tonic::Status>,
+        > + Send;
         /// Moves a log's replica to another node.
-        async fn move_log(
+        fn move_log(
             &self,
             request: tonic::Request<super::MoveLogRequest>,
-        ) -> Result<tonic::Response<super::PlacementChanged>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::PlacementChanged>, tonic::Status>,
+        > + Send;
         /// Reverses a move.
-        async fn cancel_move(
+        fn cancel_move(
             &self,
             request: tonic::Request<super::CancelMoveRequest>,
-        ) -> Result<tonic::Response<super::PlacementChanged>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::PlacementChanged>, tonic::Status>,
+        > + Send;
         /// Transfers a log's leadership, and returns once its leader has given it up. The node becomes the
         /// log's preferred leader.
-        async fn lead_log(
+        fn lead_log(
             &self,
             request: tonic::Request<super::LeadLogRequest>,
-        ) -> Result<tonic::Response<super::PlacementChanged>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::PlacementChanged>, tonic::Status>,
+        > + Send;
         /// Changes the fields of the policy that are set.
-        async fn change_policy(
+        fn change_policy(
             &self,
             request: tonic::Request<super::PlacementPolicy>,
-        ) -> Result<tonic::Response<super::PlacementChanged>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::PlacementChanged>, tonic::Status>,
+        > + Send;
         /// Returns the steps that would balance the cluster, after the moves in progress. Changes nothing.
-        async fn plan_rebalance(
+        fn plan_rebalance(
             &self,
             request: tonic::Request<super::RebalanceRequest>,
-        ) -> Result<tonic::Response<super::RebalancePlan>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::RebalancePlan>, tonic::Status>,
+        > + Send;
         /// Begins to balance now, whatever the policy says. Refused unless all active nodes are up.
-        async fn rebalance(
+        fn rebalance(
             &self,
             request: tonic::Request<super::RebalanceRequest>,
-        ) -> Result<tonic::Response<super::PlacementChanged>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::PlacementChanged>, tonic::Status>,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Placement`].
     #[derive(Debug)]
@@ -5268,43 +5550,66 @@ pub mod placement_server {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.describe_placement(request),
+                            |service, request| Box::pin(
+                                service.describe_placement(request),
+                            ),
                         )
                 }
                 "/quipu.v1.Placement/ChangeNode" => {
                     exchange
-                        .unary(service, |service, request| service.change_node(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.change_node(request)),
+                        )
                 }
                 "/quipu.v1.Placement/MayStop" => {
-                    exchange.unary(service, |service, request| service.may_stop(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.may_stop(request)),
+                        )
                 }
                 "/quipu.v1.Placement/MoveLog" => {
-                    exchange.unary(service, |service, request| service.move_log(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.move_log(request)),
+                        )
                 }
                 "/quipu.v1.Placement/CancelMove" => {
                     exchange
-                        .unary(service, |service, request| service.cancel_move(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.cancel_move(request)),
+                        )
                 }
                 "/quipu.v1.Placement/LeadLog" => {
-                    exchange.unary(service, |service, request| service.lead_log(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.lead_log(request)),
+                        )
                 }
                 "/quipu.v1.Placement/ChangePolicy" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.change_policy(request),
+                            |service, request| Box::pin(service.change_policy(request)),
                         )
                 }
                 "/quipu.v1.Placement/PlanRebalance" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.plan_rebalance(request),
+                            |service, request| Box::pin(service.plan_rebalance(request)),
                         )
                 }
                 "/quipu.v1.Placement/Rebalance" => {
                     exchange
-                        .unary(service, |service, request| service.rebalance(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.rebalance(request)),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -5611,42 +5916,71 @@ pub mod reader_groups_server {
     /// A log is assigned to a member at a generation, under which the member commits its
     /// positions there. The next member that gets the log has a higher generation, which
     /// fences the former one.
-    #[tonic::async_trait]
     pub trait ReaderGroups: Send + Sync + 'static {
         /// Adds the caller to a group. Creates the group if it does not exist. Repeated with the
         /// same request id it gives the same answer.
-        async fn join(
+        fn join(
             &self,
             request: tonic::Request<super::JoinReaderGroupRequest>,
-        ) -> Result<tonic::Response<super::JoinReaderGroupResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::JoinReaderGroupResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Reports that a member is alive, and which logs it has released. Returns the logs of
         /// the member: at once if they have changed since the generation in the request,
         /// otherwise after `wait_ms`.
-        async fn heartbeat(
+        fn heartbeat(
             &self,
             request: tonic::Request<super::ReaderHeartbeatRequest>,
-        ) -> Result<tonic::Response<super::ReaderHeartbeatResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ReaderHeartbeatResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Ends a membership. The member's logs are assigned to others at once. May be repeated.
-        async fn leave(
+        fn leave(
             &self,
             request: tonic::Request<super::LeaveReaderGroupRequest>,
-        ) -> Result<tonic::Response<super::LeaveReaderGroupResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::LeaveReaderGroupResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Describes a group: its members, and the logs of each.
-        async fn describe(
+        fn describe(
             &self,
             request: tonic::Request<super::DescribeReaderGroupRequest>,
-        ) -> Result<tonic::Response<super::DescribeReaderGroupResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DescribeReaderGroupResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Lists the groups of one coordinator by name, in pages.
-        async fn list(
+        fn list(
             &self,
             request: tonic::Request<super::ListReaderGroupsRequest>,
-        ) -> Result<tonic::Response<super::ListReaderGroupsResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ListReaderGroupsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Deletes a group with its members. Its positions are cursors in the logs, and remain.
         /// May be repeated.
-        async fn delete(
+        fn delete(
             &self,
             request: tonic::Request<super::DeleteReaderGroupRequest>,
-        ) -> Result<tonic::Response<super::DeleteReaderGroupResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DeleteReaderGroupResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Passes calls to an implementation of [`ReaderGroups`].
     #[derive(Debug)]
@@ -5704,23 +6038,46 @@ pub mod reader_groups_server {
             };
             match exchange.request.uri().path() {
                 "/quipu.v1.ReaderGroups/Join" => {
-                    exchange.unary(service, |service, request| service.join(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.join(request)),
+                        )
                 }
                 "/quipu.v1.ReaderGroups/Heartbeat" => {
                     exchange
-                        .unary(service, |service, request| service.heartbeat(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.heartbeat(request)),
+                        )
                 }
                 "/quipu.v1.ReaderGroups/Leave" => {
-                    exchange.unary(service, |service, request| service.leave(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.leave(request)),
+                        )
                 }
                 "/quipu.v1.ReaderGroups/Describe" => {
-                    exchange.unary(service, |service, request| service.describe(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.describe(request)),
+                        )
                 }
                 "/quipu.v1.ReaderGroups/List" => {
-                    exchange.unary(service, |service, request| service.list(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.list(request)),
+                        )
                 }
                 "/quipu.v1.ReaderGroups/Delete" => {
-                    exchange.unary(service, |service, request| service.delete(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.delete(request)),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -5955,34 +6312,43 @@ pub mod topics_server {
     /// Topics: numbered logs with one configuration. Partition 3 of `orders` is the log `orders/3`.
     /// A plain log whose name has no `/` counts as a topic with one partition. Any node answers,
     /// and every call may be repeated. An unknown topic is reported as UnknownLog.
-    #[tonic::async_trait]
     pub trait Topics: Send + Sync + 'static {
         /// Creates all partitions at once. Succeeds if an equal topic exists, and fails with LogExists
         /// if a different one does.
-        async fn create_topic(
+        fn create_topic(
             &self,
             request: tonic::Request<super::CreateTopicRequest>,
-        ) -> Result<tonic::Response<super::TopicChanged>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::TopicChanged>, tonic::Status>,
+        > + Send;
         /// Changes all partitions at once, or adds partitions.
-        async fn alter_topic(
+        fn alter_topic(
             &self,
             request: tonic::Request<super::AlterTopicRequest>,
-        ) -> Result<tonic::Response<super::TopicChanged>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::TopicChanged>, tonic::Status>,
+        > + Send;
         /// Deletes all partitions with their records.
-        async fn delete_topic(
+        fn delete_topic(
             &self,
             request: tonic::Request<super::DeleteTopicRequest>,
-        ) -> Result<tonic::Response<super::TopicChanged>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::TopicChanged>, tonic::Status>,
+        > + Send;
         /// Lists the topics by name, in pages.
-        async fn list_topics(
+        fn list_topics(
             &self,
             request: tonic::Request<super::ListTopicsRequest>,
-        ) -> Result<tonic::Response<super::ListTopicsResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListTopicsResponse>, tonic::Status>,
+        > + Send;
         /// Describes a topic and its partitions. Wakes no log.
-        async fn describe_topic(
+        fn describe_topic(
             &self,
             request: tonic::Request<super::DescribeTopicRequest>,
-        ) -> Result<tonic::Response<super::DescribeTopicResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::DescribeTopicResponse>, tonic::Status>,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Topics`].
     #[derive(Debug)]
@@ -6041,25 +6407,37 @@ pub mod topics_server {
             match exchange.request.uri().path() {
                 "/quipu.v1.Topics/CreateTopic" => {
                     exchange
-                        .unary(service, |service, request| service.create_topic(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.create_topic(request)),
+                        )
                 }
                 "/quipu.v1.Topics/AlterTopic" => {
                     exchange
-                        .unary(service, |service, request| service.alter_topic(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.alter_topic(request)),
+                        )
                 }
                 "/quipu.v1.Topics/DeleteTopic" => {
                     exchange
-                        .unary(service, |service, request| service.delete_topic(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.delete_topic(request)),
+                        )
                 }
                 "/quipu.v1.Topics/ListTopics" => {
                     exchange
-                        .unary(service, |service, request| service.list_topics(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.list_topics(request)),
+                        )
                 }
                 "/quipu.v1.Topics/DescribeTopic" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.describe_topic(request),
+                            |service, request| Box::pin(service.describe_topic(request)),
                         )
                 }
                 _ => exchange.unimplemented(),
@@ -6314,31 +6692,41 @@ pub mod consumer_groups_server {
     /// coordinators with reader groups. Calls are for the leader of the coordinator; other nodes return
     /// its address (NotLeader). Every call may be repeated. An unknown group is reported as
     /// UnknownReaderGroup.
-    #[tonic::async_trait]
     pub trait ConsumerGroups: Send + Sync + 'static {
         /// Lists the groups of one coordinator by id, in pages.
-        async fn list_consumer_groups(
+        fn list_consumer_groups(
             &self,
             request: tonic::Request<super::ListConsumerGroupsRequest>,
-        ) -> Result<tonic::Response<super::ListConsumerGroupsResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ListConsumerGroupsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Describes a group with its members and offsets. Wakes no log.
-        async fn describe_consumer_group(
+        fn describe_consumer_group(
             &self,
             request: tonic::Request<super::DescribeConsumerGroupRequest>,
-        ) -> Result<
-            tonic::Response<super::DescribeConsumerGroupResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DescribeConsumerGroupResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Sets offsets of a group without members. Creates the group if it does not exist.
-        async fn seek_consumer_group(
+        fn seek_consumer_group(
             &self,
             request: tonic::Request<super::SeekConsumerGroupRequest>,
-        ) -> Result<tonic::Response<super::ConsumerGroupChanged>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ConsumerGroupChanged>, tonic::Status>,
+        > + Send;
         /// Deletes a group without members, with its offsets.
-        async fn delete_consumer_group(
+        fn delete_consumer_group(
             &self,
             request: tonic::Request<super::DeleteConsumerGroupRequest>,
-        ) -> Result<tonic::Response<super::ConsumerGroupChanged>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ConsumerGroupChanged>, tonic::Status>,
+        > + Send;
     }
     /// Passes calls to an implementation of [`ConsumerGroups`].
     #[derive(Debug)]
@@ -6399,28 +6787,36 @@ pub mod consumer_groups_server {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.list_consumer_groups(request),
+                            |service, request| Box::pin(
+                                service.list_consumer_groups(request),
+                            ),
                         )
                 }
                 "/quipu.v1.ConsumerGroups/DescribeConsumerGroup" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.describe_consumer_group(request),
+                            |service, request| Box::pin(
+                                service.describe_consumer_group(request),
+                            ),
                         )
                 }
                 "/quipu.v1.ConsumerGroups/SeekConsumerGroup" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.seek_consumer_group(request),
+                            |service, request| Box::pin(
+                                service.seek_consumer_group(request),
+                            ),
                         )
                 }
                 "/quipu.v1.ConsumerGroups/DeleteConsumerGroup" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.delete_consumer_group(request),
+                            |service, request| Box::pin(
+                                service.delete_consumer_group(request),
+                            ),
                         )
                 }
                 _ => exchange.unimplemented(),
@@ -6612,33 +7008,42 @@ pub mod backups_client {
 pub mod backups_server {
     use crate::grpc;
     /// Each call may be repeated.
-    #[tonic::async_trait]
     pub trait Backups: Send + Sync + 'static {
         /// Returns the users, the revoked keys and the defaults of topics.
-        async fn export_cluster(
+        fn export_cluster(
             &self,
             request: tonic::Request<super::ExportClusterRequest>,
-        ) -> Result<tonic::Response<super::ExportClusterResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ExportClusterResponse>, tonic::Status>,
+        > + Send;
         /// Adds those of them that the cluster lacks, and skips all ids that the original can have issued.
-        async fn import_cluster(
+        fn import_cluster(
             &self,
             request: tonic::Request<super::ImportClusterRequest>,
-        ) -> Result<tonic::Response<super::ImportClusterResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ImportClusterResponse>, tonic::Status>,
+        > + Send;
         /// Returns the state of a log without its records, as of one moment. Does not wake the log.
-        async fn export_log(
+        fn export_log(
             &self,
             request: tonic::Request<super::ExportLogRequest>,
-        ) -> Result<tonic::Response<super::ExportLogResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ExportLogResponse>, tonic::Status>,
+        > + Send;
         /// Adds batches with their offsets to a log that has the setting `restoring`.
-        async fn import_records(
+        fn import_records(
             &self,
             request: tonic::Request<super::ImportRecordsRequest>,
-        ) -> Result<tonic::Response<super::ImportRecordsResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ImportRecordsResponse>, tonic::Status>,
+        > + Send;
         /// Gives such a log its cursors and a new writer epoch. It accepts no further imports.
-        async fn import_log(
+        fn import_log(
             &self,
             request: tonic::Request<super::ImportLogRequest>,
-        ) -> Result<tonic::Response<super::ImportLogResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ImportLogResponse>, tonic::Status>,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Backups`].
     #[derive(Debug)]
@@ -6699,30 +7104,36 @@ pub mod backups_server {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.export_cluster(request),
+                            |service, request| Box::pin(service.export_cluster(request)),
                         )
                 }
                 "/quipu.v1.Backups/ImportCluster" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.import_cluster(request),
+                            |service, request| Box::pin(service.import_cluster(request)),
                         )
                 }
                 "/quipu.v1.Backups/ExportLog" => {
                     exchange
-                        .unary(service, |service, request| service.export_log(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.export_log(request)),
+                        )
                 }
                 "/quipu.v1.Backups/ImportRecords" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.import_records(request),
+                            |service, request| Box::pin(service.import_records(request)),
                         )
                 }
                 "/quipu.v1.Backups/ImportLog" => {
                     exchange
-                        .unary(service, |service, request| service.import_log(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.import_log(request)),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -6978,23 +7389,28 @@ pub mod inspection_server {
     use crate::grpc;
     /// Facts for consoles and checks. They come from the nodes that answer, need no majority, may be
     /// slightly old, and wake no log.
-    #[tonic::async_trait]
     pub trait Inspection: Send + Sync + 'static {
         /// Returns one page of the logs that the caller may monitor.
-        async fn inspect_logs(
+        fn inspect_logs(
             &self,
             request: tonic::Request<super::InspectLogsRequest>,
-        ) -> Result<tonic::Response<super::InspectLogsResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::InspectLogsResponse>, tonic::Status>,
+        > + Send;
         /// Describes the node that receives the call.
-        async fn inspect_node(
+        fn inspect_node(
             &self,
             request: tonic::Request<super::InspectNodeRequest>,
-        ) -> Result<tonic::Response<super::InspectNodeResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::InspectNodeResponse>, tonic::Status>,
+        > + Send;
         /// Tells the cluster that a backup is complete. Needs a majority. May be repeated.
-        async fn report_backup(
+        fn report_backup(
             &self,
             request: tonic::Request<super::BackupReport>,
-        ) -> Result<tonic::Response<super::ReportBackupResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ReportBackupResponse>, tonic::Status>,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Inspection`].
     #[derive(Debug)]
@@ -7053,17 +7469,23 @@ pub mod inspection_server {
             match exchange.request.uri().path() {
                 "/quipu.v1.Inspection/InspectLogs" => {
                     exchange
-                        .unary(service, |service, request| service.inspect_logs(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.inspect_logs(request)),
+                        )
                 }
                 "/quipu.v1.Inspection/InspectNode" => {
                     exchange
-                        .unary(service, |service, request| service.inspect_node(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.inspect_node(request)),
+                        )
                 }
                 "/quipu.v1.Inspection/ReportBackup" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.report_backup(request),
+                            |service, request| Box::pin(service.report_backup(request)),
                         )
                 }
                 _ => exchange.unimplemented(),
@@ -7340,38 +7762,61 @@ pub mod transactions_server {
     /// Atomic appends to several logs. AppendInTransaction is for the leader of its log. The other calls
     /// are for the leader of the coordinator; other nodes return its address (NotLeader). Every call may
     /// be repeated. Kafka's clients share the transactional ids.
-    #[tonic::async_trait]
     pub trait Transactions: Send + Sync + 'static {
         /// Takes over a transactional id. Fences its former producer, and aborts its open transaction.
-        async fn init_transactions(
+        fn init_transactions(
             &self,
             request: tonic::Request<super::InitTransactionsRequest>,
-        ) -> Result<tonic::Response<super::TransactionalProducer>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::TransactionalProducer>, tonic::Status>,
+        > + Send;
         /// Appends a batch. The first one under a producer epoch begins a transaction.
-        async fn append_in_transaction(
+        fn append_in_transaction(
             &self,
             request: tonic::Request<super::AppendInTransactionRequest>,
-        ) -> Result<tonic::Response<super::AppendResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AppendResponse>, tonic::Status>,
+        > + Send;
         /// Commits or aborts a transaction, unless it has ended. Returns its outcome.
-        async fn end_transaction(
+        fn end_transaction(
             &self,
             request: tonic::Request<super::EndTransactionRequest>,
-        ) -> Result<tonic::Response<super::EndTransactionResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::EndTransactionResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Lists the transactional ids of one coordinator, in pages.
-        async fn list_transactions(
+        fn list_transactions(
             &self,
             request: tonic::Request<super::ListTransactionsRequest>,
-        ) -> Result<tonic::Response<super::ListTransactionsResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ListTransactionsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Describes the last transaction of an id.
-        async fn describe_transaction(
+        fn describe_transaction(
             &self,
             request: tonic::Request<super::DescribeTransactionRequest>,
-        ) -> Result<tonic::Response<super::TransactionDescription>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::TransactionDescription>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Aborts the transaction of another client, unless it has ended.
-        async fn abort_transaction(
+        fn abort_transaction(
             &self,
             request: tonic::Request<super::AbortTransactionRequest>,
-        ) -> Result<tonic::Response<super::TransactionDescription>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::TransactionDescription>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Transactions`].
     #[derive(Debug)]
@@ -7432,42 +7877,52 @@ pub mod transactions_server {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.init_transactions(request),
+                            |service, request| Box::pin(
+                                service.init_transactions(request),
+                            ),
                         )
                 }
                 "/quipu.v1.Transactions/AppendInTransaction" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.append_in_transaction(request),
+                            |service, request| Box::pin(
+                                service.append_in_transaction(request),
+                            ),
                         )
                 }
                 "/quipu.v1.Transactions/EndTransaction" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.end_transaction(request),
+                            |service, request| Box::pin(service.end_transaction(request)),
                         )
                 }
                 "/quipu.v1.Transactions/ListTransactions" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.list_transactions(request),
+                            |service, request| Box::pin(
+                                service.list_transactions(request),
+                            ),
                         )
                 }
                 "/quipu.v1.Transactions/DescribeTransaction" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.describe_transaction(request),
+                            |service, request| Box::pin(
+                                service.describe_transaction(request),
+                            ),
                         )
                 }
                 "/quipu.v1.Transactions/AbortTransaction" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.abort_transaction(request),
+                            |service, request| Box::pin(
+                                service.abort_transaction(request),
+                            ),
                         )
                 }
                 _ => exchange.unimplemented(),

@@ -103,7 +103,6 @@ impl RelayService {
 /// Relays the two streams, and each listed call.
 macro_rules! relay {
     ($($call:ident($request:ty) -> $reply:ty, repeatable: $repeatable:ident;)*) => {
-        #[tonic::async_trait]
         impl Peers for RelayService {
             type ControlStream = Frames;
             type DataStream = Frames;

@@ -55,7 +55,6 @@ impl Echo {
     }
 }
 
-#[tonic::async_trait]
 impl Peers for Echo {
     type ControlStream = Frames;
     type DataStream = Frames;

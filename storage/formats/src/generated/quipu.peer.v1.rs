@@ -1351,68 +1351,89 @@ pub mod peers_client {
 /// The server of `Peers`.
 pub mod peers_server {
     use ::quipu_protocol::grpc;
-    #[tonic::async_trait]
     pub trait Peers: Send + Sync + 'static {
         /// Returns the identity of a node and of its cluster. The first call between two nodes,
         /// and the only one that a node without a cluster answers completely.
-        async fn hello(
+        fn hello(
             &self,
             request: tonic::Request<super::HelloRequest>,
-        ) -> Result<tonic::Response<super::HelloReply>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::HelloReply>, tonic::Status>,
+        > + Send;
         /// Adds a node with a new disk to the cluster, or changes the address of a known one.
         /// The receiver forwards the request to the catalog's leader. Repeated calls get the
         /// same answer.
-        async fn join(
+        fn join(
             &self,
             request: tonic::Request<super::JoinRequest>,
-        ) -> Result<tonic::Response<super::JoinReply>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::JoinReply>, tonic::Status>,
+        > + Send;
         /// Proposes a command to the catalog. Only the catalog's leader accepts it.
-        async fn propose(
+        fn propose(
             &self,
             request: tonic::Request<super::ProposeRequest>,
-        ) -> Result<tonic::Response<super::ProposeReply>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ProposeReply>, tonic::Status>,
+        > + Send;
         /// Reports the state of a node and of its replicas.
-        async fn status(
+        fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
-        ) -> Result<tonic::Response<super::StatusReply>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::StatusReply>, tonic::Status>,
+        > + Send;
         /// Returns entries of a group. They replace damaged entries of the caller.
-        async fn fetch(
+        fn fetch(
             &self,
             request: tonic::Request<super::FetchRequest>,
-        ) -> Result<tonic::Response<super::FetchReply>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::FetchReply>, tonic::Status>,
+        > + Send;
         /// Checks that the process of a third node has ended, and returns the state of replicas
         /// that followed it. Changes no vote.
-        async fn confirm_down(
+        fn confirm_down(
             &self,
             request: tonic::Request<super::ConfirmDownRequest>,
-        ) -> Result<tonic::Response<super::ConfirmDownReply>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ConfirmDownReply>, tonic::Status>,
+        > + Send;
         /// Compares the last entries of sleeping replicas with those of the receiver. Replicas that
         /// lack entries wake their logs later, a few at a time.
-        async fn compare(
+        fn compare(
             &self,
             request: tonic::Request<super::CompareRequest>,
-        ) -> Result<tonic::Response<super::CompareReply>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CompareReply>, tonic::Status>,
+        > + Send;
         /// Reports the last leaders of groups, as the replicas of this node know them. Wakes no log.
-        async fn locate(
+        fn locate(
             &self,
             request: tonic::Request<super::LocateRequest>,
-        ) -> Result<tonic::Response<super::LocateReply>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::LocateReply>, tonic::Status>,
+        > + Send;
         /// One step of a transaction, between its coordinator and its participants. May be repeated.
-        async fn transact(
+        fn transact(
             &self,
             request: tonic::Request<super::TransactRequest>,
-        ) -> Result<tonic::Response<super::TransactReply>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::TransactReply>, tonic::Status>,
+        > + Send;
         /// Returns a chunk of a log's checkpoints, if the node has an intact copy.
-        async fn fetch_chunk(
+        fn fetch_chunk(
             &self,
             request: tonic::Request<super::FetchChunkRequest>,
-        ) -> Result<tonic::Response<super::FetchChunkReply>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::FetchChunkReply>, tonic::Status>,
+        > + Send;
         /// Makes a replica fetch and fsync chunks, and reports if it has them all.
-        async fn secure_chunks(
+        fn secure_chunks(
             &self,
             request: tonic::Request<super::SecureChunksRequest>,
-        ) -> Result<tonic::Response<super::SecureChunksReply>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::SecureChunksReply>, tonic::Status>,
+        > + Send;
         /// The responses of `control`.
         type ControlStream: grpc::Stream<Item = Result<super::Frame, tonic::Status>>
             + Send
@@ -1420,19 +1441,23 @@ pub mod peers_server {
         /// Small and urgent messages of all groups: votes, pre-votes, heartbeats and leadership
         /// transfers. Both streams begin with an Introduction in each direction. Requests then
         /// go one way and replies the other, in any order.
-        async fn control(
+        fn control(
             &self,
             request: tonic::Request<tonic::Streaming<super::Frame>>,
-        ) -> Result<tonic::Response<Self::ControlStream>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::ControlStream>, tonic::Status>,
+        > + Send;
         /// The responses of `data`.
         type DataStream: grpc::Stream<Item = Result<super::Frame, tonic::Status>>
             + Send
             + 'static;
         /// Large messages: appends with entries, and snapshots.
-        async fn data(
+        fn data(
             &self,
             request: tonic::Request<tonic::Streaming<super::Frame>>,
-        ) -> Result<tonic::Response<Self::DataStream>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::DataStream>, tonic::Status>,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Peers`].
     #[derive(Debug)]
@@ -1490,50 +1515,95 @@ pub mod peers_server {
             };
             match exchange.request.uri().path() {
                 "/quipu.peer.v1.Peers/Hello" => {
-                    exchange.unary(service, |service, request| service.hello(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.hello(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/Join" => {
-                    exchange.unary(service, |service, request| service.join(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.join(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/Propose" => {
-                    exchange.unary(service, |service, request| service.propose(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.propose(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/Status" => {
-                    exchange.unary(service, |service, request| service.status(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.status(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/Fetch" => {
-                    exchange.unary(service, |service, request| service.fetch(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.fetch(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/ConfirmDown" => {
                     exchange
-                        .unary(service, |service, request| service.confirm_down(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.confirm_down(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/Compare" => {
-                    exchange.unary(service, |service, request| service.compare(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.compare(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/Locate" => {
-                    exchange.unary(service, |service, request| service.locate(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.locate(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/Transact" => {
-                    exchange.unary(service, |service, request| service.transact(request))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.transact(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/FetchChunk" => {
                     exchange
-                        .unary(service, |service, request| service.fetch_chunk(request))
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.fetch_chunk(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/SecureChunks" => {
                     exchange
                         .unary(
                             service,
-                            |service, request| service.secure_chunks(request),
+                            |service, request| Box::pin(service.secure_chunks(request)),
                         )
                 }
                 "/quipu.peer.v1.Peers/Control" => {
                     exchange
-                        .streaming(service, |service, request| service.control(request))
+                        .streaming(
+                            service,
+                            |service, request| Box::pin(service.control(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/Data" => {
-                    exchange.streaming(service, |service, request| service.data(request))
+                    exchange
+                        .streaming(
+                            service,
+                            |service, request| Box::pin(service.data(request)),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
