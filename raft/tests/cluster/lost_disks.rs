@@ -2,11 +2,12 @@
 //! creates a second cluster, and never acts for its old replicas.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_protocol::{Generation, MemberId, NodeId, ReplicaId, v1};
 use quipu_raft::coordinator::NewMember;
-use quipu_raft::node::{Fatal, LogLookupError, RecoveryError};
+use quipu_raft::node::{Fatal, LogLookupError, NodeStartError, RecoveryError};
 
 use crate::cluster::{Cluster, address, is_up, log_name, settled_voters};
 use crate::old_copies::ends_as_an_old_disk;
@@ -383,6 +384,27 @@ async fn cluster_is_not_recovered_while_another_of_its_nodes_runs() {
     cluster.start(1).await;
     cluster.create(1, "orders", v1::LogConfig::default()).await;
     wait_until_settled(&cluster, 1, "orders").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_node_starts_after_an_interrupted_recovery() {
+    let mut cluster = Cluster::founded(1).await;
+    cluster.kill(1);
+    // Cuts the power later and later, until the directory has left its old cluster.
+    let (before, _) = cluster.snapshot(1);
+    for cut in 1.. {
+        let disk = Arc::new(before.copy(cut));
+        disk.cut_power_at(cut);
+        cluster.put_disk(1, (Arc::clone(&disk), Arc::default()));
+        cluster.recover_from(1).await.expect_err("an earlier cut should have kept the node from starting");
+
+        cluster.put_disk(1, (Arc::new(disk.restore(cut)), Arc::default()));
+        match cluster.try_start(1).await {
+            Ok(()) => cluster.kill(1),
+            Err(NodeStartError::RecoveryInterrupted) => return,
+            Err(error) => panic!("cut {cut}: {error}"),
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

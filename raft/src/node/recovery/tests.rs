@@ -8,7 +8,6 @@ use quipu_storage::{MemoryDisk, MemoryKv};
 use super::*;
 use crate::log::LogMachine;
 use crate::machine::Machine;
-use crate::node::RaftNode;
 use crate::{catalog, group};
 
 const CATALOG: ReplicaKey = ReplicaKey { group: LogId::CATALOG, replica: ReplicaId::new(1) };
@@ -112,18 +111,6 @@ async fn replica_with_a_snapshot_but_without_its_trim_is_incomplete_and_continue
     let again = node.recover(RecoveryMode::DryRun).await.expect("the journal can be read");
     assert_eq!(again.logs[0].completeness, Completeness::Complete);
     node.context.close().await;
-}
-
-#[tokio::test]
-async fn no_node_starts_after_an_interrupted_recovery() {
-    let disk = member().await;
-    let node = open(&disk);
-    node.leave_cluster(&Catalog::default()).expect("the disk has space");
-    node.context.close().await;
-    let kv: Arc<dyn Kv> = Arc::new(MemoryKv::new());
-    let started =
-        RaftNode::start(node.context.config().clone(), node.context.environment().clone(), disk, || Ok(kv)).await;
-    assert!(matches!(started, Err(NodeStartError::RecoveryInterrupted)));
 }
 
 #[tokio::test]
