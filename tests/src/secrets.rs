@@ -86,12 +86,21 @@ impl Secrets {
 
 impl State {
     fn search(&self, origin: &str, content: &[u8]) -> Vec<String> {
+        let content = without_trailing_zeros(content);
         // Most bytes of a data directory are no text. One pass drops them.
         let words = content.split(|byte| !byte.is_ascii_graphic()).filter(|word| word.len() >= MIN_BYTES);
         let text = words.map(|word| str::from_utf8(word).expect("ASCII")).collect::<Vec<_>>().join(" ");
         let found = self.marked.iter().filter(|(marked, _)| text.contains(marked.as_str()));
         found.map(|(_, label)| format!("{label} is in {origin}")).collect()
     }
+}
+
+/// Drops the unused part of a segment or of a file of WAL, in blocks: an unoptimized search would spend seconds on it.
+fn without_trailing_zeros(mut content: &[u8]) -> &[u8] {
+    while let Some(rest) = content.strip_suffix(&[0; 4096]) {
+        content = rest;
+    }
+    content
 }
 
 /// Returns the regular files below `directory`.

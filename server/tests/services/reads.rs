@@ -132,6 +132,7 @@ async fn offsets_are_linearizable_or_local() {
 }
 
 #[tokio::test]
+#[ignore = "long: scale"]
 async fn thousands_of_readers_at_old_offsets_wait_for_the_disk_and_none_fails() {
     const CONNECTIONS: u64 = 8;
     const READERS: u64 = 5000;

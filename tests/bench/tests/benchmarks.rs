@@ -72,6 +72,7 @@ async fn writer_of_the_failover_benchmark_outlives_its_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a benchmark"]
 async fn standby_takes_over_from_a_program_that_is_killed_with_a_node() {
     let result = takeover(&["--rounds=2", "--session-ms=1000"]).await;
     assert!(result["rounds"] == 2 && result["takeover_ms"].is_object(), "{result}");
@@ -79,6 +80,7 @@ async fn standby_takes_over_from_a_program_that_is_killed_with_a_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a benchmark"]
 async fn leadership_outlives_the_leaders_of_its_coordinator() {
     // The session is longer than the pauses of a busy machine.
     let result = takeover(&["--kill=node", "--rounds=3", "--session-ms=2000"]).await;
@@ -86,6 +88,7 @@ async fn leadership_outlives_the_leaders_of_its_coordinator() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a benchmark"]
 async fn tls_benchmark_measures_both_clusters_in_every_pair() {
     let scratch = Cluster::of(6).prepare();
     let directory = format!("--data-dir={}", scratch.directory().join("bench").display());

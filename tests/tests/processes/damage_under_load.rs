@@ -156,6 +156,7 @@ impl Story {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn damage_in_a_sealed_segment_of_a_stopped_follower_is_repaired() {
     let story = Story::over_sealed_segments(3).await;
     let follower = story.cluster.follower_of("orders").await;

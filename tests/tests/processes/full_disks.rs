@@ -98,6 +98,7 @@ async fn log_led_by(cluster: &Cluster, node: u64, prefix: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn full_follower_hands_over_its_logs_and_frees_a_trim_that_it_has_no_space_to_receive() {
     let Some(shape) = on_disks([LARGE, LARGE, SMALL]) else { return };
     let cluster = shape.start().await;
@@ -181,6 +182,7 @@ async fn nodes_start_and_heal_on_disks_that_another_program_has_filled_to_the_la
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn reader_whose_hold_has_filled_the_disks_frees_them_with_a_commit() {
     let Some(shape) = on_disks([SMALL; 3]) else { return };
     let cluster = shape.start().await;

@@ -21,6 +21,7 @@ async fn each_group_reads(quipu: impl Fn([&str; 6]) -> Command, expected: &str) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn reader_groups_and_leaderships_survive_two_lost_nodes_of_five_and_a_third_is_reported() {
     let cluster = Cluster::of(5).with_http().start().await;
     cluster.create_with("orders", five_replicas()).await;

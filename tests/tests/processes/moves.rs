@@ -106,6 +106,7 @@ async fn each_replica_can_be_made_the_leader_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn growth_from_one_replica_to_three_can_be_undone_and_survives_the_loss_of_a_new_disk() {
     let cluster = Cluster::start(3).await;
     cluster.create_with("orders", one_replica()).await;

@@ -228,6 +228,7 @@ async fn mistyped_number_does_not_displace_a_stopped_node_with_an_only_replica()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn lost_logs_are_named_and_keep_no_other_log_on_a_drained_node() {
     let cluster = Cluster::of(4).founded_by(3).prepare();
     start(&cluster, &[1, 2, 3]).await;

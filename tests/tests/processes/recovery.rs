@@ -329,6 +329,7 @@ async fn backup_without_the_chunks_of_a_checkpoint_is_incomplete() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn trim_past_a_lost_archive_lets_new_nodes_copy_the_log() {
     let cluster = Cluster::start(3).await;
     let node = cluster.node(1);
@@ -365,6 +366,7 @@ async fn trim_past_a_lost_archive_lets_new_nodes_copy_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn backup_with_a_damaged_record_is_incomplete_and_keeps_no_node_out() {
     let cluster =
         Cluster::of(3).setting("journal.segment_bytes", 2 << 20).setting("log.max_batch_bytes", 1 << 20).start().await;

@@ -19,6 +19,7 @@ const ACKNOWLEDGEMENT: &[&str] = &["before: "];
 type State = BTreeMap<String, String>;
 
 #[test]
+#[ignore = "long: a search"]
 fn maps_are_equal_and_complete_after_ten_random_kills_of_them_and_of_nodes() -> Result<(), BoxError> {
     // Each of them starts a runtime.
     if Program::is_this_process() { example::main() } else { kill_ten_times() }

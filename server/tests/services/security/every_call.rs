@@ -113,6 +113,7 @@ async fn every_call_is_refused_with_the_certificate_of_a_deleted_user() {
 }
 
 #[tokio::test]
+#[ignore = "long: a slow variant"]
 async fn every_call_is_refused_with_the_secret_of_a_deleted_user() {
     let cluster = cluster_with_secret_logs().await;
     let (ann, _) = cluster.user_with_secret("ann", &EVERYTHING).await;

@@ -148,6 +148,7 @@ fn completed_operations_survive_an_emergency_gc_with_a_power_cut() {
 }
 
 #[test]
+#[ignore = "long: a search"]
 fn completed_operations_survive_an_emergency_gc_with_a_power_cut_and_a_lost_index() {
     survives_a_cut_at_every_operation(71, Run::IsLow, Loss::Kv);
 }

@@ -182,6 +182,7 @@ fn weighted(weights: [u64; 4]) -> impl Fn(u64) -> usize {
 }
 
 #[test]
+#[ignore = "long: scale"]
 fn journal_of_several_logs_uses_no_more_space_than_that_of_one() {
     // Number of entries that each log keeps, and its share of the appends. The last one
     // is nearly idle.

@@ -41,6 +41,7 @@ async fn trim_stops_at_the_oldest_backup_which_still_restores() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn recovery_keeps_its_wal_through_a_trim_by_time_and_then_releases_it() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;

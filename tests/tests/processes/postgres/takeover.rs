@@ -62,6 +62,7 @@ async fn server_that_was_promoted_before_the_fence_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a slow variant"]
 async fn standby_whose_wal_was_trimmed_is_refused_before_the_fence() {
     let Some(postgres) = Installation::find() else { return };
     let cluster = Cluster::start(1).await;

@@ -21,6 +21,7 @@ const HALF_A_HELLO: &[u8] = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03random
 const CLOSED: &str = "quipu_connections_closed_before_login_total";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: scale"]
 async fn thousand_connections_beyond_the_limits_do_not_disturb_a_client() {
     let Some([at_grpc, at_http]) = closed_in_floods(Cluster::of(1)).await else { return };
     // The default allows an address 256 connections that wait for their login.
