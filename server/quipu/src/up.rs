@@ -235,6 +235,10 @@ impl Supervisor<'_> {
                 && self.awaited.keys().all(|node| self.failed_starts.contains_key(node))
                 && let Some(hint) = self.kafka_hint.take()
             {
+                // The nodes say so too, but only in their files.
+                if let Some(warning) = quipu::this_build::speed_warning() {
+                    report(warning);
+                }
                 report(&hint);
                 if let Some(address) = self.cluster.console_address(NodeId::new(1)) {
                     report(&format!("the console is at {address}"));
