@@ -47,9 +47,6 @@ pub(crate) struct BugsArguments {
     /// Check every bug, and write the table of simulation/bugs/README.md.
     #[arg(long, group = "what")]
     all: bool,
-    /// Check three bugs. The next number selects the next three.
-    #[arg(long, value_name = "N", group = "what")]
-    turn: Option<usize>,
     /// List the bugs, and check that each edit has its place. Builds nothing.
     #[arg(long, group = "what")]
     list: bool,
@@ -124,11 +121,7 @@ fn choose<'a>(arguments: &BugsArguments, all: &'a [Bug]) -> anyhow::Result<Vec<&
         let found = all.iter().find(|bug| bug.name == *name || bug.name.starts_with(&format!("{name:0>2}-")));
         found.with_context(|| format!("there is no bug {name}: --list shows all"))
     };
-    match arguments.turn {
-        Some(turn) => Ok(all.iter().cycle().skip(turn % all.len().max(1) * 3).take(3).collect()),
-        None if arguments.names.is_empty() => Ok(all.iter().collect()),
-        None => arguments.names.iter().map(named).collect(),
-    }
+    if arguments.names.is_empty() { Ok(all.iter().collect()) } else { arguments.names.iter().map(named).collect() }
 }
 
 /// The search for a seed that catches a bug.
