@@ -9,8 +9,13 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, Command};
+use tokio::sync::{Mutex, MutexGuard};
 
 use crate::{Ports, eventually, not_tested, within};
+
+/// Only one browser runs at a time. Each has dozens of threads, and several would leave the nodes too
+/// little of two cores to answer within the console's time limits.
+static TURN: Mutex<()> = Mutex::const_new(());
 
 /// One window. Its methods wait for the page, and panic if it never gets there.
 pub struct Browser {
@@ -19,11 +24,13 @@ pub struct Browser {
     /// Beginning of the paths of commands.
     session: String,
     _profile: TempDir,
+    _turn: MutexGuard<'static, ()>,
 }
 
 impl Browser {
     /// Returns `None`, and says so, if chromedriver is not installed.
     pub async fn start() -> Option<Self> {
+        let turn = TURN.lock().await;
         let (ports, profile) = (Ports::take(), tempfile::tempdir().expect("a directory"));
         let mut command = Command::new("chromedriver");
         command.arg(format!("--port={}", ports.first())).env("TMPDIR", profile.path()).process_group(0);
@@ -31,11 +38,13 @@ impl Browser {
             not_tested("chromedriver is missing: run scripts/set-up chromium");
             return None;
         };
-        let mut browser = Self { driver, ports, session: "/session".to_owned(), _profile: profile };
+        let mut browser = Self { driver, ports, session: "/session".to_owned(), _profile: profile, _turn: turn };
         let flags = [
             "--headless",
             "--no-sandbox",
             "--disable-gpu",
+            "--disable-background-networking",
+            "--disable-component-update",
             "--disable-dev-shm-usage",
             "--no-proxy-server",
             "--window-size=1280,900",

@@ -64,7 +64,8 @@ async fn changes_do_exactly_what_their_review_has_shown() {
     browser.follows("Review").await;
     // The answer to the first confirmation never reaches the page.
     let send = "fetch(location, {method: 'POST', body: new URLSearchParams(new FormData(document.forms[0]))})";
-    assert_eq!(browser.evaluates(&format!("{send}.then(it => it.ok)")).await, true);
+    let outcome = browser.evaluates(&format!("{send}.then(it => it.ok || it.text())")).await;
+    assert_eq!(outcome, true, "the answer is a page with an error");
     browser.follows("Append to orders").await;
     browser.shows("confirmed already").await;
     cluster.quipu(["read", "orders"]).succeeds().await.prints("a\nb\n");
