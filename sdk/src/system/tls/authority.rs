@@ -156,7 +156,7 @@ fn host(host: &str) -> Result<SanType, TlsError> {
 }
 
 pub(super) fn generate_key() -> Result<KeyPair, TlsError> {
-    KeyPair::generate().map_err(|error| TlsError::invalid("key", error))
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|error| TlsError::invalid("key", error))
 }
 
 fn key_id(key: &KeyPair) -> KeyId {

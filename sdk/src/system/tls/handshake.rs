@@ -253,12 +253,14 @@ fn end_of_authorities(
     Ok(ends.min().unwrap_or_default())
 }
 
-/// Returns ring's algorithms, with the fastest cipher first.
+/// Returns ring's algorithms, with the fastest cipher and the fastest key exchange first.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange, which docs/security.md says")]
 fn provider() -> Arc<CryptoProvider> {
     use ring::cipher_suite::{TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256};
+    use ring::kx_group::{SECP256R1, SECP384R1, X25519};
     let cipher_suites = vec![TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256];
-    Arc::new(CryptoProvider { cipher_suites, ..ring::default_provider() })
+    let kx_groups = vec![X25519, SECP256R1, SECP384R1];
+    Arc::new(CryptoProvider { cipher_suites, kx_groups, ..ring::default_provider() })
 }
 
 fn for_http2(mut config: ClientConfig) -> Arc<ClientConfig> {

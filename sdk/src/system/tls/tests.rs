@@ -63,6 +63,24 @@ async fn both_sides_learn_the_subjects_of_a_trusted_ca_only() {
     assert_eq!(handshake(&tls(pem(&[&ours], None)), &impostor).await[0], Err(ErrorKind::PermissionDenied));
 }
 
+/// The libraries' default is P-384 for keys and for their exchange, with which a handshake takes several times as long.
+#[tokio::test]
+async fn keys_are_on_p256_and_are_exchanged_with_x25519() {
+    let key = authority::generate_key().expect("a key");
+    assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+
+    let client = tls(pem(&[&authority()], None));
+    let (near, mut far) = tokio::io::duplex(1 << 16);
+    let mut hello = Vec::with_capacity(1 << 16);
+    tokio::select! {
+        _ = client.connect(Box::new(near), "") => panic!("no server has answered"),
+        read = far.read_buf(&mut hello) => read.expect("the client speaks first"),
+    };
+    // RFC 8446, 4.2.8: the extension `key_share`, two lengths, and a single share of the group X25519.
+    let key_share = [0, 51, 0, 38, 0, 36, 0, 29];
+    assert!(hello.windows(key_share.len()).any(|bytes| bytes == key_share), "{hello:?}");
+}
+
 #[tokio::test]
 async fn plaintext_connection_keeps_its_first_byte() {
     let (ours, (mut near, far)) = (authority(), tokio::io::duplex(16));
