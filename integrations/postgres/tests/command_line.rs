@@ -73,6 +73,19 @@ fn profiles_of_quipu_name_the_cluster() {
 }
 
 #[test]
+fn default_profile_does_not_change_a_command_that_has_its_addresses() {
+    let home = tempfile::tempdir().expect("a directory");
+    let status = ["status", "--log", "wal", "--bootstrap", "of the flag"];
+    let of_ann = "default = 'a'\n[profiles.a]\nuser = 'ann'\n";
+    for profiles in [of_ann, "not TOML"] {
+        let (_, message) = with_profiles(home.path(), profiles, &status);
+        assert!(message.contains("of the flag"), "{message}");
+    }
+    let (_, message) = with_profiles(home.path(), of_ann, &[&status[..], &["--profile", "a"]].concat());
+    assert!(message.contains("no secret is given for user ann"), "{message}");
+}
+
+#[test]
 fn unusable_profile_aborts_recovery_instead_of_ending_it() {
     let home = tempfile::tempdir().expect("a directory");
     for profiles in ["not TOML", "default = 'deleted'"] {

@@ -15,8 +15,8 @@ pub(super) fn program(connection: &ConnectionFlags) -> io::Result<Vec<String>> {
     Ok(words)
 }
 
-/// Returns flags for all values, none of which is a secret. They depend on no variable, profile or working directory:
-/// a server has others, and a profile may name another cluster tomorrow.
+/// Returns flags for all values, none of which is a secret. They depend on no profile or working directory:
+/// a server has others, and a profile may name another cluster tomorrow. A server's variables can still add a login.
 fn connection_arguments(values: Profile, timeout: Option<Duration>) -> io::Result<Vec<String>> {
     let Profile { bootstrap, certs, user, secret_file } = values;
     let mut words = vec![format!("--profile={NO_PROFILE}"), format!("--bootstrap={}", bootstrap.join(","))];

@@ -25,7 +25,8 @@ pub use exit::{Exit, Failure};
 
 /// PostgreSQL on Quipu: synchronous standby, WAL archive and fence.
 ///
-/// The flags, variables and profiles that select a cluster are those of `quipu`.
+/// The flags, variables and profiles that select a cluster are those of `quipu`. The default profile is used only
+/// without --bootstrap and QUIPU_BOOTSTRAP.
 #[derive(Debug, Parser)]
 #[command(name = "quipu-postgres", version, max_term_width = 100)]
 pub struct CommandLine {
@@ -44,12 +45,16 @@ impl CommandLine {
     /// The text to print: help, the version, or an error of usage.
     pub fn of_process() -> Result<Self, clap::Error> {
         let matches = Self::described().try_get_matches()?;
-        Self::from_arg_matches(&matches).map_err(|error| error.format(&mut Self::described()))
+        let mut parsed = Self::from_arg_matches(&matches).map_err(|error| error.format(&mut Self::described()))?;
+        parsed.connection.skip_default_profile_beside_addresses();
+        Ok(parsed)
     }
 
     /// Returns the command line with its help. `init` ignores the flags of a connection, and does not show them.
     pub fn described() -> clap::Command {
-        let program = Self::command();
+        // The help of `quipu` names its own commands and exit codes.
+        let timeout = "Give up after this many seconds of retries, from 1 to 86400. Default: 30";
+        let program = Self::command().mut_arg("timeout", |flag| flag.help(timeout).long_help(None));
         let global = program.get_arguments().filter(|argument| argument.is_global_set());
         let hidden: Vec<clap::Arg> = global.map(|argument| argument.clone().hide(true)).collect();
         program.mut_subcommand("init", |init| init.args(hidden))

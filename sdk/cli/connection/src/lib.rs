@@ -101,6 +101,17 @@ impl ConnectionFlags {
         self.flags_or_variables().values
     }
 
+    /// Skips the default profile if a flag or a variable gives the addresses.
+    ///
+    /// For a program that runs unattended. Its next start must not depend on the profile that somebody has chosen
+    /// meanwhile, for another cluster.
+    pub fn skip_default_profile_beside_addresses(&mut self) {
+        let given = self.flags_or_variables();
+        if given.profile.is_none() && !given.values.bootstrap.is_empty() {
+            self.profile_name = Some(NO_PROFILE.to_owned());
+        }
+    }
+
     /// Value of --timeout, if it is given.
     pub fn timeout(&self) -> Option<Duration> {
         self.timeout.map(Duration::from_secs)
