@@ -1,6 +1,8 @@
 //! Polls the state of other processes, and reports tests that cannot run on this machine.
 
+use std::io::{self, Write as _};
 use std::panic::Location;
+use std::thread;
 use std::time::Duration;
 
 /// Longest time that a test waits for an event. Much longer than needed, since the machine may be
@@ -47,8 +49,9 @@ pub fn within<F: Future>(future: F) -> impl Future<Output = F::Output> {
     }
 }
 
-/// Reports that a test was skipped because of this machine, and why.
-#[expect(clippy::print_stderr, reason = "the reason of a skipped test belongs in its output")]
+/// Reports that a test has tested nothing because of this machine, and why. `scripts/test` lists these lines.
 pub fn not_tested(why: &str) {
-    eprintln!("{why}: nothing was tested");
+    let line = format!("not tested: {why} [{}]\n", thread::current().name().unwrap_or_default());
+    // The output of `eprintln!` is dropped if a test passes.
+    io::stderr().write_all(line.as_bytes()).expect("standard error is open");
 }
