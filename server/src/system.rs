@@ -40,6 +40,7 @@ pub fn environment(
         log_filter: None,
         kv: Arc::new(move || open_metadata(&metadata)),
         max_descriptors: getrlimit(Resource::Nofile).current,
+        version: None,
         store: None,
     })
 }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use quipu_cli::failure::Failure;
 use quipu_cli::report;
+use quipu_objects::Location;
 use quipu_output::{self as output, Table};
 use quipu_server::config::{ConfigError, Draft, Origin};
 use serde::Serialize;
@@ -181,6 +182,10 @@ fn check(files: &[PathBuf]) -> Result<(), Failure> {
                 if let Err(error) = check_exposure(&draft) {
                     report(&format!("{}: {error}", file.display()));
                 }
+                // The file may be meant for another build.
+                if let Some(reason) = missing_cloud_client(&draft) {
+                    report(&format!("{}: archive.store: {reason}", file.display()));
+                }
             }
             Err(error) => {
                 invalid += 1;
@@ -222,6 +227,16 @@ fn show(arguments: ShowArguments) -> Result<(), Failure> {
 /// Checks that the node would not listen on a network without TLS. An incomplete draft passes.
 fn check_exposure(draft: &Draft) -> Result<(), ConfigError> {
     draft.clone().validate().map_or(Ok(()), |config| config.check_exposure())
+}
+
+/// Returns the reason if the store is in a cloud, and this build has no clients for that.
+fn missing_cloud_client(draft: &Draft) -> Option<String> {
+    let address = draft.entries().into_iter().find(|entry| entry.key == "archive.store")?.value?;
+    let location = Location { address, key_file: None };
+    if cfg!(feature = "cloud") || location.directory().is_some() {
+        return None;
+    }
+    quipu_objects::no_cloud(&location.address).err()
 }
 
 #[derive(Serialize)]

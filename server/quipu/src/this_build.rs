@@ -1,5 +1,10 @@
 //! Differences between this build and an installed one.
 
+/// End of the version that a node of the quick build reports to its cluster.
+pub const QUICK_SUFFIX: &str = "+unoptimized";
+
+const NUMBER: &str = env!("CARGO_PKG_VERSION");
+
 /// Returns a warning if this build is not optimized, so that nobody takes its speed for that of Quipu.
 pub fn speed_warning() -> Option<&'static str> {
     let warning = "this build is not optimized, and about ten times slower than that of `make install`";
@@ -18,8 +23,12 @@ pub fn version() -> String {
     if !cfg!(feature = "cloud") {
         lacks.push("without cloud stores");
     }
-    let number = env!("CARGO_PKG_VERSION");
-    if lacks.is_empty() { number.to_owned() } else { format!("{number} ({})", lacks.join(", ")) }
+    if lacks.is_empty() { NUMBER.to_owned() } else { format!("{NUMBER} ({})", lacks.join(", ")) }
+}
+
+/// Returns the version that a node reports to its cluster, such as `0.1.0+unoptimized`.
+pub fn version_of_node() -> String {
+    if is_optimized() { NUMBER.to_owned() } else { format!("{NUMBER}{QUICK_SUFFIX}") }
 }
 
 fn is_optimized() -> bool {

@@ -275,6 +275,10 @@ fn config_check_reports_for_each_file_if_it_is_valid() {
     assert!(good.status.success(), "{good:?}");
     assert_eq!(text(&good.stdout), format!("{whole}: valid\n{part}: valid; not set: node_id, peers, data_dir\n"));
 
+    let in_a_cloud = quipu(&["config", "check", &file("cloud.toml", "[archive]\nstore = 's3://bucket'\n")]);
+    assert!(in_a_cloud.status.success(), "{in_a_cloud:?}");
+    assert_eq!(text(&in_a_cloud.stderr).contains("no cloud clients"), !cfg!(feature = "cloud"), "{in_a_cloud:?}");
+
     let bad = quipu(&["config", "check", &wrong, &part]);
     assert_eq!(bad.status.code(), Some(1), "{bad:?}");
     let complaint = text(&bad.stderr);

@@ -32,6 +32,7 @@ use quipu_protocol::v1::{Session, SessionReport};
 /// Metrics of a node at a moment.
 #[derive(Debug)]
 pub struct MetricsSnapshot {
+    version: String,
     ready: bool,
     failed: bool,
     cpu_seconds: Option<f64>,
@@ -89,6 +90,7 @@ impl MetricsSnapshot {
         let groups_left_out = groups.drain(most.min(groups.len())..).count();
         let holds = node.reports().held_records(&logs[..logs.len().min(shown)]);
         Self {
+            version: shared.version.clone(),
             ready: health.is_ready(),
             failed: node.failed().now_or_never().is_some(),
             cpu_seconds: cpu_micros.map(|micros| micros as f64 / 1e6),
@@ -165,7 +167,7 @@ impl Collector for MetricsSnapshot {
 
 impl MetricsSnapshot {
     fn node(&self, page: &mut Page<'_>) -> fmt::Result {
-        let version = [("version", env!("CARGO_PKG_VERSION"))];
+        let version = [("version", self.version.as_str())];
         page.gauges("quipu_build_info", "Software version; always 1", [(version, 1)])?;
         page.gauge(
             "quipu_ready",

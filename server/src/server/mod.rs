@@ -109,6 +109,8 @@ pub struct NodeEnvironment {
     pub log_filter: Option<LogFilter>,
     /// Maximum number of open file descriptors of the process, if there is one.
     pub max_descriptors: Option<u64>,
+    /// Version of the program, for the status, the metrics and the node's log. Without one, that of this crate.
+    pub version: Option<String>,
     /// The object store. Without one, the node opens the directory that its configuration names.
     pub store: Option<Store>,
 }
@@ -185,7 +187,9 @@ impl Server {
     }
 
     async fn assemble(config: ServerConfig, outside: NodeEnvironment) -> Result<Self, StartError> {
-        let NodeEnvironment { mut environment, disk, kv, cpu_micros, log_filter, max_descriptors, store } = outside;
+        let NodeEnvironment { mut environment, disk, kv, cpu_micros, log_filter, max_descriptors, version, store } =
+            outside;
+        let version = version.unwrap_or_else(|| env!("CARGO_PKG_VERSION").to_owned());
         features::check(&config)?;
         let severed = CancellationToken::new();
         let max_connections = connections_within(config.settings(), max_descriptors);
@@ -202,7 +206,7 @@ impl Server {
         let metrics = Arc::new(Metrics::default());
         let (counted, reported) = (Arc::clone(&metrics), secured.clone());
         let process = ProcessInfo {
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: version.clone(),
             cpu_micros: Arc::clone(&cpu_micros),
             services: Arc::new(move || counted.counters()),
             security: Arc::new(move || reported.as_ref()?.report()),
@@ -220,6 +224,7 @@ impl Server {
         let shared = Arc::new(Shared {
             node,
             node_id: config.node(),
+            version,
             environment: environment.clone(),
             security: security.clone(),
             shutdown: CancellationToken::new(),
@@ -456,7 +461,7 @@ fn announce(
     let data = config.data_directory().map(|path| path.display().to_string()).unwrap_or_default();
     let peers: Vec<String> = config.peers().iter().map(|(node, address)| format!("{node}={address}")).collect();
     tracing::info!(
-        version = env!("CARGO_PKG_VERSION"),
+        version = shared.version,
         node = config.node().get(),
         listen = %address,
         advertised = config.advertised(),

@@ -120,6 +120,8 @@ impl Login {
 pub(crate) struct Shared {
     pub(crate) node: RaftNode,
     pub(crate) node_id: NodeId,
+    /// Version of the program.
+    pub(crate) version: String,
     pub(crate) settings: Settings,
     pub(crate) environment: Environment,
     /// `None` without TLS.

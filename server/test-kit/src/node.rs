@@ -109,6 +109,7 @@ impl Node {
             cpu_micros: Arc::new(|| 0),
             log_filter: None,
             max_descriptors: None,
+            version: None,
             store: None,
         };
         let server = Server::start(self.config.clone(), outside).await;

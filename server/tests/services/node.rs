@@ -44,6 +44,7 @@ pub(crate) fn outside(environment: &Environment, disk: Arc<MemoryDisk>) -> NodeE
         kv: Arc::new(move || Ok(Arc::clone(&kv))),
         cpu_micros: Arc::new(|| 0),
         max_descriptors: None,
+        version: None,
         store: None,
         log_filter: None,
     }

@@ -70,6 +70,7 @@ impl Node {
             kv: Arc::new(move || Ok(Arc::clone(&kv))),
             cpu_micros: Arc::new(|| 0),
             max_descriptors: None,
+            version: None,
             store: None,
             log_filter: None,
         };

@@ -292,6 +292,7 @@ fn add_other_cluster(
                 cpu_micros: Arc::new(|| 0),
                 log_filter: None,
                 max_descriptors: None,
+                version: None,
                 store: None,
             };
             let server = Server::start(config, outside).await.expect("nothing keeps it from starting");

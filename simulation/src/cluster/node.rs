@@ -258,6 +258,7 @@ impl Node {
             // Not measured: the process of the run is not that of the node.
             cpu_micros: Arc::new(|| 0),
             max_descriptors: None,
+            version: None,
             store: self.objects.as_ref().map(|objects| objects.store_of(self.host.environment())),
             log_filter: None,
         };

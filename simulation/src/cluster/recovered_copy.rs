@@ -151,6 +151,7 @@ impl RecoveredCopy {
                 kv: Arc::new(move || Ok(Arc::clone(&kv))),
                 cpu_micros: Arc::new(|| 0),
                 max_descriptors: None,
+                version: None,
                 store: None,
                 log_filter: None,
             }

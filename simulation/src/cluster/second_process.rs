@@ -95,6 +95,7 @@ impl SecondProcess {
             kv: Arc::new(move || Ok(Arc::clone(&kv))),
             cpu_micros: Arc::new(|| 0),
             max_descriptors: None,
+            version: None,
             store: None,
             log_filter: None,
         };

@@ -67,6 +67,9 @@ pub(crate) async fn run(arguments: DemoArguments, environment: Environment) -> R
     report.info(format_args!("input  {input}"));
     let kept = if directory.temporary { ", removed at the end" } else { "" };
     report.info(format_args!("data   {}{kept}", path.display()));
+    if let Some(warning) = quipu::this_build::speed_warning() {
+        report.info(format_args!("speed  {warning}"));
+    }
     let demo =
         async { Scenario::new(input, path.clone(), arguments.base_port, environment, report).await?.run().await };
     let outcome = tokio::select! {

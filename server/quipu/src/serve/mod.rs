@@ -129,6 +129,7 @@ async fn serve(
     system::raise_descriptor_limit();
     let mut outside = system::environment(&directory, config.settings(), quipu_rocksdb::OPEN)?;
     outside.log_filter = Some(log_filter);
+    outside.version = Some(quipu::this_build::version_of_node());
     let environment = outside.environment.clone();
     let store = config.store().map(|location| location.create(crate::cloud::open, &environment));
     outside.store = store.transpose().map_err(quipu_server::StartError::Store)?;

@@ -37,7 +37,7 @@ const HOLDER: &str = "quipu bench append";
 /// from the start of a call to its acknowledgement.
 ///
 /// Also prints the cost on the nodes: CPU time per record, fsyncs per record and replica, and bytes
-/// written per byte of value and replica (journal, zeros ahead of small commits, and RocksDB).
+/// written per byte of value and replica (journal, zeros ahead of small commits, and metadata).
 ///
 /// Appends are idempotent by default. To see the cost of --fenced or --conditional, compare with a
 /// run without it.

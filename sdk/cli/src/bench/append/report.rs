@@ -24,7 +24,7 @@ pub(super) struct Cost {
     commits: u64,
     /// Bytes written by journal commits.
     written_bytes: u64,
-    /// Bytes written by RocksDB.
+    /// Bytes written by the metadata store.
     metadata_bytes: u64,
     prepared_bytes: u64,
 }
@@ -176,7 +176,7 @@ impl Report<'_> {
         writeln!(output, "  fsyncs         {:.3} per record and replica", self.fsyncs_per_record_and_replica(cost))?;
         writeln!(
             output,
-            "  written        {:.3} bytes per payload byte and replica  (journal {:.3}, zeros {:.3}, RocksDB {:.3})",
+            "  written        {:.3} bytes per payload byte and replica  (journal {:.3}, zeros {:.3}, metadata {:.3})",
             self.per_payload_byte_and_replica(cost.total_bytes()),
             self.per_payload_byte_and_replica(cost.written_bytes),
             self.per_payload_byte_and_replica(cost.prepared_bytes),
