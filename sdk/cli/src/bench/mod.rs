@@ -9,16 +9,15 @@ use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use indicatif::{ProgressBar, ProgressState, ProgressStyle};
-use quipu_sdk::Environment;
+use quipu_sdk::{Client, Environment};
 
 pub use self::append::{AppendArguments, Load, Run};
 pub use self::latency::Latencies;
 pub use self::read::ReadArguments;
 pub use self::values::Values;
-use crate::connection::ConnectionArguments;
 use crate::failure::Failure;
 
-/// Appends records, measures, and prints the result.
+/// Appends records, measures, and prints the result. `timeout` limits the wait for each acknowledgement.
 ///
 /// Boxed for the reason that [`ClientCommand::run`](crate::ClientCommand::run) names.
 ///
@@ -26,12 +25,11 @@ use crate::failure::Failure;
 /// [`Failure`] of the first request that fails.
 pub fn append<'a>(
     arguments: AppendArguments,
-    connection: &'a ConnectionArguments,
+    timeout: Option<Duration>,
+    client: &'a Client,
     environment: &'a Environment,
 ) -> LocalBoxFuture<'a, Result<(), Failure>> {
-    Box::pin(async move {
-        append::run(arguments, connection.timeout(), &connection.client(environment)?, environment).await
-    })
+    Box::pin(append::run(arguments, timeout, client, environment))
 }
 
 /// Reads records, measures, and prints the result.
@@ -42,10 +40,10 @@ pub fn append<'a>(
 /// [`Failure`] of the first request that fails.
 pub fn read<'a>(
     arguments: ReadArguments,
-    connection: &'a ConnectionArguments,
+    client: &'a Client,
     environment: &'a Environment,
 ) -> LocalBoxFuture<'a, Result<(), Failure>> {
-    Box::pin(async move { read::run(&arguments, &connection.client(environment)?, environment).await })
+    Box::pin(async move { read::run(&arguments, client, environment).await })
 }
 
 /// Returns a rate per second.

@@ -24,19 +24,27 @@ impl BenchCommand {
         if let Some(warning) = this_build::speed_warning() {
             quipu_cli::report(warning);
         }
+        // One client for the benchmark and the status: a secret in a pipe can be read only once.
+        let client;
         match self {
-            Self::Append(arguments) => bench::append(arguments, connection, environment).await?,
-            Self::Read(arguments) => bench::read(arguments, connection, environment).await?,
+            Self::Append(arguments) => {
+                client = connection.client(environment)?;
+                bench::append(arguments, connection.timeout(), &client, environment).await?;
+            }
+            Self::Read(arguments) => {
+                client = connection.client(environment)?;
+                bench::read(arguments, &client, environment).await?;
+            }
             Self::Disk(arguments) => return disk::run(&arguments, environment),
         }
-        name_unoptimized_nodes(&connection.client(environment)?).await;
+        name_unoptimized_nodes(&client).await;
         Ok(())
     }
 }
 
 /// Warns if the measured nodes run the quick build, which this program need not do.
 async fn name_unoptimized_nodes(client: &Client) {
-    // A user who may read a log need not be allowed to see the nodes.
+    // The benchmark has succeeded, whatever has become of the cluster since.
     let Ok(status) = client.status().await else { return };
     let unoptimized = status.nodes.iter().filter(|node| node.version.ends_with(this_build::QUICK_SUFFIX));
     let ids: Vec<String> = unoptimized.map(|node| node.id.to_string()).collect();

@@ -36,6 +36,10 @@ async fn up_secure_prints_two_exports_with_which_all_commands_work() {
     up.succeeds(billing(&["profile", "use", "work"])).await;
     up.succeeds(billing(&["read", "orders"])).await.prints("one\n");
 
+    // A secret in a pipe can be read only once, though a benchmark also asks for the status.
+    let bench = billing(&["bench", "read", "--log", "orders", "--user", "billing", "--secret-file", "/dev/stdin"]);
+    up.succeeds(bench.input(&secret)).await.shows("1 record");
+
     up.succeeds(up.admin(["access", "revoke", "billing", "read", "orders"])).await;
     assert_ne!(up.admin(["access", "check", "billing", "read", "orders"]).run().await.code(), Some(0));
     let denied = eventually("the revocation has arrived", async || {
