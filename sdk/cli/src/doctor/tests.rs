@@ -92,6 +92,7 @@ fn last_node(survey: &mut Survey) -> &mut InspectNodeResponse {
 fn risks_of_nodes_are_found() {
     check(|_| (), "");
     check(|it| it.status.nodes[1].version = "2".to_owned(), "differ in version $ restart n2");
+    check(|it| it.status.nodes[1].version = "1+unoptimized".to_owned(), "");
     check(|it| last_node(it).settings.push("a.b=1".to_owned()), "differ in a.b $ restart n3");
     check(|it| it.status.nodes[0].clock_ahead_ms = Some(-9_000), "behind $ ssh n1 sudo timedatectl set-ntp true");
     let sample = |fsyncs, fsync_ms| ActivitySample { fsyncs, fsync_ms, ..none() };
