@@ -48,7 +48,9 @@ pub struct Slow<'a> {
 impl Hosts {
     /// Returns true if this machine allows network namespaces.
     pub fn can_be_made() -> bool {
-        rustix::process::geteuid().is_root() && Command::new("ip").arg("-V").output().is_ok()
+        // Root in a container may lack the rights. The bridge disappears with the namespace of this trial.
+        let trial = Command::new("unshare").args(["--net", "ip", "link", "add", "trial", "type", "bridge"]).output();
+        trial.is_ok_and(|trial| trial.status.success())
     }
 
     /// Creates `nodes` namespaces. `number` has to be unique among the running clusters of this

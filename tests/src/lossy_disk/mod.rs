@@ -13,8 +13,10 @@
 mod tree;
 
 use std::ffi::OsStr;
+use std::fs::File;
 use std::io::ErrorKind;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -41,7 +43,9 @@ pub struct LossyDisk {
 impl LossyDisk {
     /// Returns true if this machine allows such a file system.
     pub fn can_be_mounted() -> bool {
-        rustix::process::geteuid().is_root() && Path::new("/dev/fuse").exists()
+        // Root in a container may lack the right to mount, which a namespace for mounts needs too.
+        let trial = Command::new("unshare").args(["--mount", "true"]).output();
+        trial.is_ok_and(|trial| trial.status.success()) && File::open("/dev/fuse").is_ok()
     }
 
     /// Mounts an empty disk of `capacity` bytes.
