@@ -195,7 +195,7 @@ fn plaintext(node: &NodeStatus, _: &Survey, site: &Site) -> Option<Finding> {
 fn differences(survey: &Survey, site: &Site) -> Vec<Finding> {
     let described = survey.status.nodes.iter().filter_map(|node| {
         let settings = survey.nodes.get(&node.id)?.settings.iter().filter_map(|it| it.split_once('='));
-        // What follows a plus describes the build, as in `0.1.0+unoptimized`.
+        // Versions are compared without build metadata, such as `+unoptimized`.
         let version = node.version.split_once('+').map_or(node.version.as_str(), |(release, _)| release);
         Some((node, settings.chain([("version", version)]).collect()))
     });
