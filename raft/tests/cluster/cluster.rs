@@ -73,7 +73,17 @@ impl Cluster {
 
     /// Nodes with empty disks, none of them running.
     pub(crate) fn new(nodes: u64) -> Self {
-        let environment = quipu_sdk::system::environment();
+        Self::in_environment(nodes, quipu_sdk::system::environment())
+    }
+
+    /// Nodes with empty disks, for a test that pauses tokio's clock. Time then passes only while all nodes are idle.
+    ///
+    /// The heartbeats of hundreds of replicas can be more than one thread of a busy machine sends in real time.
+    pub(crate) fn on_paused_clock(nodes: u64) -> Self {
+        Self::in_environment(nodes, crate::environment::environment(1))
+    }
+
+    fn in_environment(nodes: u64, environment: Environment) -> Self {
         Self {
             wires: Wires::new(&environment),
             nodes: (1..=nodes).map(|id| (id, Node::new(id, &environment))).collect(),

@@ -7,6 +7,8 @@ mod cluster;
 mod coordinators;
 mod damage;
 mod deletion;
+#[path = "../replicas/environment.rs"]
+mod environment;
 mod failing_kv;
 mod failover;
 mod large;

@@ -15,7 +15,7 @@ pub(crate) const EPOCH_MS: i64 = 1_700_000_000_000;
 pub(crate) fn environment(seed: u64) -> Environment {
     Environment {
         clock: Arc::new(TokioClock { start: now() }),
-        random: Arc::new(Seeded(AtomicU64::new(seed))),
+        random: Arc::new(Seeded::new(seed)),
         tasks: Arc::new(TokioTasks),
         network: Arc::new(NoNetwork),
         tls: None,
