@@ -8,6 +8,7 @@
 mod components;
 mod documentation;
 mod modules;
+mod settings;
 mod words;
 
 use std::collections::{BTreeMap, BTreeSet};

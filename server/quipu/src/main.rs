@@ -16,6 +16,7 @@ mod completions;
 mod config;
 mod core_dumps;
 mod demo;
+mod file_size;
 mod gameday;
 mod man;
 mod probe;
@@ -163,6 +164,9 @@ fn main() -> ExitCode {
 }
 
 async fn dispatch(arguments: Arguments) -> ExitCode {
+    if let Err(error) = file_size::fail_writes_beyond_limit() {
+        report(&format!("cannot handle SIGXFSZ, so a limit on file sizes would end this process: {error}"));
+    }
     let environment = quipu_sdk::system::environment();
     let Arguments { command, connection } = arguments;
     let done = match command {

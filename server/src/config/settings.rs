@@ -147,6 +147,8 @@ settings! {
             "Maximum size of the appends that wait on one log. Further ones are rejected as overloaded. A single batch is always accepted.";
         cursor_commit_interval_ms = "log.cursor_commit_interval_ms", Milliseconds, ms(LogOptions::CURSOR_COMMIT_INTERVAL), 0 => 60_000,
             "Minimum interval between entries that contain only cursor commits. Those that arrive in between are written together, or with the next append.";
+        max_transaction_timeout_ms = "log.max_transaction_timeout_ms", Milliseconds, 3_600_000, 1_000 => DAY_MS,
+            "Longest timeout of a transaction. An open one holds up the readers of its logs. Flink asks for an hour by default.";
         max_clock_skew_ms = "retention.max_clock_skew_ms", Milliseconds, ms(NodeConfig::MAX_CLOCK_SKEW), 1_000 => 86_400_000,
             "Maximum difference between this node's clock and the median of its peers' clocks. While it may be larger, or no peer was reachable for a minute, the node trims no log by age. Logs that it leads then use the median for their timestamps.";
         segment_bytes = "journal.segment_bytes", Bytes, JOURNAL.segment_bytes, MIB => 4 * GIB,
@@ -225,8 +227,6 @@ settings! {
             "Maximum size of the entries in one message to a follower. A single entry always fits.";
         largest_max_batch_bytes = "log.largest_max_batch_bytes", Bytes, LogOptions::MAX_BATCH_BYTES, KIB => 64 * MIB,
             "Largest max_batch_bytes of a log. At least log.max_batch_bytes.";
-        max_transaction_timeout_ms = "log.max_transaction_timeout_ms", Milliseconds, 3_600_000, 1_000 => DAY_MS,
-            "Longest timeout of a transaction. An open one holds up the readers of its logs. Flink asks for an hour by default.";
         floor_step_bytes = "log.floor_step_bytes", Bytes, GROUP.floor_step_bytes, 1 => GIB,
             "Amount of trimmed records of a log after which their entries are purged. Each purge writes the log's state once more.";
         archive_step_bytes = "archive.step_bytes", Bytes, ArchiveOptions::STEP_BYTES, 1 => 64 * MIB,

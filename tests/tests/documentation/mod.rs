@@ -99,7 +99,7 @@ fn quick_tests_cover_every_guarantee() {
 }
 
 /// Markdown files of the repository's root, the book and the seeded bugs, by path relative to the repository.
-fn pages() -> BTreeMap<PathBuf, String> {
+pub(super) fn pages() -> BTreeMap<PathBuf, String> {
     let mut pages = BTreeMap::new();
     for directory in ["", BOOK, "simulation/bugs"] {
         for entry in fs::read_dir(repository().join(directory)).expect("a readable directory") {

@@ -74,3 +74,17 @@ async fn peer_with_an_unresolvable_name_is_reported_in_the_log() {
     };
     tokio::time::timeout(TIMEOUT, named).await.expect("the log names it");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn limit_on_file_sizes_below_a_segment_is_named_and_creates_nothing() {
+    let scratch = Cluster::of(1).prepare();
+    let data = scratch.directory().join("limited");
+    let mut limited = tokio::process::Command::new("sh");
+    limited.args(["-c", r#"ulimit -f 1024 && exec "$@""#, "sh"]).arg(quipu_tests::quipu());
+    limited.args(["serve", "--node-id", "1", "--peers", &format!("1={}", scratch.node(1).address()), "--data-dir"]);
+    let ended = tokio::time::timeout(TIMEOUT, limited.arg(&data).kill_on_drop(true).output()).await;
+    let ended = ended.expect("it ends").expect("it starts");
+    let complaint = String::from_utf8_lossy(&ended.stderr);
+    assert!(ended.status.code() == Some(1) && complaint.contains("ulimit -f"), "{ended:?}");
+    assert!(!data.exists());
+}

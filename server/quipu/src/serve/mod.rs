@@ -106,6 +106,7 @@ async fn serve(
     let Some(directory) = config.data_directory().map(ToOwned::to_owned) else {
         return Err(ConfigError::Missing { key: "data_dir", flag: "--data-dir" }.into());
     };
+    crate::file_size::check(config.settings().segment_bytes)?;
     let own = match source {
         Certificates::Given => None,
         Certificates::MadeUnlessGiven => own_certificates::needed_by(&config, &directory)?,
