@@ -283,7 +283,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("ended-transactions-stay-ended", "No batch of a transaction follows its marker."),
     (
         "transactional-offsets-are-kept",
-        "A stable OffsetFetch returns the offset of the last committed transaction, or a later one.",
+        "A stable OffsetFetch returns the offset that a committed transaction has sent last, or a later one.",
     ),
     ("transactions-fence-members", "A member that has left its group commits no offset in a transaction."),
     (

@@ -70,27 +70,31 @@ pub(super) async fn txn_offset_commit(call: &Call, request: txn::Request) -> Res
 }
 
 /// Checks each offset with its metadata, and passes the valid ones to `store`.
+///
+/// An error of the group precedes that of the metadata: a member has to learn that it must join again.
 async fn commit_with<F: Future<Output = Result<usize, Failure>>>(
     call: &Call,
     asked: ByPartition<(i64, Option<String>)>,
     store: impl FnOnce(Vec<CommittedOffset>) -> F,
 ) -> Vec<commit::ResponseTopic> {
     let outcomes = call.for_partitions(&[Action::Read], asked, |partition, (offset, metadata)| {
-        Box::pin(ready(match metadata.unwrap_or_default() {
-            metadata if metadata.len() > MAX_METADATA_BYTES => {
-                Err(Failure::new(ErrorCode::OFFSET_METADATA_TOO_LARGE, ""))
-            }
-            metadata => Ok(CommittedOffset { log: partition.id().get(), offset, metadata }),
-        }))
+        let metadata = metadata.unwrap_or_default();
+        let fits = metadata.len() <= MAX_METADATA_BYTES;
+        let offset = CommittedOffset { log: partition.id().get(), offset, metadata, ..Default::default() };
+        Box::pin(ready(Ok(fits.then_some(offset))))
     });
     let outcomes = outcomes.await;
     let offsets = successes(&outcomes);
-    let committed = if offsets.is_empty() { Ok(0) } else { store(offsets).await };
+    let committed = if offsets.is_empty() { Ok(0) } else { store(offsets.into_iter().flatten().collect()).await };
     let committed =
         committed.map_err(|it| it.replacing(ErrorCode::GROUP_MAX_SIZE_REACHED, ErrorCode::INVALID_COMMIT_OFFSET_SIZE));
-    let partition = |partition_index, outcome: Result<_, Failure>| commit::ResponsePartition {
-        partition_index,
-        error_code: code_of(&outcome.and(committed.clone())),
+    let partition = |partition_index, outcome: Result<Option<CommittedOffset>, Failure>| {
+        let error_code = match outcome {
+            Err(_) => code_of(&outcome),
+            Ok(None) if committed.is_ok() => ErrorCode::OFFSET_METADATA_TOO_LARGE,
+            Ok(_) => code_of(&committed),
+        };
+        commit::ResponsePartition { partition_index, error_code }
     };
     respond(outcomes, partition, |key, partitions| commit::ResponseTopic { name: key.name, partitions })
 }

@@ -82,18 +82,15 @@ pub(super) async fn describe_log(
     permit.node().describe_log(name, id).await.map_err(|error| error_mapping::of_lookup_for_leader(name, error))
 }
 
-/// Longest wait of a trim for open transactions.
-const MARKER_WAIT: std::time::Duration = std::time::Duration::from_secs(1);
-
 /// Moves a log's start forward, as far as the holds of its cursors allow.
 pub(super) async fn trim(permit: &Permit, request: v1::TrimRequest) -> Result<v1::TrimResponse, v1::Error> {
     let log = Log::open(permit, request.log_id).await?;
     let holds = if request.force { HoldPolicy::End } else { HoldPolicy::Refuse };
-    // A trim stops at an open transaction, and Kafka's clients learn of a commit before its markers are written.
-    let (replica, clock) = (log.replica()?, &permit.shared().environment.clock);
-    let range = replica.log_range();
-    if let Some(last) = (range.stable_end.get()..request.to.min(range.end().get())).next_back() {
-        let _ = clock.timeout(MARKER_WAIT, replica.wait_past(Offset::new(last))).await;
+    let replica = log.replica()?;
+    let to = Offset::new(request.to);
+    // A trim stops at an open transaction.
+    if replica.log_range().stable_end < to {
+        permit.node().transactions().fetch_markers(log.id()).await;
     }
     let Trimmed { range, ended } = replica.trim(Offset::new(request.to), holds).await.map_err(|error| match error {
         TrimError::Held(holds) => v1::Error::records_held(holds.into_iter().map(Into::into).collect()),

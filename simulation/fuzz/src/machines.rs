@@ -370,7 +370,8 @@ fn consumer_commands(now: i64) -> Vec<Bytes> {
         let member = stored::Consumer { id: id.to_owned(), instance, protocols: named("range"), ..Default::default() };
         Action::Join(Join { member: Some(member), is_new: true, protocol_type: "consumer".to_owned(), delay_ms: 5 })
     };
-    let offsets = [1, 2].map(|log| stored::CommittedOffset { log, offset: 7, metadata: "note".to_owned() }).into();
+    let offsets =
+        [1, 2].map(|log| stored::CommittedOffset { log, offset: 7, metadata: "note".to_owned(), arrival: 0 }).into();
     let command = |action| {
         let sender = Some(stored::ConsumerId { member: "a".to_owned(), instance: None, generation: 1 });
         let group = "consumers".to_owned();

@@ -52,6 +52,8 @@ pub struct ConsumerGroup {
     pub(in crate::coordinator) delay_ms: u32,
     pub(super) used_at: Timestamp,
     retention_ms: u64,
+    /// Number of commits that it has received, with and without a transaction.
+    last_arrival: u64,
     /// See [`Usage::bytes`]. Derived from the other fields, and from the id.
     pub(super) bytes: usize,
 }
@@ -207,13 +209,15 @@ impl ConsumerGroup {
             bytes = bytes + offset.metadata.len() - before.map_or(0, |it| it.metadata.len());
         }
         fits(Usage { bytes: usage.bytes + bytes - self.bytes, ..usage })?;
-        (self.bytes, self.retention_ms) = (bytes, commit.retention_ms);
-        if let Some(producer) = producer {
-            self.pending.extend(offsets.into_iter().map(|(log, offset)| ((producer, log), offset)));
-        } else {
-            // The later commit wins, as in Kafka.
-            self.take_pending(|(_, log)| offsets.contains_key(log));
-            self.offsets.extend(offsets);
+        self.bytes = bytes;
+        self.retention_ms = commit.retention_ms;
+        self.last_arrival = self.last_arrival.saturating_add(1);
+        for (log, offset) in offsets {
+            let offset = CommittedOffset { arrival: self.last_arrival, ..offset };
+            match producer {
+                Some(producer) => self.pending.insert((producer, log), offset),
+                None => self.offsets.insert(log, offset),
+            };
         }
         Ok(count)
     }
@@ -233,10 +237,34 @@ impl ConsumerGroup {
 
     /// Commits or drops the pending offsets of a producer.
     pub(super) fn settle(&mut self, producer: i64, commits: bool) {
-        for offset in self.take_pending(|(of, _)| *of == producer).into_iter().filter(|_| commits) {
-            self.bytes += offset.metadata.len();
-            self.bytes -= self.offsets.insert(LogId::new(offset.log), offset).map_or(0, |it| it.metadata.len());
+        let pending = self.take_pending(|(of, _)| *of == producer);
+        if !commits {
+            return;
         }
+        for offset in pending {
+            // Markers arrive in any order. The offset that was sent last wins, as in Kafka.
+            if self.is_newer_than_committed(&offset) {
+                self.store(offset);
+            }
+        }
+    }
+
+    fn is_newer_than_committed(&self, offset: &CommittedOffset) -> bool {
+        let committed = self.offsets.get(&LogId::new(offset.log));
+        committed.is_none_or(|committed| committed.arrival < offset.arrival)
+    }
+
+    fn store(&mut self, offset: CommittedOffset) {
+        self.bytes += offset.metadata.len();
+        if let Some(replaced) = self.offsets.insert(LogId::new(offset.log), offset) {
+            self.bytes -= replaced.metadata.len();
+        }
+    }
+
+    /// The logs for which it has a committed or a pending offset. One may occur several times.
+    pub(in crate::coordinator) fn logs(&self) -> impl Iterator<Item = LogId> {
+        let pending = self.pending.keys().map(|(_, log)| *log);
+        self.offsets.keys().copied().chain(pending)
     }
 
     fn take_pending(&mut self, is_meant: impl Fn(&(i64, LogId)) -> bool) -> Vec<CommittedOffset> {
@@ -345,6 +373,7 @@ impl ConsumerGroup {
                 .map(|((producer, _), it)| stored::PendingOffset { producer: *producer, offset: Some(it.clone()) })
                 .collect(),
             retention_ms: self.retention_ms,
+            last_arrival: self.last_arrival,
             owner: self.owner.to_stored(),
         }
     }
@@ -369,6 +398,7 @@ impl ConsumerGroup {
             delay_ms: stored.delay_ms,
             used_at: Timestamp::new(stored.used_at),
             retention_ms: stored.retention_ms,
+            last_arrival: stored.last_arrival,
             bytes: stored.id.len(),
         };
         group.bytes += group

@@ -13,6 +13,7 @@
 //!
 //! # Invariants
 //! - The member and the generation of a commit are checked when it is applied.
+//! - Of the commits that take effect, the one that arrived last sets the offset. The order of markers does not matter.
 //! - A generation has one set of assignments, which members get only after its entry is committed.
 
 mod assignors;

@@ -1,9 +1,10 @@
 //! The steps of a consumer group.
 
 use bytes::Bytes;
-use quipu_formats::stored::consumer_group_command::{Assign, Commit, Join, Leave, Reconcile};
+use quipu_formats::stored::consumer_group_command::{Assign, Commit, DeleteOffsets, Join, Leave, Reconcile};
 use quipu_formats::stored::{CommittedOffset, Consumer, ConsumerId, NamedBytes, TopicPartition};
 use quipu_protocol::v1::ConsumerGroupState::{CompletingRebalance, Empty, PreparingRebalance, Stable};
+use quipu_protocol::v1::{TransactionKey, TransactionalProducer};
 
 use super::*;
 use crate::coordinator::MAX_OFFSETS;
@@ -48,7 +49,8 @@ impl Story {
     }
 
     fn commit(&mut self, sender: Option<(&str, i32)>, logs: u64) -> Answer {
-        let offsets = (0..logs).map(|log| CommittedOffset { log, offset: 9, metadata: "m".into() }).collect();
+        let offsets =
+            (0..logs).map(|log| CommittedOffset { log, offset: 9, metadata: "m".into(), arrival: 0 }).collect();
         self.run(sender, Action::Commit(Commit { transaction: None, offsets, retention_ms: 1_000 }))
     }
 
@@ -224,9 +226,8 @@ fn a_member_commits_under_an_old_epoch_only_until_it_has_released_a_partition() 
 #[test]
 fn pending_offsets_outlast_the_retention_and_count_only_after_their_commit() {
     for commits in [true, false] {
-        let (mut story, transaction) =
-            (Story::default(), Some(quipu_protocol::v1::TransactionKey { number: 1, ..Default::default() }));
-        let offsets = vec![CommittedOffset { log: 1, offset: 7, metadata: "note".into() }];
+        let (mut story, transaction) = (Story::default(), Some(TransactionKey { number: 1, ..Default::default() }));
+        let offsets = vec![CommittedOffset { log: 1, offset: 7, metadata: "note".into(), arrival: 0 }];
         let commit = Action::Commit(Commit { offsets, retention_ms: 1, transaction: transaction.clone() });
         story.run(None, commit.clone()).unwrap();
         story.0.sweep(&[], Timestamp::new(i64::MAX));
@@ -235,4 +236,67 @@ fn pending_offsets_outlast_the_retention_and_count_only_after_their_commit() {
         assert_eq!((story.group().offsets.len(), story.group().pending.len()), (commits.into(), 0));
         assert_eq!(story.run(None, commit), Err(Refused::TransactionEnding));
     }
+}
+
+impl Story {
+    /// Sends an offset of log 1, in the first transaction of `producer` if there is one.
+    fn send_offset(&mut self, producer: Option<i64>, offset: i64) {
+        let offsets = vec![CommittedOffset { log: 1, offset, metadata: offset.to_string(), arrival: 0 }];
+        let commit = Commit { offsets, retention_ms: 1_000, transaction: producer.map(first_transaction_of) };
+        self.run(None, Action::Commit(commit)).unwrap();
+    }
+
+    fn receive_marker(&mut self, producer: i64, commits: bool) {
+        let marker = stored::Marker { transaction: Some(first_transaction_of(producer)), commits };
+        self.0.end_transaction(marker, Timestamp::new(0));
+        assert_eq!(ConsumerGroups::from_stored(self.0.to_stored(), self.0.transactions.clone()), self.0);
+    }
+
+    fn committed_offset(&self) -> Option<i64> {
+        self.group().offsets.get(&LogId::new(1)).map(|committed| committed.offset)
+    }
+}
+
+fn first_transaction_of(id: i64) -> TransactionKey {
+    let producer = Some(TransactionalProducer { id, epoch: 0 });
+    TransactionKey { transactional_id: id.to_string(), producer, number: 1 }
+}
+
+#[test]
+fn offset_that_was_sent_last_wins_in_either_order_of_the_markers() {
+    for (first, second) in [(10, 20), (20, 10)] {
+        for markers in [[1, 2], [2, 1]] {
+            let mut story = Story::default();
+            story.send_offset(Some(1), first);
+            story.send_offset(Some(2), second);
+            for producer in markers {
+                story.receive_marker(producer, true);
+            }
+            assert_eq!(story.committed_offset(), Some(second), "markers of {markers:?}");
+        }
+    }
+}
+
+#[test]
+fn earlier_offset_counts_if_the_later_one_is_aborted() {
+    let mut story = Story::default();
+    story.send_offset(Some(1), 10);
+    story.send_offset(Some(2), 20);
+    story.receive_marker(2, false);
+    story.receive_marker(1, true);
+    assert_eq!(story.committed_offset(), Some(10));
+}
+
+#[test]
+fn late_marker_undoes_neither_a_plain_commit_nor_a_deletion() {
+    let mut story = Story::default();
+    story.send_offset(Some(1), 10);
+    story.send_offset(None, 5);
+    story.receive_marker(1, true);
+    assert_eq!(story.committed_offset(), Some(5));
+
+    story.send_offset(Some(2), 20);
+    story.run(None, Action::DeleteOffsets(DeleteOffsets { logs: vec![1] })).unwrap();
+    story.receive_marker(2, true);
+    assert_eq!(story.committed_offset(), None);
 }

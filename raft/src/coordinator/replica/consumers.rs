@@ -282,8 +282,7 @@ impl Shared {
         let (stamp, deletions) = (self.stamps.stamp(), self.catalog.view(Catalog::deletions));
         let (has_expired, logs): (bool, BTreeSet<LogId>) = self.group.view(|coordinator| {
             let mut groups = coordinator.consumers.all().values();
-            let logs =
-                groups.clone().filter(|_| deletions != *swept).flat_map(|it| it.offsets.keys().copied()).collect();
+            let logs = groups.clone().filter(|_| deletions != *swept).flat_map(ConsumerGroup::logs).collect();
             (groups.any(|group| group.has_expired(coordinator.time.at(stamp))), logs)
         });
         let deleted_logs: Vec<u64> =

@@ -10,9 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::{join, join_all};
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 use quipu_formats::peer::transact_request::Step;
+use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::v1::{TransactionKey, TransactionState};
 use quipu_protocol::{LogId, point};
 use tokio::sync::Semaphore;
@@ -32,6 +34,9 @@ const AT_ONCE: usize = 256;
 
 /// A transactional id, and the number of its transaction.
 type Job = (String, u64);
+/// Longest wait of a request for late markers, which covers an election or a cut link, and the pause between its attempts.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
+const FETCH_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl Transactions {
     pub(crate) async fn run(self: Arc<Self>) {
@@ -135,17 +140,39 @@ impl Transactions {
             let before = std::mem::replace(&mut seen, open.keys().copied().collect());
             open.retain(|transaction, _| before.contains(transaction));
             stream::iter(open.into_values())
-                .for_each_concurrent(AT_ONCE, |(key, groups)| self.resolve(key, groups))
+                .for_each_concurrent(AT_ONCE, |(key, groups)| async move {
+                    self.resolve(key, groups).await;
+                })
                 .await;
         }
     }
 
-    async fn resolve(&self, key: TransactionKey, mut participants: BTreeSet<LogId>) {
-        if let Ok(reply) = self.ask_coordinator(Step::Resolve, &key, &[]).await
-            && reply.state() != TransactionState::Open
-        {
-            point!("overdue-transaction-ended");
-            self.send_markers(&key, reply.state(), &mut participants).await;
+    /// Fetches the markers of the decided transactions that are still open in `group`, which this node leads.
+    ///
+    /// Kafka's clients learn of a commit before its markers are written. Their next request must not fail for that.
+    pub fn fetch_markers(&self, group: LogId) -> BoxFuture<'_, ()> {
+        let here = self.table.lock().get(group);
+        let open = here.and_then(|here| participant(&here.state, Participant::keys)).unwrap_or_default();
+        let fetch = move |key: TransactionKey| async move {
+            while !self.resolve(key.clone(), BTreeSet::from([group])).await {
+                self.context.clock().sleep(FETCH_RETRY_DELAY).await;
+            }
+        };
+        let all = stream::iter(open).for_each_concurrent(AT_ONCE, fetch).boxed();
+        Box::pin(async move {
+            // Without their coordinator, the transactions count as open.
+            let _ = self.context.clock().timeout(FETCH_TIMEOUT, all).await;
+        })
+    }
+
+    /// Asks the coordinator about a transaction. Returns true if that is open, or if the `participants` have its markers.
+    async fn resolve(&self, key: TransactionKey, mut participants: BTreeSet<LogId>) -> bool {
+        let Ok(reply) = self.ask_coordinator(Step::Resolve, &key, &[]).await else { return false };
+        if reply.state() == TransactionState::Open {
+            return true;
         }
+        point!("overdue-transaction-ended");
+        self.send_markers(&key, reply.state(), &mut participants).await;
+        participants.is_empty()
     }
 }

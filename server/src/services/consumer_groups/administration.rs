@@ -103,7 +103,7 @@ pub(in crate::services) async fn seek_consumer_group(
             .try_into()
             .map_err(|_| v1::Error::too_large("the largest offset", i64::MAX.cast_unsigned(), offset))?;
         let log = directory.partition(&[Read], &*directory.topic(Read, &topic).await?, partition).await?.id().get();
-        offsets.push(CommittedOffset { log, offset, metadata: String::new() });
+        offsets.push(CommittedOffset { log, offset, ..Default::default() });
     }
     GroupHandle::coordinator(&directory, &request.group).await?;
     let handle = GroupHandle::open(&directory, &request.group).await?;
@@ -121,6 +121,10 @@ pub(in crate::services) async fn delete_consumer_group(
         }
         opened => opened?,
     };
+    // The offsets of an open transaction keep a group in use.
+    if let Ok(true) = handle.look(|group| group.is_some_and(|group| !group.pending.is_empty())).await {
+        permit.node().transactions().fetch_markers(handle.replica.group().key().group).await;
+    }
     let changed = match handle.change(None, Action::Delete(Blank {})).await {
         Err(GroupError::Coordinator(CoordinatorError::Refused(Refused::UnknownGroup | Refused::OtherKind))) => false,
         deleted => deleted.map_err(|error| refusal(&handle, error))? > 0,

@@ -1760,6 +1760,9 @@ pub struct CommittedOffset {
     pub offset: i64,
     #[prost(string, tag = "3")]
     pub metadata: ::prost::alloc::string::String,
+    /// Position of its commit among those that the group has received. Set when the command is applied.
+    #[prost(uint64, tag = "4")]
+    pub arrival: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConsumerGroup {
@@ -1797,6 +1800,9 @@ pub struct ConsumerGroup {
     pub pending: ::prost::alloc::vec::Vec<PendingOffset>,
     #[prost(bool, tag = "15")]
     pub is_server_assigned: bool,
+    /// CommittedOffset.arrival of the last commit.
+    #[prost(uint64, tag = "16")]
+    pub last_arrival: u64,
 }
 /// The old part of a log.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -20,7 +20,7 @@ use crate::workloads::{Context, archive, record, until_finish};
 
 const TOPIC: &str = "ledger";
 const PARTITIONS: usize = 2;
-/// The group of Kafka's producer. Each offset is the number of its transaction.
+/// The group of Kafka's producers. Each offset is the number of its transaction.
 const GROUP: &str = "ledger";
 /// Time without faults within which all transactions end.
 const END_LIMIT: Duration = Duration::from_secs(30);
@@ -28,8 +28,11 @@ const END_LIMIT: Duration = Duration::from_secs(30);
 struct Workload<'a> {
     client: Client<'a>,
     ledger: &'a Mutex<Ledger>,
-    /// Offset of the last transaction that is known to have committed one.
+    /// Highest offset whose transaction is known to be committed.
     committed_offset: Mutex<Option<usize>>,
+    /// Held by one of Kafka's producers until it has sent its offset. So offsets are sent in rising order, as by a
+    /// consumer with a pool of producers.
+    offset_turn: tokio::sync::Mutex<()>,
 }
 
 pub(in crate::workloads) async fn run(context: &Context, is_tiered: Option<bool>) {
@@ -37,6 +40,7 @@ pub(in crate::workloads) async fn run(context: &Context, is_tiered: Option<bool>
         client: Client { context, pause_ms: 100 },
         ledger: &context.shared.ledger,
         committed_offset: Mutex::default(),
+        offset_turn: tokio::sync::Mutex::default(),
     };
     let (sdk, topic): (_, &TopicName) = (&context.client, &TOPIC.parse().expect("a good name"));
     let config = TopicConfig {
@@ -50,7 +54,7 @@ pub(in crate::workloads) async fn run(context: &Context, is_tiered: Option<bool>
         join_all(
             [0, 1].map(|number| it.client.repeat(move || it.transact(if it.client.once_in(6) { 0 } else { number }))),
         ),
-        it.client.repeat(|| producer::transact(it)),
+        join_all(producer::POOL.map(|id| it.client.repeat(move || producer::transact(it, id)))),
         it.client.repeat(|| it.read_somewhere()),
         it.client.repeat(|| it.fetch_somewhere()),
     );

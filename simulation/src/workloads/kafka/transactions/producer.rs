@@ -12,12 +12,14 @@ use super::{GROUP, PARTITIONS, TOPIC, Workload, number_of};
 use crate::checkers::transactions::Known;
 use crate::workloads::kafka::connection::Connection;
 
-const ID: &str = "kafka";
+/// The transactional ids of the producers.
+pub(super) const POOL: [&str; 2] = ["kafka-1", "kafka-2"];
 
 /// One transaction.
 #[derive(Clone, Copy)]
 struct Transaction<'a> {
     workload: &'a Workload<'a>,
+    id: &'a str,
     number: usize,
     is_version_2: bool,
     producer_id: i64,
@@ -27,17 +29,17 @@ struct Transaction<'a> {
 /// The connection to a partition's leader, and the next sequence there.
 type Stream<'a> = (Connection<'a>, Sequence);
 
-pub(super) async fn transact(workload: &Workload<'_>) -> Option<()> {
+pub(super) async fn transact(workload: &Workload<'_>, id: &str) -> Option<()> {
     let (client, is_version_2) = (&workload.client, workload.client.once_in(2));
     let coordinator =
-        async { Connection::to_any_node(client).await?.with_newest_versions().into_coordinator(1, ID).await };
+        async { Connection::to_any_node(client).await?.with_newest_versions().into_coordinator(1, id).await };
     let leader = |number| Connection::to_leader_of(client, (TOPIC, number));
     let (coordinator, group, first, second) =
         join4(coordinator, Connection::to_coordinator(client, GROUP), leader(0), leader(1)).await;
     let (mut coordinator, mut group, mut streams) =
         (coordinator?, group?, [first?, second?].map(|it| (it, Sequence::new(0))));
     let request = init_producer_id::Request {
-        transactional_id: Some(ID.into()),
+        transactional_id: Some(id.into()),
         transaction_timeout_ms: workload.timeout_ms().into(),
         ..Default::default()
     };
@@ -45,15 +47,21 @@ pub(super) async fn transact(workload: &Workload<'_>) -> Option<()> {
         coordinator.call(&request).await?;
     client.succeeded("InitProducerId", error_code)?;
     loop {
-        let it =
-            Transaction { workload, number: workload.ledger.lock().begin(), is_version_2, producer_id, producer_epoch };
         let has_offset = client.once_in(2);
+        let turn = if has_offset { Some(workload.offset_turn.lock().await) } else { None };
+        let number = workload.ledger.lock().begin();
+        let it = Transaction { workload, id, number, is_version_2, producer_id, producer_epoch };
         it.add(&mut coordinator, has_offset).await?;
         let [first, second] = &mut streams;
         let (one, other) = join(it.produce(0, first), it.produce(1, second)).await;
         one.and(other)?;
         if has_offset {
             it.commit_offset(&mut group).await?;
+        }
+        drop(turn);
+        if has_offset && client.once_in(2) {
+            // The other producer may overtake it.
+            client.sleep_up_to(300).await;
         }
         if client.once_in(6) {
             let late = async {
@@ -65,7 +73,8 @@ pub(super) async fn transact(workload: &Workload<'_>) -> Option<()> {
         let commits = !client.once_in(3);
         let next = it.end(&mut coordinator, commits).await?;
         if commits && has_offset {
-            *workload.committed_offset.lock() = Some(it.number);
+            let mut highest = workload.committed_offset.lock();
+            *highest = Some(number).max(*highest);
         }
         if is_version_2 {
             (producer_id, producer_epoch) = (next.producer_id, next.producer_epoch);
@@ -79,7 +88,7 @@ impl Transaction<'_> {
     async fn add(&self, coordinator: &mut Connection<'_>, has_offset: bool) -> Option<()> {
         let Self { is_version_2: false, producer_id, producer_epoch, .. } = *self else { return Some(()) };
         let request = add::Request {
-            v3_and_below_transactional_id: ID.into(),
+            v3_and_below_transactional_id: self.id.into(),
             v3_and_below_producer_id: producer_id,
             v3_and_below_producer_epoch: producer_epoch,
             v3_and_below_topics: vec![add::RequestTopic {
@@ -94,7 +103,7 @@ impl Transaction<'_> {
         )?;
         if has_offset {
             let request = add_offsets_to_txn::Request {
-                transactional_id: ID.into(),
+                transactional_id: self.id.into(),
                 producer_id,
                 producer_epoch,
                 group_id: GROUP.into(),
@@ -118,7 +127,8 @@ impl Transaction<'_> {
         let records = Records(vec![batch::in_transaction(builder.finish(None).expect("records"), producer)]);
         let partition_data = vec![produce::RequestPartition { index: number_of(partition), records }];
         let topic_data = vec![produce::RequestTopic { name: TOPIC.into(), partition_data, ..Default::default() }];
-        let request = produce::Request { transactional_id: Some(ID.into()), acks: -1, timeout_ms: 1_000, topic_data };
+        let request =
+            produce::Request { transactional_id: Some(self.id.into()), acks: -1, timeout_ms: 1_000, topic_data };
         for _ in 0..=u8::from(self.workload.client.once_in(5)) {
             let response = connection.call_as(11 + i16::from(self.is_version_2), &request).await?;
             let answer = &response.responses[0].partition_responses[0];
@@ -135,7 +145,7 @@ impl Transaction<'_> {
         let partitions = vec![commit::RequestPartition { committed_offset: self.number as i64, ..Default::default() }];
         let topics = vec![commit::RequestTopic { name: TOPIC.into(), partitions }];
         let mut request = commit::Request {
-            transactional_id: ID.into(),
+            transactional_id: self.id.into(),
             group_id: GROUP.into(),
             producer_id,
             producer_epoch,
@@ -173,7 +183,7 @@ impl Transaction<'_> {
     async fn end(&self, coordinator: &mut Connection<'_>, committed: bool) -> Option<end_txn::Response> {
         let Self { workload, number, producer_id, producer_epoch, .. } = *self;
         workload.set(number, if committed { Known::CommitSent } else { Known::Aborted });
-        let request = end_txn::Request { transactional_id: ID.into(), producer_id, producer_epoch, committed };
+        let request = end_txn::Request { transactional_id: self.id.into(), producer_id, producer_epoch, committed };
         let response = coordinator.call_as(4 + i16::from(self.is_version_2), &request).await?;
         match response.error_code {
             ErrorCode::NONE if committed => workload.set(number, Known::Committed),
