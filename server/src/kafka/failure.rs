@@ -36,6 +36,21 @@ impl Failure {
         }
     }
 
+    /// Returns true if a producer sends its batch again after this error.
+    pub(super) fn is_retried(&self) -> bool {
+        matches!(
+            self.code,
+            ErrorCode::CORRUPT_MESSAGE
+                | ErrorCode::KAFKA_STORAGE_ERROR
+                | ErrorCode::NOT_COORDINATOR
+                | ErrorCode::NOT_ENOUGH_REPLICAS
+                | ErrorCode::NOT_LEADER_OR_FOLLOWER
+                | ErrorCode::REQUEST_TIMED_OUT
+                | ErrorCode::UNKNOWN_TOPIC_ID
+                | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+        )
+    }
+
     pub(super) fn replacing(self, old: ErrorCode, code: ErrorCode) -> Self {
         if self.code == old { Self { code, ..self } } else { self }
     }

@@ -10,16 +10,18 @@ use quipu_kafka::{ErrorCode, Records, Uuid, encode_response, init_producer_id, p
 use quipu_protocol::access::Action;
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::{Offset, v1};
-use quipu_raft::Appended;
 
-use super::call::{Call, TopicKey};
+use super::call::{ByPartition, Call, TopicKey};
 use super::failure::{Close, Failure};
 use super::transactions;
-use super::unconfirmed::{BatchId, Unconfirmed};
+use super::unconfirmed::{BatchId, Received, Unconfirmed};
 use crate::services::{PendingAppend, Position};
 
 /// Bounds of a request's timeout, in ms.
 const TIMEOUT_MS: (i32, i32) = (1_000, 300_000);
+
+/// The start of a log and the future outcome of a batch, unless that was refused at once.
+type Proposal = Result<(Offset, PendingAppend), Failure>;
 
 /// Proposes the batches of a request. Returns the future of its response, which is empty with `acks=0`.
 pub(super) async fn produce(
@@ -34,36 +36,15 @@ pub(super) async fn produce(
     };
     let timeout = Duration::from_millis(request.timeout_ms.clamp(TIMEOUT_MS.0, TIMEOUT_MS.1).unsigned_abs().into());
     let (transaction, now) = (&transaction, call.clock().monotonic());
-    let batches = request.topic_data.into_iter().map(|topic| {
-        let key = TopicKey { name: topic.name, id: topic.topic_id.0 };
-        let receive = |produce::RequestPartition { index, records: Records(mut batch) }| {
-            let batch = batch.pop().unwrap_or_default();
-            let id = BatchId::of(&key, index, &batch);
-            (index, (batch, id, id.map_or(Position::Oldest, |id| unconfirmed.on_received(id, now))))
-        };
-        let partitions = topic.partition_data.into_iter().map(receive).collect();
-        (key, partitions)
-    });
-    let proposed = call.for_partitions(&[Action::Append], batches.collect(), |partition, (batch, id, position)| {
+    let (batches, received) = receive(request.topic_data, unconfirmed, now);
+    let proposed = call.for_partitions(&[Action::Append], batches, |partition, (batch, position)| {
         Box::pin(async move {
-            let key = transaction
-                .as_ref()
-                .map_err(Failure::clone)?
-                .as_ref()
-                .map(|it| it.key_for(partition.id()))
-                .transpose()?;
-            let (start, pending) = partition.append(batch, position, key, now + timeout).await?;
-            Ok((start, confirm(pending, id, position, Arc::clone(unconfirmed))))
+            let enlisted = transaction.as_ref().map_err(Failure::clone)?;
+            let key = enlisted.as_ref().map(|enlisted| enlisted.key_for(partition.id())).transpose()?;
+            Ok(partition.append(batch, position, key, now + timeout).await?)
         })
     });
-    let topics = join_all(proposed.await.into_iter().map(|(topic, partitions)| {
-        let responses = join_all(partitions.into_iter().map(|(index, proposed)| outcome_of(index, proposed)));
-        responses.map(move |partition_responses| produce::ResponseTopic {
-            name: topic.name,
-            topic_id: Uuid(topic.id),
-            partition_responses,
-        })
-    }));
+    let topics = respond_to_all(proposed.await, received, Arc::clone(unconfirmed));
     let (header, acks) = (call.header, request.acks);
     Box::pin(topics.map(move |responses| {
         if acks != 0 {
@@ -80,31 +61,64 @@ pub(super) async fn produce(
     }))
 }
 
-async fn confirm(
-    pending: PendingAppend,
-    id: Option<BatchId>,
-    position: Position,
-    unconfirmed: Arc<Unconfirmed>,
-) -> Result<Appended, Failure> {
-    match (pending.await.map_err(Failure::from), id) {
-        (Ok(appended), Some(id)) => {
-            unconfirmed.on_stored(id);
-            Ok(appended)
+/// Returns the batches of a request. Also returns, in the same order, those of idempotent producers as `unconfirmed`
+/// knows them.
+fn receive(
+    topics: Vec<produce::RequestTopic>,
+    unconfirmed: &Unconfirmed,
+    now: Duration,
+) -> (ByPartition<(Bytes, Position)>, Vec<Option<Received>>) {
+    let mut batches = Vec::new();
+    let mut all_received = Vec::new();
+    for topic in topics {
+        let key = TopicKey { name: topic.name, id: topic.topic_id.0 };
+        let mut partitions = Vec::new();
+        for produce::RequestPartition { index, records: Records(mut records) } in topic.partition_data {
+            let batch = records.pop().unwrap_or_default();
+            let received = BatchId::of(&key, index, &batch).map(|id| unconfirmed.on_received(id, now));
+            partitions.push((index, (batch, received.map_or(Position::Oldest, |received| received.position))));
+            all_received.push(received);
         }
-        // With this code, clients repeat the batch after the earlier one.
-        (Err(Failure { code: ErrorCode::UNKNOWN_PRODUCER_ID, .. }), _) if position == Position::Later => {
-            Err(Failure::new(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, "an earlier batch is not stored: send it first"))
-        }
-        (outcome, _) => outcome,
+        batches.push((key, partitions));
     }
+    (batches, all_received)
 }
 
-async fn outcome_of(
+/// Waits for the outcomes of all batches.
+async fn respond_to_all(
+    proposed: ByPartition<Proposal>,
+    received: Vec<Option<Received>>,
+    unconfirmed: Arc<Unconfirmed>,
+) -> Vec<produce::ResponseTopic> {
+    let mut received = received.into_iter();
+    let mut topics = Vec::new();
+    for (key, partitions) in proposed {
+        let partitions = partitions.into_iter().zip(&mut received);
+        let responses =
+            partitions.map(|((index, proposal), received)| respond(index, proposal, received, &unconfirmed));
+        topics.push(join_all(responses).map(move |partition_responses| produce::ResponseTopic {
+            name: key.name,
+            topic_id: Uuid(key.id),
+            partition_responses,
+        }));
+    }
+    join_all(topics).await
+}
+
+async fn respond(
     index: i32,
-    proposed: Result<(Offset, impl Future<Output = Result<Appended, Failure>>), Failure>,
+    proposal: Proposal,
+    received: Option<Received>,
+    unconfirmed: &Unconfirmed,
 ) -> produce::ResponsePartition {
-    let log_start_offset = proposed.as_ref().map_or(-1, |(start, _)| start.get().cast_signed());
-    let outcome = async { proposed?.1.await }.await;
+    let log_start_offset = proposal.as_ref().map_or(-1, |(start, _)| start.get().cast_signed());
+    let mut outcome = match proposal {
+        Ok((_, pending)) => pending.await.map_err(Failure::from),
+        Err(failure) => Err(failure),
+    };
+    if let Some(received) = received {
+        outcome = unconfirmed.on_outcome(received, outcome);
+    }
     let Failure { code: error_code, message: error_message } = Failure::of(&outcome);
     let base_offset = outcome.map_or(-1, |appended| appended.range.start().get().cast_signed());
     produce::ResponsePartition { index, error_code, error_message, base_offset, log_start_offset, ..Default::default() }

@@ -7,16 +7,21 @@
 //!   sequence 6 ─▶ refused: no leader yet
 //!   sequence 7 ─▶ must not resume, or the retry of 6 is out of order for ever
 //! ```
+//!
+//! Sequence 7 then gets the error of 6, and not the log's OUT_OF_ORDER_SEQUENCE_NUMBER. After that one, librdkafka raises
+//! its epoch, and sends batches of other partitions again that are stored already (its issue 4953).
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quipu_kafka::ErrorCode;
 use quipu_protocol::Sequence;
 use quipu_protocol::batch::BatchHeader;
 
 use super::call::TopicKey;
+use super::failure::Failure;
 use crate::services::Position;
 
 /// Number of streams that a connection remembers: about 1 MB.
@@ -41,28 +46,69 @@ impl BatchId {
     }
 }
 
-/// Sequence and monotonic time of the last batch of each stream, until it is stored.
+/// A batch that a connection has received.
+#[derive(Clone, Copy)]
+pub(super) struct Received {
+    id: BatchId,
+    pub(super) position: Position,
+}
+
+/// The batches of one producer for one partition.
+struct Stream {
+    /// Sequence of the last one.
+    last: Sequence,
+    /// Monotonic time of its arrival.
+    received_at: Duration,
+    /// Error of the last answered one, if its client repeats it.
+    refusal: Option<ErrorCode>,
+}
+
+/// The streams whose last batch is not known to be stored.
 #[derive(Default)]
-pub(super) struct Unconfirmed(Mutex<BTreeMap<u64, (Sequence, Duration)>>);
+pub(super) struct Unconfirmed(Mutex<BTreeMap<u64, Stream>>);
 
 impl Unconfirmed {
-    pub(super) fn on_received(&self, batch: BatchId, now: Duration) -> Position {
+    pub(super) fn on_received(&self, id: BatchId, now: Duration) -> Received {
         let mut streams = self.0.lock();
-        if streams.len() >= MAX_STREAMS && !streams.contains_key(&batch.stream) {
+        if streams.len() >= MAX_STREAMS && !streams.contains_key(&id.stream) {
             streams.pop_first();
         }
-        match streams.insert(batch.stream, (batch.sequence, now)) {
-            Some((last, at)) if now < at + EXPIRY && precedes(last, batch.sequence) => Position::Later,
-            _ => Position::Oldest,
-        }
+        let position = match streams.get(&id.stream).filter(|stream| now < stream.received_at + EXPIRY) {
+            None => Position::Oldest,
+            Some(stream) if precedes(stream.last, id.sequence) => Position::Later,
+            Some(_) => Position::Repeated,
+        };
+        let new = Stream { last: id.sequence, received_at: now, refusal: None };
+        let stream = streams.entry(id.stream).or_insert(new);
+        stream.last = id.sequence;
+        stream.received_at = now;
+        Received { id, position }
     }
 
-    pub(super) fn on_stored(&self, batch: BatchId) {
+    /// Records the outcome of a batch, and returns the one for its client. Calls have the order of the batches.
+    pub(super) fn on_outcome<T>(&self, batch: Received, outcome: Result<T, Failure>) -> Result<T, Failure> {
         let mut streams = self.0.lock();
-        if streams.get(&batch.stream).is_some_and(|(last, _)| *last == batch.sequence) {
-            streams.remove(&batch.stream);
+        let earlier_refusal = streams.get(&batch.id.stream).and_then(|stream| stream.refusal);
+        let outcome = match outcome {
+            Err(failure) if batch.position == Position::Later && reports_gap(failure.code) => {
+                // A forgotten producer may resume with this batch once it is its oldest one.
+                let own = failure.replacing(ErrorCode::UNKNOWN_PRODUCER_ID, ErrorCode::REQUEST_TIMED_OUT).code;
+                Err(Failure::new(earlier_refusal.unwrap_or(own), "the log expects an earlier batch first"))
+            }
+            other => other,
+        };
+        let Some(stream) = streams.get_mut(&batch.id.stream) else { return outcome };
+        stream.refusal = outcome.as_ref().err().filter(|failure| failure.is_retried()).map(|failure| failure.code);
+        if outcome.is_ok() && stream.last == batch.id.sequence {
+            streams.remove(&batch.id.stream);
         }
+        outcome
     }
+}
+
+/// Returns true for the errors of a log that lacks the batch before this one.
+fn reports_gap(code: ErrorCode) -> bool {
+    matches!(code, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER | ErrorCode::UNKNOWN_PRODUCER_ID)
 }
 
 /// Sequences wrap at 2³¹.
@@ -72,19 +118,57 @@ fn precedes(earlier: Sequence, later: Sequence) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::Position::{Later, Oldest};
+    use super::Position::{Later, Oldest, Repeated};
     use super::*;
+
+    const OUT_OF_ORDER: ErrorCode = ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER;
+
+    fn batch(sequence: i32) -> BatchId {
+        BatchId { stream: 1, sequence: Sequence::new(sequence) }
+    }
+
+    /// Receives batches in one piece, each with the answer of its log. Returns the answers that the client gets.
+    fn exchange<const N: usize>(unconfirmed: &Unconfirmed, batches: [(i32, ErrorCode); N]) -> [ErrorCode; N] {
+        let received = batches.map(|(sequence, code)| (unconfirmed.on_received(batch(sequence), Duration::ZERO), code));
+        received.map(|(batch, code)| {
+            let outcome = if code == ErrorCode::NONE { Ok(()) } else { Err(Failure::new(code, "refused")) };
+            Failure::of(&unconfirmed.on_outcome(batch, outcome)).code
+        })
+    }
 
     #[test]
     fn batch_is_the_oldest_after_a_retry_a_success_or_a_long_time() {
         let unconfirmed = Unconfirmed::default();
-        let batch = |sequence| BatchId { stream: 1, sequence: Sequence::new(sequence) };
         let receive = |sequence| unconfirmed.on_received(batch(sequence), Duration::ZERO);
-        assert_eq!([i32::MAX, 0, i32::MAX, i32::MAX, 0].map(receive), [Oldest, Later, Oldest, Oldest, Later]);
-        unconfirmed.on_stored(batch(i32::MAX));
-        assert_eq!(receive(1), Later);
-        unconfirmed.on_stored(batch(1));
-        assert_eq!(receive(2), Oldest);
-        assert_eq!(unconfirmed.on_received(batch(3), EXPIRY), Oldest);
+        let received = [i32::MAX, 0, i32::MAX, i32::MAX, 0].map(receive);
+        assert_eq!(received.map(|batch| batch.position), [Oldest, Later, Repeated, Repeated, Later]);
+        unconfirmed.on_outcome(received[3], Ok(())).expect("is stored");
+        let last = receive(1);
+        assert_eq!(last.position, Later);
+        unconfirmed.on_outcome(last, Ok(())).expect("is stored");
+        assert_eq!(receive(2).position, Oldest);
+        assert_eq!(unconfirmed.on_received(batch(3), EXPIRY).position, Oldest);
+    }
+
+    #[test]
+    fn batches_behind_a_refused_one_get_its_error() {
+        for code in [ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::REQUEST_TIMED_OUT, ErrorCode::KAFKA_STORAGE_ERROR] {
+            let unconfirmed = Unconfirmed::default();
+            assert_eq!(exchange(&unconfirmed, [(6, code), (7, OUT_OF_ORDER)]), [code; 2]);
+            assert_eq!(exchange(&unconfirmed, [(8, ErrorCode::UNKNOWN_PRODUCER_ID)]), [code]);
+        }
+    }
+
+    #[test]
+    fn gap_is_reported_once_the_client_has_given_up_the_refused_batch() {
+        let unconfirmed = Unconfirmed::default();
+        exchange(&unconfirmed, [(6, ErrorCode::NOT_LEADER_OR_FOLLOWER), (7, OUT_OF_ORDER), (8, OUT_OF_ORDER)]);
+        assert_eq!(exchange(&unconfirmed, [(7, OUT_OF_ORDER), (8, OUT_OF_ORDER)]), [OUT_OF_ORDER; 2]);
+    }
+
+    #[test]
+    fn error_that_no_client_retries_is_not_passed_on() {
+        let batches = [(6, ErrorCode::INVALID_RECORD), (7, OUT_OF_ORDER)];
+        assert_eq!(exchange(&Unconfirmed::default(), batches), [ErrorCode::INVALID_RECORD, OUT_OF_ORDER]);
     }
 }

@@ -44,6 +44,8 @@ pub(crate) struct Partition {
 pub(crate) enum Position {
     /// A forgotten producer may resume with it.
     Oldest,
+    /// It is the oldest one, and the connection has received it before.
+    Repeated,
     Later,
 }
 
@@ -120,7 +122,7 @@ impl Partition {
         log.replica()?.wait_for_first_leader(ELECTION_WAIT).await;
         let start = log.replica()?.range().start();
         let newcomers = match position {
-            Position::Oldest => Newcomers::Resuming { below: self.resumes_below },
+            Position::Oldest | Position::Repeated => Newcomers::Resuming { below: self.resumes_below },
             Position::Later => Newcomers::Strict,
         };
         Ok((

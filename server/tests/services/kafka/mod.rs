@@ -156,8 +156,26 @@ async fn forgotten_producer_does_not_resume_past_a_refused_batch() {
     assert_eq!(kafka.delete().await, ErrorCode::NONE);
     assert_eq!(kafka.produce(0, numbered(6)).await, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
     assert_eq!(kafka.create(1, &[]).await, ErrorCode::NONE);
-    assert_eq!(kafka.produce(0, numbered(7)).await, Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER));
+    assert_eq!(kafka.produce(0, numbered(7)).await, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
     assert_eq!([kafka.produce(0, numbered(6)).await, kafka.produce(0, numbered(7)).await], [Ok(0), Ok(1)]);
+}
+
+#[tokio::test]
+async fn batch_behind_a_refused_one_gets_the_same_error_and_both_can_be_repeated() {
+    let (_node, mut kafka) = with_topic(1).await;
+    let producer = kafka.new_producer().await;
+    let numbered = |sequence| batch_with(&[(1, None)], producer(sequence));
+    assert_eq!(kafka.produce(0, numbered(0)).await, Ok(0));
+    let mut damaged = numbered(1).to_vec();
+    *damaged.last_mut().expect("it has records") ^= 1;
+    for batch in [damaged.into(), numbered(2)] {
+        kafka.send(&producing(0, batch)).await;
+    }
+    for _ in 0..2 {
+        let response = kafka.receive::<produce::Request>().await;
+        assert_eq!(response.responses[0].partition_responses[0].error_code, ErrorCode::CORRUPT_MESSAGE);
+    }
+    assert_eq!([kafka.produce(0, numbered(1)).await, kafka.produce(0, numbered(2)).await], [Ok(1), Ok(2)]);
 }
 
 #[tokio::test]

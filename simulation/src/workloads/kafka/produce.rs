@@ -110,8 +110,11 @@ impl Idempotent {
             *encoded.last_mut()? ^= damage;
             connection.send_encoded(self.partition, batch, encoded.into(), Acks::All).await?;
         }
-        for (batch, _) in &self.unacknowledged {
-            connection.receive_outcome(self.partition, batch).await?;
+        for (batch, producer) in &self.unacknowledged {
+            if connection.receive_outcome(self.partition, batch).await? == ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER {
+                let details = format!("{producer:?} is out of order behind a batch that its client repeats");
+                client.check(&connection.address, Err(Violation::new("kafka-producers-can-go-on", details)));
+            }
         }
         Some(())
     }
