@@ -55,7 +55,7 @@ impl Replica {
             cluster_id: CLUSTER.get(),
             ..peer::Introduction::default()
         };
-        let peers = Peers::new(environment.clone(), deadlines, clock, &journal, me, BTreeMap::new());
+        let peers = Peers::new(environment.clone(), deadlines, clock, &journal, me, BTreeMap::new(), false);
         let founders = (1..=3).map(|number| (ReplicaId::new(number), NodeId::new(number))).collect();
         group::bootstrap(&journal, KEY, &founders).await.expect("the first entry is written");
         let network = GroupNetwork::new(Arc::clone(&peers), KEY.group, KEY.replica);

@@ -114,7 +114,7 @@ pub use producer::{Append, Delivery, Producer, TopicProducer};
 pub use quipu_protocol::v1::rebalance_step::Goal as RebalanceGoal;
 pub use quipu_protocol::v1::{
     ActivitySample, ArchiveStatus, ArchiveSummary, BackupReport, ConsumedPartition, ConsumerDescription,
-    ConsumerGroupState, ConsumerGroupSummary, DiskAccount, GroupProblem, GroupProblems, InspectNodeResponse,
+    ConsumerGroupState, ConsumerGroupSummary, Detour, DiskAccount, GroupProblem, GroupProblems, InspectNodeResponse,
     InspectedCursor, JournalCounters, KeyCompaction, LogContent, LogSelection, LowSpace, Move, NodeBalance, NodeLoad,
     NodePhase, NodePlacement, PartitionOffset, PlacementPolicy, RebalancePlan, RebalanceStep, ServiceCounters,
     TransactionDescription, TransactionState,

@@ -75,6 +75,8 @@ pub struct NodeStatus {
     pub disk: Option<DiskAccount>,
     /// State of its TLS; `None` if it uses none, or is down.
     pub security: Option<NodeSecurity>,
+    /// The peers that it reaches only through a third node, because the link to them is cut.
+    pub detours: Vec<crate::Detour>,
 }
 
 /// State of a node's TLS.

@@ -173,6 +173,7 @@ impl FromMessage<v1::NodeStatus> for NodeStatus {
             archive: node.archive.unwrap_or_default(),
             largest_logs: node.largest_logs.into_iter().map(Into::into).collect(),
             disk: node.disk,
+            detours: node.detours,
             security: node.security.map(|security| NodeSecurity {
                 certificate_expires_at: Timestamp::new(security.certificate_expires_at),
                 authority_expires_at: Timestamp::new(security.authority_expires_at),

@@ -89,6 +89,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("transaction-read", "a reader got a record of a transaction"),
     ("transactional-offset-read", "OffsetFetch returned the offset of a transaction"),
     ("write-after-its-marker", "a participant refused a write of a transaction that had ended"),
+    ("peer-reached-through-a-relay", "a node went around a cut link"),
     ("producer-resumed", "a log accepted a Kafka producer that it had forgotten"),
     ("range-confirmed-asleep", "a majority confirmed the range of a sleeping replica"),
     ("resync-cannot-catch-up", "a session needed trimmed records, and the log had no checkpoint"),

@@ -290,6 +290,7 @@ pub const ALL: &[(&str, &str)] = &[
         "no-transaction-hangs",
         "Without faults, all transactions end, and each last stable offset reaches the end, within 30 s.",
     ),
+    ("majorities-suffice", "Within 5 s of the cut of one link, new transactions commit and become readable."),
     // Of Kafka's clients.
     ("kafka-acknowledged-is-stored", "Every replica has an acknowledged batch at its offset."),
     ("kafka-batches-are-stored-once", "A partition has only whole batches that were sent, each once."),

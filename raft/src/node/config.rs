@@ -21,7 +21,7 @@ pub struct NodeConfig {
     pub node: NodeId,
     /// Address at which peers and clients reach the node, `host:port`.
     pub address: String,
-    /// Options for finding its cluster.
+    /// Options for finding and reaching its cluster.
     pub bootstrap: BootstrapOptions,
     /// Timing and limits of its groups.
     pub group: GroupOptions,
@@ -46,7 +46,7 @@ pub struct NodeConfig {
     pub process: ProcessInfo,
 }
 
-/// Options of a node for finding its cluster.
+/// Options of a node for finding and reaching its cluster.
 #[derive(Clone, Debug)]
 pub struct BootstrapOptions {
     /// Nodes with which this node creates a cluster, or through which it joins one. May include
@@ -64,6 +64,8 @@ pub struct BootstrapOptions {
     /// Time for which a new node without peers waits for calls of an existing cluster, before it
     /// creates one.
     pub founding_delay: Duration,
+    /// True if the node reaches a peer through a third node while the link is cut, and relays for others.
+    pub relays_connections: bool,
 }
 
 /// Limits of sleeping and waking logs.
@@ -166,6 +168,7 @@ impl NodeConfig {
                 kafka_address: String::new(),
                 replaces_disk: false,
                 founding_delay: Self::FOUNDING_DELAY,
+                relays_connections: true,
             },
             group: GroupOptions::default(),
             log: LogOptions::default(),

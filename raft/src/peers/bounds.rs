@@ -72,6 +72,11 @@ pub(crate) const UNKNOWN_GROUP_WAIT: Duration = Duration::from_millis(500);
 /// Largest number of connections that are kept for unary calls.
 pub(crate) const MAX_CHANNELS: usize = 1024;
 
+/// Largest number of connections that a node relays for others. Two nodes need up to eight.
+pub(crate) const MAX_RELAYED: usize = 256;
+/// Largest part of such a connection that travels in one message, in bytes.
+pub(crate) const RELAYED_BYTES: usize = 64 << 10;
+
 /// Largest number of nodes whose starts are recorded.
 pub(crate) const MAX_REMEMBERED_NODES: usize = 4096;
 

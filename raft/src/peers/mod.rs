@@ -12,7 +12,7 @@
 //! leadership. *Data* carries entries and snapshots, in pieces that take turns. Each is a gRPC
 //! stream on a connection of its own. A link opens its stream when it is needed. After the
 //! stream breaks, the link pauses and opens it again. Requests in flight then fail, and
-//! openraft decides which ones to repeat.
+//! openraft decides which ones to repeat. All connections follow the `routes`, which go around a cut link.
 //!
 //! Both nodes first introduce themselves, and a node with an unexpected identity is refused
 //! (invariant 7 of the architecture). A message names the group and the replica that it is for.
@@ -31,10 +31,11 @@ pub(crate) mod heartbeats;
 mod inbound;
 mod liveness;
 mod outbound;
+mod routes;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
@@ -60,6 +61,7 @@ use framing::readings::ReportedClocks;
 use inbound::load;
 use outbound::link::Link;
 use outbound::vetoes::Vetoes;
+use routes::Routes;
 
 pub(crate) use disk_history::{DiskReports, check_starts, refusal};
 pub(crate) use framing::pieces::{Arrived, Incoming};
@@ -80,6 +82,7 @@ pub(crate) struct Deadlines {
 
 /// This node among its peers: its identity, their addresses, and the connections to them.
 pub(crate) struct Peers {
+    this: Weak<Self>,
     environment: Environment,
     deadlines: Deadlines,
     clock: NodeClock,
@@ -93,6 +96,7 @@ pub(crate) struct Peers {
     addresses: RwLock<BTreeMap<NodeId, String>>,
     disk_history: Mutex<DiskHistory>,
     vetoes: Mutex<Vetoes>,
+    routes: Routes,
     links: Mutex<BTreeMap<(NodeId, StreamKind), Link>>,
     /// Connections for unary calls, by address, each with the node that it is for.
     channels: Mutex<BTreeMap<String, (Option<NodeId>, Channel)>>,
@@ -119,12 +123,15 @@ impl Peers {
         journal: &Journal,
         me: Introduction,
         addresses: BTreeMap<NodeId, String>,
+        relays_connections: bool,
     ) -> Arc<Self> {
         if addresses.keys().any(|node| node.get() != me.node) {
             clock.expect_peers();
         }
         let terms = journal.replicas().into_iter().filter_map(|key| Some((key, journal.vote(key)?.term)));
-        Arc::new(Self {
+        Arc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
+            routes: Routes::new(relays_connections),
             vetoes: Mutex::new(Vetoes::new(deadlines.control, terms)),
             space: PeerSpace::new(Arc::clone(&environment.clock), deadlines.data),
             copy_pace: CopyPace::default(),
@@ -248,6 +255,7 @@ impl Peers {
     pub(crate) fn forget_node(&self, node: NodeId) {
         self.addresses.write().remove(&node);
         self.links.lock().retain(|(to, _), _| *to != node);
+        self.routes.forget(node);
         self.clock.forget(node, !self.others().is_empty());
     }
 
@@ -398,6 +406,7 @@ impl Peers {
             worst("peer-receipts", MAX_HANDLED, |load| &load.receipts),
             worst("peer-lanes", MAX_LANES, |load| &load.lanes),
             Some(Gauge { name: "peer-channels", value: self.channels.lock().len() as u64, bound: MAX_CHANNELS as u64 }),
+            Some(self.routes.gauge()),
         ];
         gauges.into_iter().flatten().collect()
     }
@@ -407,6 +416,7 @@ impl Peers {
         self.is_closed.send_replace(true);
         self.links.lock().clear();
         self.channels.lock().clear();
+        self.routes.clear();
         self.registry.close();
     }
 }

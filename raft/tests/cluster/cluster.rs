@@ -34,6 +34,7 @@ pub(crate) struct Cluster {
     space_check_interval: Duration,
     group: GroupOptions,
     sleep_after: Option<Duration>,
+    relays_connections: bool,
 }
 
 struct Node {
@@ -94,6 +95,7 @@ impl Cluster {
             space_check_interval: Duration::from_secs(1),
             group: GroupOptions::default(),
             sleep_after: Some(NodeConfig::SLEEP_AFTER),
+            relays_connections: true,
         }
     }
 
@@ -124,6 +126,12 @@ impl Cluster {
     /// Sets the time after which idle logs sleep; `None` keeps them awake.
     pub(crate) fn sleeping_after(mut self, idle: Option<Duration>) -> Self {
         self.sleep_after = idle;
+        self
+    }
+
+    /// Keeps two nodes apart while their link is cut.
+    pub(crate) fn without_relays(mut self) -> Self {
+        self.relays_connections = false;
         self
     }
 
@@ -202,6 +210,7 @@ impl Cluster {
         config.storage.scrub_interval = self.scrub_interval;
         config.storage.space_check_interval = self.space_check_interval;
         config.group = self.group.clone();
+        config.bootstrap.relays_connections = self.relays_connections;
         config.sleep.after = self.sleep_after;
         config.sleep.background_wake_ups = Self::BACKGROUND_WAKE_UPS;
         config.bootstrap.replaces_disk = self.nodes[&id].replaces_disk;

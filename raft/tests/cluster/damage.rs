@@ -220,7 +220,8 @@ async fn replica_with_a_damaged_header_is_replaced_under_a_new_id() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_without_a_majority_replaces_no_damaged_replica() {
-    let mut cluster = Cluster::new(3).with_segments_of(1 << 20).scrubbed_every(PASS).with_stable_leaders();
+    let mut cluster =
+        Cluster::new(3).without_relays().with_segments_of(1 << 20).scrubbed_every(PASS).with_stable_leaders();
     let all = filled(&mut cluster).await;
     let (leader, _) = cluster.leader("orders").await;
     let (damaged, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);

@@ -58,7 +58,7 @@ async fn leader_stays_if_only_one_follower_cannot_connect_to_it() {
 
 #[tokio::test(start_paused = true)]
 async fn only_node_that_reaches_a_majority_takes_over_all_logs() {
-    let cluster = Cluster::on_paused_clock(5).sleeping_after(None).found().await;
+    let cluster = Cluster::on_paused_clock(5).without_relays().sleeping_after(None).found().await;
     // More than campaign at a time.
     let logs: Vec<_> = (0..60).map(|number| format!("log-{number}")).collect();
     for log in &logs {

@@ -5,6 +5,7 @@ mod bootstrap;
 mod clocks;
 mod cluster;
 mod coordinators;
+mod cut_links;
 mod damage;
 mod deletion;
 #[path = "../replicas/environment.rs"]

@@ -18,7 +18,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use quipu_protocol::environment::{BoxFuture, Connection, Environment, Listener, Network, Task};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, ReadHalf, WriteHalf};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 /// Buffer on each side of a connection, in bytes.
 const BUFFER: usize = 64 << 10;
@@ -30,6 +30,8 @@ const CHUNK: usize = 16 << 10;
 pub(crate) struct Wires {
     environment: Environment,
     state: Arc<Mutex<State>>,
+    /// Pairs of nodes between which only chunks up to some size are delivered, in bytes.
+    held: watch::Sender<BTreeMap<[String; 2], usize>>,
 }
 
 #[derive(Default)]
@@ -51,7 +53,7 @@ struct Wire {
 
 impl Wires {
     pub(crate) fn new(environment: &Environment) -> Self {
-        Self { environment: environment.clone(), state: Arc::default() }
+        Self { environment: environment.clone(), state: Arc::default(), held: watch::Sender::default() }
     }
 
     /// The environment of the node at `address`.
@@ -90,6 +92,21 @@ impl Wires {
         self.state().apart.remove(&pair(one, other));
     }
 
+    /// Holds back all bytes between two nodes. Neither gets an error, not even for a new connection.
+    pub(crate) fn hold_between(&self, one: &str, other: &str) {
+        self.hold_large_chunks_between(one, other, 0);
+    }
+
+    /// Stops each connection between two nodes at its first chunk of more than `max_bytes`.
+    pub(crate) fn hold_large_chunks_between(&self, one: &str, other: &str, max_bytes: usize) {
+        self.held.send_modify(|held| held.extend([(pair(one, other), max_bytes)]));
+    }
+
+    /// Delivers all bytes that were held back.
+    pub(crate) fn release(&self) {
+        self.held.send_replace(BTreeMap::new());
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
@@ -119,7 +136,13 @@ impl Wires {
 
     async fn carry(self, mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>, link: (String, String)) {
         let mut chunk = vec![0; CHUNK];
+        let ends = pair(&link.0, &link.1);
         while let Ok(bytes @ 1..) = from.read(&mut chunk).await {
+            let _ = self
+                .held
+                .subscribe()
+                .wait_for(|held| held.get(&ends).is_none_or(|max_bytes| bytes <= *max_bytes))
+                .await;
             let wait = self.reserve(&link, bytes);
             if !wait.is_zero() {
                 self.environment.clock.sleep(wait).await;

@@ -107,6 +107,16 @@ pub async fn connect(
     node: Option<NodeId>,
 ) -> io::Result<Box<dyn Connection>> {
     let connection = environment.network.connect(address).await?;
+    secure(environment, connection, address, node).await
+}
+
+/// Makes the handshake of [`connect`] on an open connection. Does nothing without TLS.
+pub async fn secure(
+    environment: &Environment,
+    connection: Box<dyn Connection>,
+    address: &str,
+    node: Option<NodeId>,
+) -> io::Result<Box<dyn Connection>> {
     let Some(tls) = &environment.tls else { return Ok(connection) };
     let Handshake { connection, peer } = tls.connect(connection, address).await?;
     let found = match peer {
@@ -122,6 +132,12 @@ pub async fn connect(
     };
     let expected = node.map_or("a node".to_owned(), |node| format!("node {node}"));
     Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("{address} has {found}: expected that of {expected}")))
+}
+
+/// Returns a connection whose reads fail once `end` has resolved.
+pub fn closed_when(connection: Box<dyn Connection>, end: BoxFuture<'static, ()>) -> Box<dyn Connection> {
+    let unknown_peer = SocketAddr::from(([0, 0, 0, 0], 0));
+    Box::new(Incoming::new(connection, unknown_peer).close_when(end))
 }
 
 /// Returns the first cause of a failed call, such as `Connection refused (os error 111)`.

@@ -127,6 +127,8 @@ settings! {
             "Lower limit of the election timeout. A follower that receives no heartbeat for a random time between the two limits starts an election. At least twice raft.heartbeat_ms.";
         election_timeout_max_ms = "raft.election_timeout_max_ms", Milliseconds, ms(GROUP.election_max), 100 => 120_000,
             "Upper limit of the election timeout. Greater than raft.election_timeout_min_ms.";
+        relay_connections = "raft.relay_connections", Switch, 1, 0 => 1,
+            "If the link between two nodes is cut, a third one carries their traffic. Without that, transactions and changes of topics can wait until the link is back.";
         sleep_after_ms = "raft.sleep_after_ms", Milliseconds, ms(NodeConfig::SLEEP_AFTER), 0 => 86_400_000,
             "A log without appends and linearizable reads for this long sleeps, and uses no CPU time. The next such request waits for an election. While more than 1,024 replicas are awake on the node, the time is at most 1 s, except for logs that are appended to often. 0 keeps all logs awake.";
         max_awake_logs = "raft.max_awake_logs", Count, NodeConfig::MAX_AWAKE_LOGS as u64, 8 => 100_000,

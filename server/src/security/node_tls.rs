@@ -101,6 +101,11 @@ impl NodeTls {
     }
 }
 
+/// Returns true unless the peer has refused a certificate, or this node has ended the handshake for a new route.
+fn may_lack_tls(error: &io::Error) -> bool {
+    !matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::ConnectionAborted)
+}
+
 impl Tls for NodeTls {
     fn connect<'a>(
         &'a self,
@@ -109,9 +114,7 @@ impl Tls for NodeTls {
     ) -> BoxFuture<'a, io::Result<Handshake>> {
         Box::pin(async move {
             match self.connections.tls().connect(connection, address).await {
-                Err(error)
-                    if self.connections.allows_plaintext() && error.kind() != io::ErrorKind::PermissionDenied =>
-                {
+                Err(error) if self.connections.allows_plaintext() && may_lack_tls(&error) => {
                     tracing::debug!(address, %error, "connecting without TLS");
                     Ok(Handshake { connection: self.network.connect(address).await?, peer: PeerIdentity::Plaintext })
                 }

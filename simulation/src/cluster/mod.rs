@@ -326,5 +326,6 @@ fn with_settings(draft: Draft, scenario: &Scenario) -> Result<ServerConfig, Conf
     let draft = draft.set("raft.founding_delay_ms", 0)?;
     // No client asks for it, and each start would decode all descriptors.
     let draft = draft.set("server.reflection", 0)?;
+    let draft = draft.set("raft.relay_connections", scenario.relays_connections().into())?;
     scenario.settings.iter().try_fold(draft, |draft, (key, value)| draft.set(key, *value))?.validate()
 }

@@ -1,12 +1,11 @@
 //! Simulated TLS: identities without cryptography.
 //!
 //! ```text
-//!   connect ─▶ certificate of the host behind the address ─┐
-//!   accept  ─▶ from a node's host: that of the host ───────┼─▶ checked by the own wall clock
-//!              else: that of the holder in the preamble ───┘
+//!   connect ─▶ certificate of the host behind the address ─┬─▶ checked by the own wall clock
+//!   accept  ─▶ that of the holder in the preamble ─────────┘
 //! ```
 //!
-//! Nodes send no preamble, so that relays can read their connections. A handshake takes no time, and
+//! Only the preamble precedes the plain bytes, so that relays can read them. A handshake takes no time, and
 //! uses the certificate that its holder has at that moment. All hosts trust the same CAs.
 
 use std::collections::BTreeMap;
@@ -26,7 +25,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::clock::wall_at;
 use super::network::PassedAddresses;
-use crate::hosts::node_of;
 
 /// First byte of a preamble, as of a real handshake. The holder's number follows in 8 bytes.
 const PREAMBLE: u8 = 0x16;
@@ -180,12 +178,6 @@ impl SimulatedTls {
         Ok(PeerIdentity::Certified(certificate))
     }
 
-    fn sends_preamble(&self) -> bool {
-        let registry = self.identity.certificates.0.lock();
-        !registry.hosts.iter().any(|(host, holder)| *holder == self.identity.holder && node_of(host).is_some())
-    }
-
-    /// Makes the server's handshake with a process that is not on a node's host.
     async fn accept_preamble(&self, mut connection: Box<dyn Connection>) -> io::Result<Handshake> {
         let first = connection.read_u8().await?;
         if first != PREAMBLE {
@@ -208,11 +200,9 @@ impl Tls for SimulatedTls {
             let host = self.passed.resolve(address).rsplit_once(':').map_or(address, |(host, _)| host);
             let server = self.identity.certificates.holder_at(host).ok_or(io::ErrorKind::InvalidData)?;
             let peer = self.verify(server)?;
-            if self.sends_preamble() {
-                let mut preamble = vec![PREAMBLE];
-                preamble.extend(self.identity.holder.0.to_be_bytes());
-                connection.write_all(&preamble).await?;
-            }
+            let mut preamble = vec![PREAMBLE];
+            preamble.extend(self.identity.holder.0.to_be_bytes());
+            connection.write_all(&preamble).await?;
             Ok(Handshake { connection, peer })
         })
     }
@@ -220,16 +210,10 @@ impl Tls for SimulatedTls {
     fn accept(
         &self,
         connection: Box<dyn Connection>,
-        from: SocketAddr,
+        _: SocketAddr,
         _: HttpVersion,
     ) -> BoxFuture<'_, io::Result<Handshake>> {
-        Box::pin(async move {
-            let host = turmoil::reverse_lookup(from.ip()).filter(|host| node_of(host).is_some());
-            match host.and_then(|host| self.identity.certificates.holder_at(&host)) {
-                Some(node) => Ok(Handshake { peer: self.verify(node)?, connection }),
-                None => self.accept_preamble(connection).await,
-            }
-        })
+        Box::pin(self.accept_preamble(connection))
     }
 
     /// Changes take effect at once.

@@ -26,7 +26,7 @@ use crate::violation::Violation;
 #[cfg(feature = "postgres")]
 use crate::workloads::wal;
 use crate::workloads::{
-    Context, Shared, burst, checkpoints, create, filling, groups, kafka, pipeline, placement, read,
+    Context, Shared, burst, checkpoints, create, filling, groups, kafka, pipeline, placement, read, spanning,
 };
 
 /// Client number of the judge.
@@ -68,6 +68,8 @@ pub(super) enum JudgeTask {
     SettleNodes,
     /// Use Kafka's protocol.
     Kafka(kafka::Task),
+    /// Make calls that depend on several nodes.
+    SpanNodes,
     /// Fill disks, or free them.
     FullDisks(filling::Task),
 }
@@ -190,6 +192,10 @@ async fn execute(context: &Context, question: JudgeTask) -> JudgeResult {
         }
         JudgeTask::Kafka(task) => {
             Box::pin(kafka::execute(context, task)).await;
+            JudgeResult::Done
+        }
+        JudgeTask::SpanNodes => {
+            Box::pin(spanning::run(context)).await;
             JudgeResult::Done
         }
         JudgeTask::LiftRates => {

@@ -108,6 +108,7 @@ impl Run<'_> {
             Judgement::Full => self.judge_with_patience(),
             Judgement::Brief | Judgement::Journals => self.check_full_disks(),
         }
+        self.check_cut_link();
         self.check_forgotten_producer();
     }
 

@@ -16,6 +16,7 @@ mod archive;
 mod audit;
 mod burst;
 mod checkpoints;
+mod cut_link;
 mod ends;
 mod failover;
 mod faults;

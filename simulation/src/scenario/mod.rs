@@ -279,6 +279,11 @@ impl Scenario {
             .any(|job| matches!(job, Job::Archive { .. } | Job::Transactions { is_tiered: Some(true) }))
     }
 
+    /// Returns true if nodes go around a cut link. In a quarter of the seeds, Raft itself has to cope with it.
+    pub(crate) fn relays_connections(&self) -> bool {
+        self.seed % 4 != 3
+    }
+
     /// Returns true if logs never sleep.
     pub(crate) fn keeps_logs_awake(&self) -> bool {
         self.settings.get("raft.sleep_after_ms") == Some(&0)

@@ -27,6 +27,7 @@ mod remember;
 mod repeat;
 pub(crate) mod replica;
 mod resync;
+pub(crate) mod spanning;
 pub(crate) mod trim;
 #[cfg(feature = "postgres")]
 pub(crate) mod wal;

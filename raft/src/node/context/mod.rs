@@ -111,6 +111,7 @@ impl NodeContext {
             &journal,
             introduction(&config, &identity, boot),
             addresses(&config, &identity),
+            config.bootstrap.relays_connections,
         );
         peers.restore(journal.peer_commits());
         Ok(Arc::new(Self {

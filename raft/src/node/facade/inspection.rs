@@ -134,6 +134,16 @@ impl RaftNode {
         self.parts.context.journal().stalled()
     }
 
+    /// The node's environment for calls to other nodes. Its connections go around a cut link.
+    pub fn routed_environment(&self) -> quipu_protocol::environment::Environment {
+        self.parts.context.peers().routed_environment()
+    }
+
+    /// True if the catalog's leader has confirmed this node's copy within an election timeout.
+    pub fn follows_catalog(&self) -> bool {
+        self.parts.readiness.had_majority_within(LogId::CATALOG, self.parts.context.config().group.election_min)
+    }
+
     /// Last commit that the journal of `node` was reported to have.
     pub fn reported_commit(&self, node: NodeId) -> Option<u64> {
         self.parts.context.peers().reported_commit(node)

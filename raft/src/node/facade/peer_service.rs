@@ -8,8 +8,9 @@ use quipu_formats::peer::peers_server::Peers as PeersRpc;
 use quipu_formats::peer::{
     self, CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchChunkReply, FetchChunkRequest,
     FetchReply, FetchRequest, Fetched, Frame, HelloReply, HelloRequest, JoinReply, JoinRequest, LocateReply,
-    LocateRequest, ProposeReply, ProposeRequest, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest,
-    TransactReply, TransactRequest, fetch_reply, join_reply, propose_reply, refusal as refused, status_reply,
+    LocateRequest, ProposeReply, ProposeRequest, RelayMessage, SecureChunksReply, SecureChunksRequest, StatusReply,
+    StatusRequest, TransactReply, TransactRequest, fetch_reply, join_reply, propose_reply, refusal as refused,
+    status_reply,
 };
 use quipu_protocol::transport::CertifiedNode;
 use quipu_protocol::{Index, LogId, NodeId, ReplicaId};
@@ -19,6 +20,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::Components;
 use crate::node::bootstrap;
 use crate::node::checkpoints::CheckpointError;
+use crate::peers::bounds::OPEN_TIMEOUT;
 use crate::peers::{Peers, StreamKind, bundles, check_format, refusal, stream};
 
 /// The service that a node's peers call.
@@ -81,6 +83,7 @@ fn of_its_sender<T>(request: Request<T>, from: fn(&T) -> &Option<peer::Introduct
 impl PeersRpc for PeersService {
     type ControlStream = Frames;
     type DataStream = Frames;
+    type RelayStream = Pin<Box<dyn Stream<Item = Result<RelayMessage, Status>> + Send>>;
 
     async fn hello(&self, request: Request<HelloRequest>) -> Result<Response<HelloReply>, Status> {
         let from = of_its_sender(request, |it| &it.from)?.from.unwrap_or_default();
@@ -213,5 +216,16 @@ impl PeersRpc for PeersService {
 
     async fn data(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frames>, Status> {
         Ok(self.stream(StreamKind::Data, request))
+    }
+
+    async fn relay(&self, request: Request<Streaming<RelayMessage>>) -> Result<Response<Self::RelayStream>, Status> {
+        let (metadata, extensions, mut inbound) = request.into_parts();
+        let opening = self.parts.context.clock().timeout(OPEN_TIMEOUT, inbound.message()).await;
+        let opening = opening.map_err(|_| Status::deadline_exceeded("the call has no first message"))??;
+        let opening = Request::from_parts(metadata, extensions, opening.unwrap_or_default());
+        let opening = of_its_sender(opening, |message| &message.from)?;
+        let admitted = self.admit(opening.from.as_ref(), opening.to);
+        let messages = self.peers().relay(admitted, &opening, inbound).await;
+        Ok(Response::new(Box::pin(messages.map(Ok))))
     }
 }

@@ -86,6 +86,13 @@ impl Reports {
             {
                 unusable.insert(id);
             }
+            // Without their relay, two nodes are apart. A majority can then have only one of them.
+            for detour in node.detours.iter().filter(|detour| stopping.contains(&NodeId::new(detour.relay))) {
+                let ends = [id, NodeId::new(detour.peer)];
+                if !ends.iter().any(|end| stopping.contains(end)) {
+                    unusable.insert(ends[0].max(ends[1]));
+                }
+            }
         }
         let lost: BTreeSet<LogId> =
             status.lost.iter().flat_map(|it| &it.first).map(|it| LogId::new(it.group)).collect();

@@ -109,6 +109,7 @@ impl Reports {
             status.absent_replicas = Some(absent);
             status.archive = Some(self.replicas.archives().status());
             status.security = (process.security)();
+            status.detours = self.context.peers().detours();
             status.damaged_replicas = self.damaged_logs();
             status.largest_logs = self.largest_logs().into_iter().map(Into::into).collect();
             report.resyncing = is_joining;

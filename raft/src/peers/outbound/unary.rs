@@ -229,7 +229,7 @@ impl Peers {
         deadline: Duration,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> Result<T, UnaryError> {
-        match self.environment.clock.timeout(deadline, call).await {
+        match self.environment.clock.timeout(deadline, self.doubting(address, call)).await {
             Ok(Ok(reply)) => Ok(reply.into_inner()),
             Ok(Err(status)) => Err(UnaryError::Unreachable(transport::cause_of(&status))),
             Err(_) => {
@@ -270,9 +270,12 @@ impl Peers {
         if let Some((_, channel)) = channels.get(address).filter(|(kept_for, _)| *kept_for == node) {
             return Ok(PeersClient::new(channel.clone()));
         }
-        let channel =
-            transport::channel(&self.environment, address, ChannelOptions { node, ..ChannelOptions::default() })
-                .map_err(|error| UnaryError::Unreachable(error.to_string()))?;
+        let channel = transport::channel(
+            &self.routed_environment(),
+            address,
+            ChannelOptions { node, ..ChannelOptions::default() },
+        )
+        .map_err(|error| UnaryError::Unreachable(error.to_string()))?;
         // Addresses change over time, so any connection may be dropped.
         if channels.len() >= crate::peers::bounds::MAX_CHANNELS {
             channels.pop_first();

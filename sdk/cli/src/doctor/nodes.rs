@@ -11,7 +11,7 @@ use super::finding::Severity::{Problem, Warning};
 use super::site::{Site, filled};
 use super::survey::{Outage, Survey};
 use crate::escape::command_line;
-use crate::status::{disks, security};
+use crate::status::{cut_links, disks, security};
 
 const MAX_SKEW_MS: u64 = 1_000;
 const MAX_FSYNC_MS: u64 = 50;
@@ -20,8 +20,8 @@ const FSYNC_SAMPLES: usize = 30;
 const MIN_SYNCING_MS: u64 = 5_000;
 
 type Check = fn(&NodeStatus, &Survey, &Site) -> Option<Finding>;
-const CHECKS: [Check; 10] =
-    [outage, full_disk, replicas, slow_disk, damage, archive, clock, certificate, authority, plaintext];
+const CHECKS: [Check; 11] =
+    [outage, cut_link, full_disk, replicas, slow_disk, damage, archive, clock, certificate, authority, plaintext];
 
 pub(super) fn check(survey: &Survey, site: &Site) -> Vec<Finding> {
     let each =
@@ -66,6 +66,11 @@ fn outage(node @ NodeStatus { id, address, .. }: &NodeStatus, survey: &Survey, s
             .of("cut-off-node", id, format!("node {id} runs, but does not answer its peers"))
             .advice("It may be starting. Otherwise check its log, and the network between the nodes.", restart),
     })
+}
+
+fn cut_link(node: &NodeStatus, _: &Survey, _: &Site) -> Option<Finding> {
+    let advice = "Their traffic depends on the node in between. Check the network, and stop no node until then.";
+    Some(Problem.of("cut-link", node.id, cut_links(node)?).advice(advice, "quipu status"))
 }
 
 fn full_disk(node: &NodeStatus, survey: &Survey, _: &Site) -> Option<Finding> {

@@ -31,6 +31,7 @@ fn healthy() -> Survey {
         clock_ahead_ms: Some(3),
         age_retention_held: false,
         disk_stalled: None,
+        detours: Vec::new(),
         low_space: None,
         largest_logs: none(),
         archive: none(),

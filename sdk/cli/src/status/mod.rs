@@ -23,6 +23,7 @@ fn to_json(status: &ClusterStatus) -> Value {
 
 /// A node that is down has no `disk` and no `security`.
 fn node_to_json(node: &NodeStatus) -> Value {
+    let detours = node.detours.iter().map(|detour| json!({ "peer": detour.peer, "relay": detour.relay }));
     let json = json!({
         "id": node.id.get(),
         "address": node.address,
@@ -39,8 +40,9 @@ fn node_to_json(node: &NodeStatus) -> Value {
         "archive": archives::to_json(&node.archive),
         "disk": node.disk.map(disks::to_json),
         "security": node.security.map(security::to_json),
+        "detours": (!node.detours.is_empty()).then(|| Value::from_iter(detours)),
     });
-    output::without_nulls(json, &["archive", "disk", "security"])
+    output::without_nulls(json, &["archive", "disk", "security", "detours"])
 }
 
 fn usage_to_json(usage: &DiskUsage) -> Value {
@@ -192,7 +194,7 @@ fn clock(node: &NodeStatus) -> String {
     }
 }
 
-/// Returns one line for each reason why a node leads no log, trims none or rejects appends.
+/// Returns one line for each reason why a node leads no log, trims none, rejects appends or depends on a relay.
 fn problems(status: &ClusterStatus) -> Vec<String> {
     let (mut problems, mut named) = (Vec::new(), BTreeSet::new());
     for node in &status.nodes {
@@ -208,6 +210,7 @@ fn problems(status: &ClusterStatus) -> Vec<String> {
             problems.push(format!("node {} trims no log by age: {reason}", node.id));
         }
         problems.extend(archives::problems(node));
+        problems.extend(cut_links(node));
         if let Some(stalled) = node.disk_stalled {
             let stalled = TimeSpan(stalled);
             problems.push(format!("node {} leads no log: its disk has completed no write for {stalled}", node.id));
@@ -225,6 +228,13 @@ fn problems(status: &ClusterStatus) -> Vec<String> {
     let logs = status.nodes.iter().flat_map(|node| &node.largest_logs);
     problems.extend(logs.filter_map(|usage| Some(format!("{}: {}", usage.log, usage.delay?))));
     problems
+}
+
+/// Describes the peers that a node reaches only through others, if it has any.
+pub(crate) fn cut_links(node: &NodeStatus) -> Option<String> {
+    let describe = |detour: &quipu_sdk::Detour| format!("node {} only through node {}", detour.peer, detour.relay);
+    let detours: Vec<String> = node.detours.iter().map(describe).collect();
+    (!detours.is_empty()).then(|| format!("node {} reaches {}", node.id, detours.join(", and ")))
 }
 
 /// Returns the word for the state of a node.

@@ -20,6 +20,7 @@ fn node(id: u64) -> NodeStatus {
         clock_ahead_ms: Some(-3),
         age_retention_held: false,
         disk_stalled: None,
+        detours: Vec::new(),
         low_space: None,
         disk: None,
         archive: Default::default(),

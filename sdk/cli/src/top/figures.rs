@@ -201,6 +201,7 @@ pub(super) mod tests {
             clock_ahead_ms: Some(0),
             age_retention_held: false,
             disk_stalled: None,
+            detours: Vec::new(),
             low_space: None,
             archive: Default::default(),
             largest_logs: Vec::new(),

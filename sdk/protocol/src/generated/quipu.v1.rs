@@ -4394,6 +4394,9 @@ pub struct NodeStatus {
     pub absent_replicas: ::core::option::Option<GroupProblems>,
     #[prost(message, optional, tag = "7")]
     pub archive: ::core::option::Option<ArchiveStatus>,
+    /// Peers that it reaches only through a third node.
+    #[prost(message, repeated, tag = "8")]
+    pub detours: ::prost::alloc::vec::Vec<Detour>,
 }
 /// Nested message and enum types in `NodeStatus`.
 pub mod node_status {
@@ -4445,6 +4448,15 @@ pub mod node_status {
             }
         }
     }
+}
+/// Route of a node to a peer that it cannot reach directly.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Detour {
+    #[prost(uint64, tag = "1")]
+    pub peer: u64,
+    /// Node that relays the connections.
+    #[prost(uint64, tag = "2")]
+    pub relay: u64,
 }
 /// State of a node's TLS.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

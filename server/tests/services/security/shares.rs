@@ -64,7 +64,7 @@ const LIMITS: [(&str, Share); 15] = [
     ),
     (
         "links link-bytes link-calls peer-channels peer-lanes peer-receipts peer-replies peer-request-bytes \
-         peer-requests peer-streams peer-unfinished peer-unfinished-bytes",
+         peer-requests peer-streams peer-unfinished peer-unfinished-bytes relayed-connections",
         Share::Internal,
     ),
 ];

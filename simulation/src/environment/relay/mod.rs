@@ -38,7 +38,7 @@ use quipu_protocol::environment::{BoxFuture, Connection, Environment, Listener, 
 use quipu_protocol::transport::{self, ChannelOptions};
 use quipu_protocol::v1::cluster_server::ClusterServer;
 use quipu_protocol::v1::records_server::RecordsServer;
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, ReadBuf};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use forwarder::Forwarder;
@@ -54,6 +54,8 @@ const WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// See [`WINDOW_BYTES`].
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
+/// Size of the handshake of the simulated TLS, in bytes.
+const PREAMBLE_BYTES: usize = 9;
 /// Address of the node for its relay, which has one existing connection.
 const NODE: &str = "node:1";
 
@@ -70,8 +72,30 @@ impl Relays {
     pub(crate) fn put_between(&self, peer: Box<dyn Connection>) -> Box<dyn Connection> {
         let (ours, theirs) = tokio::io::duplex(BUFFER_BYTES);
         let ended = CancellationToken::new();
-        // The node identifies the peer by its address, and not the relay.
-        let network = Arc::new(OneConnection(Mutex::new(Some(ours))));
+        let (relays, relay_ended) = (self.clone(), ended.clone());
+        let serving = async move {
+            let (mut peer, mut node) = (peer, ours);
+            let handshake = relay_ended.run_until_cancelled(relays.pass_handshake(&mut peer, &mut node)).await;
+            if let Some(Ok(())) = handshake {
+                relays.serve(peer, node, relay_ended).await;
+            }
+        };
+        self.environment.tasks.spawn("relay", Box::pin(serving)).detach();
+        Box::new(Guarded { connection: theirs, _ended: ended.drop_guard() })
+    }
+
+    /// Passes the preamble of the simulated TLS on, so that the node identifies the peer and not the relay.
+    async fn pass_handshake(&self, peer: &mut Box<dyn Connection>, node: &mut DuplexStream) -> io::Result<()> {
+        if self.environment.tls.is_some() {
+            let mut preamble = [0; PREAMBLE_BYTES];
+            peer.read_exact(&mut preamble).await?;
+            node.write_all(&preamble).await?;
+        }
+        Ok(())
+    }
+
+    async fn serve(&self, peer: Box<dyn Connection>, node: DuplexStream, ended: CancellationToken) {
+        let network = Arc::new(OneConnection(Mutex::new(Some(node))));
         let environment = Environment { network, tls: None, ..self.environment.clone() };
         let channel = transport::channel(&environment, NODE, ChannelOptions::default()).expect("an address");
         let is_secured = self.environment.tls.is_some();
@@ -96,13 +120,9 @@ impl Relays {
                 transport::incoming(Box::new(OneArrival(Some(Box::new(peer))))),
                 ended.clone().cancelled_owned(),
             );
-        let serving = async move {
-            if let Err(error) = serving.await {
-                tracing::debug!(%error, "a relay ended");
-            }
-        };
-        self.environment.tasks.spawn("relay", Box::pin(serving)).detach();
-        Box::new(Guarded { connection: theirs, _ended: ended.drop_guard() })
+        if let Err(error) = serving.await {
+            tracing::debug!(%error, "a relay ended");
+        }
     }
 }
 

@@ -4,13 +4,14 @@ use std::future;
 use std::pin::Pin;
 use std::time::Duration;
 
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt as _};
 use quipu_formats::peer::peers_client::PeersClient;
 use quipu_formats::peer::peers_server::Peers;
 use quipu_formats::peer::{
     CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchChunkReply, FetchChunkRequest, FetchReply,
     FetchRequest, Frame, HelloReply, HelloRequest, JoinReply, JoinRequest, LocateReply, LocateRequest, ProposeReply,
-    ProposeRequest, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, TransactReply, TransactRequest,
+    ProposeRequest, RelayMessage, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, TransactReply,
+    TransactRequest,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -100,12 +101,13 @@ impl RelayService {
     }
 }
 
-/// Relays the two streams, and each listed call.
+/// Relays the streams, and each listed call.
 macro_rules! relay {
     ($($call:ident($request:ty) -> $reply:ty, repeatable: $repeatable:ident;)*) => {
         impl Peers for RelayService {
             type ControlStream = Frames;
             type DataStream = Frames;
+            type RelayStream = Streaming<RelayMessage>;
 
             $(async fn $call(&self, request: Request<$request>) -> Result<Response<$reply>, Status> {
                 let call = |mut node: PeersClient, request| async move { node.$call(request).await };
@@ -118,6 +120,12 @@ macro_rules! relay {
 
             async fn data(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frames>, Status> {
                 self.stream(PeerStream::Data, request.into_inner()).await
+            }
+
+            /// These are the bytes of another connection, whose messages pass the relay of its own target.
+            async fn relay(&self, request: Request<Streaming<RelayMessage>>) -> Result<Response<Self::RelayStream>, Status> {
+                let messages = request.into_inner().filter_map(|message| future::ready(message.ok()));
+                self.node.clone().relay(messages).await
             }
         }
     };

@@ -7,8 +7,8 @@ use quipu_formats::peer::peers_server::Peers;
 use quipu_formats::peer::{
     CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchChunkReply, FetchChunkRequest, FetchReply,
     FetchRequest, Frame, HelloReply, HelloRequest, Introduction, JoinReply, JoinRequest, LocateReply, LocateRequest,
-    Piece, ProposeReply, ProposeRequest, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest,
-    TransactReply, TransactRequest, frame,
+    Piece, ProposeReply, ProposeRequest, RelayMessage, SecureChunksReply, SecureChunksRequest, StatusReply,
+    StatusRequest, TransactReply, TransactRequest, frame,
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
@@ -58,6 +58,11 @@ impl Echo {
 impl Peers for Echo {
     type ControlStream = Frames;
     type DataStream = Frames;
+    type RelayStream = Streaming<RelayMessage>;
+
+    async fn relay(&self, request: Request<Streaming<RelayMessage>>) -> Result<Response<Self::RelayStream>, Status> {
+        Ok(Response::new(request.into_inner()))
+    }
 
     async fn hello(&self, _: Request<HelloRequest>) -> Result<Response<HelloReply>, Status> {
         let _ = self.0.send(b"hello".to_vec());

@@ -637,6 +637,26 @@ pub struct SecureChunksReply {
     #[prost(message, optional, tag = "3")]
     pub low_space: ::core::option::Option<::quipu_protocol::v1::LowSpace>,
 }
+/// One message of a relayed connection. The caller's first one names the three nodes. The
+/// relay's first one is empty once it is connected, or has a refusal. All others have only data.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RelayMessage {
+    #[prost(message, optional, tag = "1")]
+    pub from: ::core::option::Option<Introduction>,
+    /// The relay.
+    #[prost(uint64, tag = "2")]
+    pub to: u64,
+    /// Node at the other end of the connection.
+    #[prost(uint64, tag = "3")]
+    pub target: u64,
+    #[prost(message, optional, tag = "4")]
+    pub refusal: ::core::option::Option<Refusal>,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub data: ::prost::bytes::Bytes,
+    /// Number of further relays that the connection may pass.
+    #[prost(uint32, tag = "6")]
+    pub spare_relays: u32,
+}
 /// One message on a control or data stream.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Frame {
@@ -1346,6 +1366,18 @@ pub mod peers_client {
                     requests.into_streaming_request(),
                 )
         }
+        /// Carries the bytes of a connection to a third node, which the caller cannot reach. With
+        /// TLS, the caller and that node make their own handshake inside.
+        pub fn relay(
+            &mut self,
+            requests: impl tonic::IntoStreamingRequest<Message = super::RelayMessage>,
+        ) -> grpc::Answer<'_, tonic::Streaming<super::RelayMessage>> {
+            self.0
+                .streaming(
+                    "/quipu.peer.v1.Peers/Relay",
+                    requests.into_streaming_request(),
+                )
+        }
     }
 }
 /// The server of `Peers`.
@@ -1457,6 +1489,18 @@ pub mod peers_server {
             request: tonic::Request<tonic::Streaming<super::Frame>>,
         ) -> impl Future<
             Output = Result<tonic::Response<Self::DataStream>, tonic::Status>,
+        > + Send;
+        /// The responses of `relay`.
+        type RelayStream: grpc::Stream<Item = Result<super::RelayMessage, tonic::Status>>
+            + Send
+            + 'static;
+        /// Carries the bytes of a connection to a third node, which the caller cannot reach. With
+        /// TLS, the caller and that node make their own handshake inside.
+        fn relay(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::RelayMessage>>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::RelayStream>, tonic::Status>,
         > + Send;
     }
     /// Passes calls to an implementation of [`Peers`].
@@ -1603,6 +1647,13 @@ pub mod peers_server {
                         .streaming(
                             service,
                             |service, request| Box::pin(service.data(request)),
+                        )
+                }
+                "/quipu.peer.v1.Peers/Relay" => {
+                    exchange
+                        .streaming(
+                            service,
+                            |service, request| Box::pin(service.relay(request)),
                         )
                 }
                 _ => exchange.unimplemented(),

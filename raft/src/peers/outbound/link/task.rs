@@ -47,7 +47,7 @@ impl LinkTask {
     async fn open(&self) -> Result<(bundles::Sender, Streaming<Frame>, DiskReports), String> {
         let peers = self.peers.upgrade().ok_or("this node is shutting down")?;
         let address = peers.address(self.node).ok_or_else(|| format!("node {}'s address is not known", self.node))?;
-        let channel = transport::channel(&peers.environment, &address, ChannelOptions::to_node(self.node))
+        let channel = transport::channel(&peers.routed_environment(), &address, ChannelOptions::to_node(self.node))
             .map_err(|error| error.to_string())?;
         let mut client = PeersClient::new(channel);
         let (outbound, frames) = bundles::channel();
@@ -82,7 +82,8 @@ impl LinkTask {
                 _ => Err(format!("{address} did not introduce itself")),
             }
         };
-        let opened: Result<Result<_, String>, _> = self.clock.timeout(OPEN_TIMEOUT, opening).await;
+        let opened: Result<Result<_, String>, _> =
+            self.clock.timeout(OPEN_TIMEOUT, peers.doubting(&address, opening)).await;
         let (inbound, reports) = opened.map_err(|_| format!("{address} did not answer within {OPEN_TIMEOUT:?}"))??;
         Ok((outbound, inbound, reports))
     }
@@ -98,6 +99,7 @@ impl LinkTask {
     async fn pause(&mut self, failures: u32, why: &str) -> bool {
         let longest = MAX_BACKOFF.min(FIRST_BACKOFF * 2u32.saturating_pow(failures.min(8)));
         let Some(peers) = self.peers.upgrade() else { return false };
+        peers.doubt_route(self.node);
         let wait = peers.environment.random.jittered(longest);
         drop(peers);
         let resumed = std::pin::pin!(self.resume.notified());
