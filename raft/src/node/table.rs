@@ -198,7 +198,7 @@ pub(crate) struct LocalReplicas {
     views: BTreeMap<LogId, LogView>,
     /// Replicas that are no founders, and are not known to vote yet. See [`readiness`](super::readiness).
     pub(crate) joining: BTreeSet<LogId>,
-    /// Replicas that are not known to have caught up since they failed, or since the node started.
+    /// Replicas that are not known to have caught up since they failed, or since the node started or lost its cluster.
     pub(crate) returning: BTreeSet<LogId>,
     /// Replicas of lost groups, which are in neither set. True for those that were joining.
     pub(crate) lost: BTreeMap<LogId, bool>,

@@ -13,6 +13,7 @@ mod environment;
 mod failing_kv;
 mod failover;
 mod large;
+mod locations;
 mod lost_disks;
 mod metadata;
 mod network;

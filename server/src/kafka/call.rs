@@ -22,7 +22,7 @@ const CONCURRENT_PARTITIONS: usize = 4_096;
 const MAX_RESOURCES: usize = 10_000;
 
 /// Longest wait for the newest catalog. After it, known topics are described as they were.
-pub(super) const REFRESH_WAIT: Duration = Duration::from_millis(500);
+const REFRESH_WAIT: Duration = Duration::from_millis(100);
 
 /// A request's sender, and its access to the node.
 pub(super) struct Call {
@@ -68,6 +68,13 @@ impl Call {
 
     pub(super) fn clock(&self) -> &dyn Clock {
         &*self.services.0.environment.clock
+    }
+
+    /// Updates the node's copy of the catalog, unless its leader is slow or unknown.
+    pub(super) async fn refresh_briefly(&self) {
+        if self.services.0.node.follows_catalog() {
+            let _ = self.clock().timeout(REFRESH_WAIT, self.directory.refresh()).await;
+        }
     }
 
     pub(super) fn cluster(&self) -> ClusterId {

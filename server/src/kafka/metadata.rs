@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_kafka::{
@@ -12,14 +13,14 @@ use quipu_protocol::access::Action;
 use quipu_protocol::{LogId, NodeId};
 use quipu_raft::{Broker, Locations, Topic};
 
-use super::call::{Call, REFRESH_WAIT, TopicKey, int};
+use super::call::{Call, TopicKey, int};
 use super::configs::Defaults;
 use super::failure::{Close, Failure};
 use super::topics;
-use crate::services::GroupHandle;
+use crate::services::{GroupHandle, check_not_internal_to_kafka};
 
-/// Kafka's own topics. Clients take them for granted, and so name them without asking for their creation.
-const INTERNAL_TOPICS: [&str; 2] = ["__consumer_offsets", "__transaction_state"];
+/// Longest time for which unknown topics delay the others of a request.
+const UNKNOWN_TOPIC_WAIT: Duration = Duration::from_millis(500);
 
 /// Kafka's operations on a topic, each as the number of its bit, and the action that allows it.
 const OPERATIONS: [(u8, Action); 8] = [
@@ -49,20 +50,24 @@ pub(super) fn api_versions(header: &RequestHeader) -> Vec<Bytes> {
 }
 
 pub(super) async fn metadata(call: &Call, request: metadata::Request) -> Result<metadata::Response, Close> {
-    let _ = call.clock().timeout(REFRESH_WAIT, call.directory.refresh()).await;
+    call.refresh_briefly().await;
     let creates_on_first_use = Defaults::of(call).creates_on_first_use;
     let mut found = Vec::new();
     match request.topics.filter(|topics| call.header.version > 0 || !topics.is_empty()) {
         None => found.extend(call.directory.topics().await?.into_iter().map(Ok)),
         Some(asked) => {
             let mut seen = BTreeSet::new();
+            // Only the catalog's leader can confirm that a topic is unknown. The other topics do not wait for a slow one.
+            let deadline = (asked.len() > 1).then(|| call.clock().monotonic() + UNKNOWN_TOPIC_WAIT);
             for topic in asked {
                 let name = topic.name.filter(|name| !name.is_empty());
                 let key = name.map_or(TopicKey { name: String::new(), id: topic.topic_id.0 }, TopicKey::from);
                 if seen.insert(key.clone()) {
                     let may_create = creates_on_first_use
-                        && (request.allow_auto_topic_creation || INTERNAL_TOPICS.contains(&key.name.as_str()));
-                    found.push(find_or_create(call, &key, may_create).await.map_err(|failure| (key, failure)));
+                        && request.allow_auto_topic_creation
+                        && check_not_internal_to_kafka(&key.name).is_ok();
+                    found
+                        .push(find_or_create(call, &key, may_create, deadline).await.map_err(|failure| (key, failure)));
                 }
             }
         }
@@ -74,7 +79,7 @@ pub(super) async fn metadata(call: &Call, request: metadata::Request) -> Result<
             error_code: ErrorCode::NONE,
             name: Some(topic.name.to_string()),
             topic_id: call.topic_id(topic.id()),
-            is_internal: topic.name.as_log().is_audit() || INTERNAL_TOPICS.contains(&topic.name.as_str()),
+            is_internal: topic.name.as_log().is_audit(),
             partitions: (0..).zip(&topic.partitions).map(|(number, log)| partition(number, *log, &locations)).collect(),
             topic_authorized_operations: match request.include_topic_authorized_operations {
                 true => {
@@ -104,8 +109,22 @@ pub(super) async fn metadata(call: &Call, request: metadata::Request) -> Result<
     })
 }
 
-async fn find_or_create(call: &Call, key: &TopicKey, may_create: bool) -> Result<Arc<Topic>, Failure> {
-    match call.topic(key).await {
+async fn find_or_create(
+    call: &Call,
+    key: &TopicKey,
+    may_create: bool,
+    deadline: Option<Duration>,
+) -> Result<Arc<Topic>, Failure> {
+    let found = match deadline {
+        None => call.topic(key).await,
+        Some(deadline) => {
+            let left = deadline.saturating_sub(call.clock().monotonic());
+            // A known topic is found without a wait, and so also after the deadline.
+            let found = call.clock().timeout(left, tokio::task::unconstrained(call.topic(key))).await;
+            found.unwrap_or_else(|_| Err(Failure::new(ErrorCode::LEADER_NOT_AVAILABLE, "the catalog's leader is slow")))
+        }
+    };
+    match found {
         Err(Failure { code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, .. }) if may_create => {
             let created =
                 Box::pin(call.services.create_topic(call.sender.clone(), topics::with_defaults(call, &key.name))).await;
@@ -116,7 +135,7 @@ async fn find_or_create(call: &Call, key: &TopicKey, may_create: bool) -> Result
     }
 }
 
-/// A node that is cut off would name only itself, and its clients would forget all others.
+/// A node that has lost its cluster would name only itself, and its clients would forget all others.
 async fn locate(call: &Call, groups: &BTreeSet<LogId>) -> Result<Locations, Close> {
     let locations = Some(call.directory.locate(groups).await).filter(|it| it.has_majority);
     locations.ok_or_else(|| {
@@ -133,7 +152,7 @@ fn partition(partition_index: i32, log: LogId, locations: &Locations) -> metadat
         partition_index,
         leader_id: leader.as_ref().map_or(-1, number),
         replica_nodes: location.replicas.iter().map(number).collect(),
-        isr_nodes: location.available.iter().map(number).collect(),
+        isr_nodes: location.in_sync.iter().map(number).collect(),
         offline_replicas: location
             .replicas
             .iter()
@@ -160,9 +179,10 @@ fn cluster_operations(call: &Call) -> i32 {
     bits.iter().map(|bit| 1 << bit).sum()
 }
 
-/// Every node accepts administrative requests. All name the same one.
+/// Every node accepts administrative requests. All name the first one that answers.
 fn controller(locations: &Locations) -> i32 {
-    locations.brokers.keys().next().map_or(-1, |node| int(node.get()))
+    let first = locations.brokers.iter().find(|(_, broker)| !broker.is_late);
+    first.map_or(-1, |(node, _)| int(node.get()))
 }
 
 pub(super) async fn describe_cluster(

@@ -6,6 +6,7 @@ use quipu_protocol::{LogId, v1};
 use super::call::{Call, TopicKey, check_count, int};
 use super::configs;
 use super::failure::{Close, Failure};
+use crate::services::check_not_internal_to_kafka;
 
 /// A number of partitions or replicas that the cluster chooses.
 const DEFAULT: i32 = -1;
@@ -55,6 +56,8 @@ async fn create(
     mut topic: create_topics::RequestTopic,
     dry_run: bool,
 ) -> Result<v1::TopicSummary, Failure> {
+    check_not_internal_to_kafka(&topic.name)
+        .map_err(|error| Failure::new(ErrorCode::INVALID_TOPIC_EXCEPTION, error.message))?;
     let (mut partitions, mut replicas) = (topic.num_partitions, i32::from(topic.replication_factor));
     topic.assignments.sort_by_key(|assignment| assignment.partition_index);
     if let Some(first) = topic.assignments.first() {

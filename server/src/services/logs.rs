@@ -22,9 +22,20 @@ pub(super) async fn create_log(
             format!("{name} is the name of the audit log: choose another one"),
         ));
     }
+    check_not_internal_to_kafka(name.as_str())?;
     check_store(permit, request.config.unwrap_or_default())?;
     let created = permit.node().create_log_of(permit.caller().user(), name, request.config.unwrap_or_default());
     created.await.map_err(error_mapping::of_create_log)
+}
+
+/// Refuses the names of the topics in which Kafka keeps offsets and transactions. An empty one would show a lag monitor
+/// that no group lags.
+pub(crate) fn check_not_internal_to_kafka(name: &str) -> Result<(), v1::Error> {
+    if matches!(name, "__consumer_offsets" | "__transaction_state") {
+        let reason = format!("{name} is reserved: Quipu describes groups and transactions only by their own requests");
+        return Err(v1::Error::invalid_argument("name", reason));
+    }
+    Ok(())
 }
 
 pub(super) async fn alter_log(

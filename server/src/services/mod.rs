@@ -71,6 +71,7 @@ pub use append::Pipeline;
 pub(crate) use consumer_groups::{GroupError, GroupHandle, group_lags};
 pub(crate) use directory::Directory;
 pub(crate) use log::PendingAppend;
+pub(crate) use logs::check_not_internal_to_kafka;
 pub(crate) use metrics::Metrics;
 pub(crate) use partition::{Partition, Position};
 pub use permit::Sender;

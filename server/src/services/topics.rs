@@ -6,7 +6,7 @@ use quipu_protocol::access::Action;
 use quipu_protocol::{LogConfig, LogId, NodeId, v1};
 
 use super::directory::Directory;
-use super::logs::check_store;
+use super::logs::{check_not_internal_to_kafka, check_store};
 use super::permit::Permit;
 use super::{error_mapping, log_id, page_size, topic_properties};
 use crate::security::check_audit_alteration;
@@ -15,6 +15,7 @@ pub(super) async fn create_topic(
     permit: &Permit,
     request: v1::CreateTopicRequest,
 ) -> Result<v1::TopicChanged, v1::Error> {
+    check_not_internal_to_kafka(&request.name)?;
     topic_properties::check(&request.properties)?;
     check_store(permit, request.config.unwrap_or_default())?;
     let v1::CreateTopicRequest { name, partitions, config, properties, placement, dry_run } = request;
@@ -86,7 +87,7 @@ pub(super) async fn describe_topic(
             log_id: id.get(),
             leader: location.leader.map_or(0, NodeId::get),
             replicas: location.replicas.into_iter().map(NodeId::get).collect(),
-            available: location.available.into_iter().map(NodeId::get).collect(),
+            available: location.in_sync.into_iter().map(NodeId::get).collect(),
             start: location.range.map(|range| range.start().get()),
             end: location.range.map(|range| range.end().get()),
         }

@@ -68,6 +68,12 @@ impl Components {
         self.checkpoints.spawn_tasks();
         self.context.spawn("archives", Arc::clone(self.replicas.archives()).run());
         self.context.spawn("transactions", Arc::clone(&self.transactions).run());
+        // Kafka's clients ask about the peers, and with TLS the audit log needs a route to each of them.
+        if !self.context.config().bootstrap.kafka_address.is_empty() || self.context.peers().environment().tls.is_some()
+        {
+            let reports = Arc::clone(&self.reports);
+            self.context.spawn("contacts", async move { reports.watch_peers().await });
+        }
         self.replicas.spawn_checks();
         self.replicas.comparisons().spawn_tasks();
         if self.context.identity().boot_count <= 1 {
@@ -78,7 +84,9 @@ impl Components {
         self.context.spawn("absences", async move {
             let is_silent = || !parts.readiness.had_majority_within(LogId::CATALOG, parts.context.election_limit());
             let removal = bootstrap::watch_for_removal(&parts.context, is_silent);
-            join3(parts.readiness.watch_returning(), parts.members.find_lost_groups(), removal).await;
+            let readiness = &parts.readiness;
+            let absences = join3(readiness.watch_contact(), readiness.watch_progress(), readiness.watch_returning());
+            join3(absences, parts.members.find_lost_groups(), removal).await;
         });
         let Self { context, catalog, table, checkpoints, leadership, replicas, .. } = &**self;
         Reconciler::new(context, replicas.reconcile_queue(), catalog, table, checkpoints, leadership, replicas)

@@ -6,16 +6,18 @@
 //!                                              └──────┐
 //!                                                     ├─ no leader is possible ─▶ lost
 //!                                              ┌──────┘
-//!   a restart, a failure, or a full disk ───▶ returning ─ has caught up ─▶ present
+//!   a restart, a failure, a full disk, ─────▶ returning ─ has caught up ─▶ present
+//!   or seconds without entries
 //! ```
 //!
-//! A founder of a new log is present from the beginning. A replica that lags while it runs stays
+//! A founder of a new log is present from the beginning. A replica that lags but advances stays
 //! present, so that load does not change a node's readiness. Lost logs are reported, but do not
 //! count: waiting would not help.
 //!
 //! Only absent replicas are visited. Without any, all answers take constant time.
 
 mod catch_up;
+mod falling_behind;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -73,6 +75,19 @@ impl Readiness {
             let logs = self.table.lock();
             !logs.joining.is_empty() || !logs.returning.is_empty()
         }
+    }
+
+    /// True if the replica of `group` here is joining or returning.
+    pub(crate) fn is_absent(&self, group: LogId) -> bool {
+        let logs = self.table.lock();
+        logs.joining.contains(&group) || logs.returning.contains(&group)
+    }
+
+    /// True if the replica of the catalog or of an internal group is absent.
+    pub(crate) fn has_absent_internal_groups(&self) -> bool {
+        self.note_voters();
+        let internal = self.catalog.view(Catalog::internal_groups).unwrap_or_default();
+        self.catalog_absence().is_some() || internal.into_iter().any(|group| self.is_absent(group))
     }
 
     /// Number of replicas here, of the catalog and the coordinators, whose leader has not reached a

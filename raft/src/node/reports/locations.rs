@@ -4,38 +4,35 @@
 //!   ask the nodes of the replicas ─▶ leader of the highest term ─▶ available? ─ no ─▶ the next available replica
 //! ```
 //!
-//! That is also the order in which replicas campaign at a wake-up. Nothing is stored about leaders, so
-//! that an answer is never older than its request, and nodes exchange nothing while no client asks.
+//! That is also the order in which replicas campaign at a wake-up. A log without a majority has no leader. No caller
+//! waits for a slow peer: `contacts` has its last answers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
-use parking_lot::Mutex;
 use quipu_formats::peer::{LocateRequest, LocatedReplica};
 use quipu_protocol::{LogId, NodeId, Offset, OffsetRange};
 use quipu_storage::journal::ReplicaKey;
-use tokio::sync::oneshot;
 
-use super::{REPORT_TIMEOUT, Reports};
+use super::Reports;
+use super::contacts::{NodeReplicas, WATCH_INTERVAL};
+use super::majorities::electorates;
 use crate::catalog::Catalog;
+use crate::group::Group;
+use crate::machine::Machine;
 use crate::node::table::LogState;
 
-/// Time for which a node counts as available after its answer, if there is nothing else to ask it.
-const CONTACT_LIFETIME: Duration = Duration::from_secs(1);
-
-/// Further time that a node gets for each log in a request.
-const TIME_PER_LOG: Duration = Duration::from_micros(100);
+/// Number of peers that a node asks in each interval: all in a cluster of five nodes.
+const WATCHED_AT_ONCE: usize = 4;
 
 /// The locations of some logs or coordinators.
 #[derive(Clone, Debug, Default)]
 pub struct Locations {
-    /// The available nodes with an address for Kafka's clients.
+    /// The nodes with an address for Kafka's clients, except those that are gone. A slow one is not.
     pub brokers: BTreeMap<NodeId, Broker>,
     /// Those of the requested groups that exist.
     pub logs: BTreeMap<LogId, Location>,
-    /// False if this node reaches no majority of the catalog. Other nodes then know better.
+    /// False if a majority of the catalog is gone, as seen from this node. Other nodes then know better.
     pub has_majority: bool,
 }
 
@@ -46,35 +43,35 @@ pub struct Broker {
     pub address: String,
     /// Its zone; empty for none.
     pub zone: String,
+    /// True if it has not answered for a second.
+    pub is_late: bool,
 }
 
 /// The location of a log or a coordinator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Location {
-    /// Node that leads, or is to lead after a wake-up; `None` if no replica is available.
+    /// Node that leads, or is to lead after a wake-up; `None` if no majority of the replicas is available.
     pub leader: Option<NodeId>,
     /// Nodes with a replica, the preferred leader first.
     pub replicas: Vec<NodeId>,
-    /// Those of them whose replica is intact and votes.
-    pub available: Vec<NodeId>,
+    /// Those of them whose replica can stand in for another one, as `quipu node may-stop` counts them.
+    pub in_sync: Vec<NodeId>,
     /// Range of the replica that is furthest, if ranges were requested.
     pub range: Option<OffsetRange>,
 }
 
-/// Outcome of the last request to each peer.
-pub(super) type Contacts = Mutex<BTreeMap<NodeId, Contact>>;
-
-#[derive(Clone, Copy)]
-pub(super) enum Contact {
-    Answered {
-        at: Duration,
-    },
-    Failed,
-    /// It has failed, and is being asked again.
-    Retrying,
+impl Location {
+    /// Takes a follower out of a complete list. Kafka's operators see only partitions, and would stop a further node.
+    fn show_under_replicated(&mut self) {
+        let follower = self.in_sync.iter().rposition(|node| Some(*node) != self.leader);
+        if let Some(follower) = follower.filter(|_| self.in_sync.len() == self.replicas.len()) {
+            self.in_sync.remove(follower);
+        }
+    }
 }
 
-type Replies = BTreeMap<NodeId, BTreeMap<u64, LocatedReplica>>;
+/// Knowledge of all nodes that are not gone.
+type Replies = BTreeMap<NodeId, NodeReplicas>;
 
 impl Reports {
     /// Finds the leaders of logs or coordinators. Wakes none of them.
@@ -95,59 +92,72 @@ impl Reports {
             }
             questions
         });
-        let asked = questions.unwrap_or_default().into_iter().map(|(node, request)| async move {
-            Some((node, self.ask_for_leaders(node, request).await?.into_iter().map(|it| (it.group, it)).collect()))
-        });
+        let asked = questions
+            .unwrap_or_default()
+            .into_iter()
+            .map(|(node, request)| async move { Some((node, self.ask_for_leaders(node, request).await?)) });
         let replies: Replies = join_all(asked).await.into_iter().flatten().collect();
-        let mut locations =
-            self.catalog.view(|catalog| combine(catalog, groups, &replies, request.with_ranges)).unwrap_or_default();
+        let combined = self.catalog.view(|catalog| {
+            let (nodes, logs) = (catalog.nodes(), catalog.logs());
+            self.contacts.prune(logs.len(), |node| nodes.contains_key(&node), |id| logs.contains_key(&LogId::new(id)));
+            combine(catalog, groups, &replies)
+        });
+        let mut locations = combined.unwrap_or_default();
+        locations.has_majority |=
+            self.readiness.had_majority_within(LogId::CATALOG, self.context.config().group.election_min);
         // Its registration may not be committed yet.
         let (here, own) = (self.context.config().node, &self.context.config().bootstrap);
-        locations.brokers.insert(here, Broker { address: own.kafka_address.clone(), zone: own.zone.clone() });
+        locations
+            .brokers
+            .insert(here, Broker { address: own.kafka_address.clone(), zone: own.zone.clone(), is_late: false });
         locations.brokers.retain(|_, broker| !broker.address.is_empty());
         locations
     }
 
-    /// A peer that has failed is asked once at a time, and delays the caller only briefly.
-    async fn ask_for_leaders(&self, node: NodeId, request: LocateRequest) -> Option<Vec<LocatedReplica>> {
-        if self.context.is_me(node) {
-            return Some(self.local_leaders(&request).await);
+    /// Asks the peers in turn if they are in sync, until the node ends. So their silence, and a cut link, are known before
+    /// a client asks. The cost does not depend on the number of nodes.
+    pub(crate) async fn watch_peers(&self) {
+        let request = LocateRequest { groups: vec![LogId::CATALOG.get()], ..LocateRequest::default() };
+        loop {
+            let others = self.context.peers().others();
+            if others.is_empty() {
+                self.context.clock().sleep(WATCH_INTERVAL).await;
+            }
+            for nodes in others.chunks(WATCHED_AT_ONCE) {
+                self.context.clock().sleep(WATCH_INTERVAL).await;
+                join_all(nodes.iter().map(|node| self.contacts.ask(&self.context, *node, request.clone()))).await;
+            }
         }
-        let now = self.context.clock().monotonic();
-        let deadline = REPORT_TIMEOUT + TIME_PER_LOG * u32::try_from(request.groups.len()).unwrap_or(u32::MAX);
-        let patience = match self.contacts.lock().get_mut(&node) {
-            Some(Contact::Answered { at }) if request.groups.is_empty() && now < *at + CONTACT_LIFETIME => {
-                return Some(Vec::new());
-            }
-            Some(Contact::Answered { .. }) | None => deadline,
-            Some(Contact::Retrying) => return None,
-            Some(contact @ Contact::Failed) => {
-                *contact = Contact::Retrying;
-                self.context.config().group.heartbeat
-            }
-        };
-        let (peers, contacts) = (Arc::clone(self.context.peers()), Arc::clone(&self.contacts));
-        let (sender, reply) = oneshot::channel();
-        self.context.spawn("locate", async move {
-            let reply = peers.locate(node, request, deadline).await.ok();
-            contacts.lock().insert(node, if reply.is_some() { Contact::Answered { at: now } } else { Contact::Failed });
-            let _ = sender.send(reply);
-        });
-        self.context.clock().timeout(patience, reply).await.ok()?.ok()?
+    }
+
+    async fn ask_for_leaders(&self, node: NodeId, request: LocateRequest) -> Option<NodeReplicas> {
+        if self.context.is_me(node) {
+            return Some(NodeReplicas::of_answer(self.local_leaders(&request).await));
+        }
+        self.contacts.ask(&self.context, node, request).await
     }
 
     /// Answers a peer, or this node.
     pub(crate) async fn local_leaders(&self, request: &LocateRequest) -> Vec<LocatedReplica> {
         let mut replicas = Vec::new();
-        if self.context.journal().stalled().is_some() {
+        if request.groups.is_empty() || self.context.journal().stalled().is_some() {
             return replicas;
         }
+        // Kafka's operators see only partitions. These have to show if a coordinator or the catalog is behind.
+        let has_internal_groups = !self.readiness.has_absent_internal_groups();
         for group in request.groups.iter().copied().map(LogId::new) {
             tokio::task::consume_budget().await;
+            if group == LogId::CATALOG {
+                let is_in_sync = !self.readiness.has_absent_replicas();
+                replicas.push(LocatedReplica { group: group.get(), is_in_sync, ..LocatedReplica::default() });
+                continue;
+            }
             let Some(mut replica) = self.local_leader(group) else { continue };
+            replica.is_in_sync = has_internal_groups && !self.readiness.is_absent(group);
             if request.with_ranges {
                 let Some(range) = self.replicas.local_range(group).await else { continue };
-                (replica.start, replica.end) = (range.start().get(), range.end().get());
+                replica.start = Some(range.start().get());
+                replica.end = Some(range.end().get());
             }
             replicas.push(replica);
         }
@@ -162,54 +172,122 @@ impl Reports {
             return (self.context.progress().is_ready() && !self.catalog.is_elsewhere(group)).then_some(unused);
         };
         let key = ReplicaKey { group, replica: here.replica };
-        let heartbeat = match &here.state {
-            LogState::Running(replica) => replica.group().last_heartbeat(),
-            LogState::Coordinator(replica) => replica.group().last_heartbeat(),
-            _ => None,
+        let is_following = match &here.state {
+            LogState::Running(replica) => self.has_leader(replica.group()),
+            LogState::Coordinator(replica) => self.has_leader(replica.group()),
+            _ => false,
         };
         let vote = self.context.journal().replica(key).and_then(|it| it.vote).filter(|vote| vote.committed);
         let leader = log.wanted.iter().find(|place| vote.is_some_and(|vote| vote.voted_for == Some(place.replica)));
-        let timeout = self.context.config().group.election_min;
+        let apart_from = log.wanted.iter().find(|place| self.context.peers().has_detour_to(place.node));
         self.comparisons.votes_in(group).then(|| LocatedReplica {
+            apart_from: apart_from.map_or(0, |place| place.node.get()),
             term: vote.map_or(0, |vote| vote.term.get()),
             leader: leader.map_or(0, |place| place.node.get()),
-            is_following: heartbeat.is_some_and(|at| self.context.clock().monotonic() < at + timeout),
+            is_following,
             ..unused
         })
     }
+
+    /// Returns true if a running replica has just received a heartbeat, or leads a majority.
+    fn has_leader<M: Machine>(&self, group: &Group<M>) -> bool {
+        let (now, timeout) = (self.context.clock().monotonic(), self.context.config().group.election_min);
+        let follows = group.last_heartbeat().is_some_and(|at| now < at + timeout);
+        follows || group.majority_age().is_some_and(|age| age < timeout)
+    }
 }
 
-fn combine(catalog: &Catalog, groups: &BTreeSet<LogId>, replies: &Replies, with_ranges: bool) -> Locations {
+fn combine(catalog: &Catalog, groups: &BTreeSet<LogId>, replies: &Replies) -> Locations {
+    let voters: BTreeSet<NodeId> = catalog.voters().filter(|node| !catalog.lacks_disk(*node)).collect();
+    let is_present = |node: &NodeId| replies.get(node).is_some_and(|reply| reply.is_present);
+    let may_be_cut_off = !is_majority(&voters, is_present);
+    let present_voters = voters.iter().filter(|node| is_present(node)).count();
+    let needs_all_voters = present_voters < voters.len() && 2 * present_voters <= voters.len() + 2;
     let locate = |id: &LogId| {
-        let replicas = catalog.logs().get(id)?.wanted.iter().map(|place| place.node).collect();
-        let location = location(replicas, |node| replies.get(&node)?.get(&id.get()).copied());
-        Some((*id, Location { range: location.range.filter(|_| with_ranges), ..location }))
+        let log = catalog.logs().get(id)?;
+        let replicas = log.wanted.iter().map(|place| place.node).collect();
+        let reply_of = |node| replies.get(&node).filter(|reply| reply.is_present)?.replicas.get(&id.get()).copied();
+        let mut location = location(replicas, &electorates(catalog, log), reply_of);
+        if location.leader.is_none() && may_be_cut_off {
+            location.leader = late_leader(*id, replies);
+        }
+        if needs_all_voters {
+            location.show_under_replicated();
+        }
+        Some((*id, location))
     };
     let logs: BTreeMap<_, _> = groups.iter().filter_map(locate).collect();
-    let nodes: BTreeSet<NodeId> = replies.keys().copied().chain(logs.values().filter_map(|log| log.leader)).collect();
-    let available = catalog.nodes().iter().filter(|(id, _)| nodes.contains(id));
-    let brokers = available
-        .map(|(id, node)| (*id, Broker { address: node.kafka_address.clone(), zone: node.zone.clone() }))
-        .collect();
-    let voters = || catalog.voters().filter(|node| !catalog.lacks_disk(*node));
-    let has_majority = 2 * voters().filter(|node| replies.contains_key(node)).count() > voters().count();
-    Locations { brokers, logs, has_majority }
+
+    let leaders: BTreeSet<NodeId> = logs.values().filter_map(|log| log.leader).collect();
+    let mut brokers = BTreeMap::new();
+    for (id, node) in catalog.nodes() {
+        let reply = replies.get(id);
+        if reply.is_some() || leaders.contains(id) {
+            let is_late = !reply.is_some_and(|reply| reply.is_present);
+            brokers.insert(*id, Broker { address: node.kafka_address.clone(), zone: node.zone.clone(), is_late });
+        }
+    }
+
+    Locations { brokers, logs, has_majority: is_majority(&voters, |node| replies.contains_key(node)) }
 }
 
-fn location(replicas: Vec<NodeId>, reply_of: impl Fn(NodeId) -> Option<LocatedReplica>) -> Location {
+/// The late peer that led `group` at its last answer. A node that hears no majority must not take it from its clients.
+fn late_leader(group: LogId, replies: &Replies) -> Option<NodeId> {
+    let late = replies.iter().filter(|(_, reply)| !reply.is_present);
+    let replicas = late.filter_map(|(node, reply)| Some((*node, reply.replicas.get(&group.get())?)));
+    let leaders = replicas.filter(|(node, replica)| replica.leader == node.get());
+    leaders.max_by_key(|(_, replica)| replica.term).map(|(node, _)| node)
+}
+
+/// `electorates` are the sets of nodes that may elect the log's leader. `reply_of` returns a replica that is available.
+fn location(
+    replicas: Vec<NodeId>,
+    electorates: &[BTreeSet<NodeId>],
+    reply_of: impl Fn(NodeId) -> Option<LocatedReplica>,
+) -> Location {
     let replies = || replicas.iter().filter_map(|node| reply_of(*node));
-    let newest = replies().max_by_key(|it| (it.term, it.is_following)).unwrap_or_default();
+    let newest = replies().max_by_key(|reply| (reply.term, reply.is_following)).unwrap_or_default();
     // A leader that only this node cannot reach still serves its clients.
     let is_available =
         |node: &NodeId| reply_of(*node).is_some() || (newest.is_following && node.get() == newest.leader);
+    let can_lead = newest.is_following || electorates.iter().any(|voters| is_majority(voters, is_available));
     let last = replicas.iter().position(|node| node.get() == newest.leader).unwrap_or(0);
-    let furthest = replies().filter(|it| it.start <= it.end).max_by_key(|it| (it.end, it.start));
+    let first_available = replicas[last..].iter().chain(&replicas[..last]).copied().find(is_available);
+
+    let ranges = replies().filter_map(|reply| reply.start.zip(reply.end));
+    let furthest = ranges.filter(|(start, end)| start <= end).max_by_key(|(start, end)| (*end, *start));
+    let leader = first_available.filter(|_| can_lead);
     Location {
-        leader: replicas[last..].iter().chain(&replicas[..last]).copied().find(is_available),
-        available: replicas.iter().copied().filter(is_available).collect(),
-        range: furthest.map(|it| OffsetRange::new(Offset::new(it.start), Offset::new(it.end))),
+        leader,
+        in_sync: in_sync(&replicas, leader, &reply_of),
+        range: furthest.map(|(start, end)| OffsetRange::new(Offset::new(start), Offset::new(end))),
         replicas,
     }
+}
+
+/// The replicas that can stand in for another one.
+fn in_sync(
+    replicas: &[NodeId],
+    leader: Option<NodeId>,
+    reply_of: impl Fn(NodeId) -> Option<LocatedReplica>,
+) -> Vec<NodeId> {
+    let mut in_sync = replicas.to_vec();
+    in_sync.retain(|node| reply_of(*node).is_some_and(|reply| reply.is_in_sync));
+    // Two nodes with a cut link are apart once their relay is stopped, so only one of them counts.
+    for node in replicas.iter().copied() {
+        let Some(reply) = reply_of(node) else { continue };
+        let mut ends = [node, NodeId::new(reply.apart_from)];
+        if ends.iter().all(|end| in_sync.contains(end)) {
+            ends.sort_by_key(|end| (Some(*end) != leader, *end));
+            let [_, dropped] = ends;
+            in_sync.retain(|other| *other != dropped);
+        }
+    }
+    in_sync
+}
+
+fn is_majority(voters: &BTreeSet<NodeId>, counts: impl Fn(&NodeId) -> bool) -> bool {
+    2 * voters.iter().filter(|node| counts(node)).count() > voters.len()
 }
 
 #[cfg(test)]
@@ -220,7 +298,10 @@ mod tests {
     fn leader(replies: [Option<(u64, u64, bool)>; 3]) -> Option<u64> {
         let replies: BTreeMap<_, _> = (1..).map(NodeId::new).zip(replies).collect();
         let reply = |(term, leader, is_following)| LocatedReplica { term, leader, is_following, ..Default::default() };
-        location(replies.keys().copied().collect(), |node| replies[&node].map(reply)).leader.map(NodeId::get)
+        let electorates = [replies.keys().copied().collect()];
+        location(replies.keys().copied().collect(), &electorates, |node| replies[&node].map(reply))
+            .leader
+            .map(NodeId::get)
     }
 
     #[test]
@@ -230,5 +311,12 @@ mod tests {
         assert_eq!(leader([Some((5, 2, false)), None, Some((5, 2, false))]), Some(3));
         assert_eq!(leader([Some((5, 2, false)), None, Some((5, 2, true))]), Some(2), "node 3 reaches it");
         assert_eq!(leader([None; 3]), None);
+    }
+
+    #[test]
+    fn minority_names_only_a_leader_that_is_known_to_work() {
+        assert_eq!(leader([Some((5, 1, false)), None, None]), None);
+        assert_eq!(leader([Some((5, 1, true)), None, None]), Some(1));
+        assert_eq!(leader([Some((5, 2, true)), None, None]), Some(2));
     }
 }

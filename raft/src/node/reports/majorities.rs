@@ -148,7 +148,7 @@ fn short_of_majority(
 }
 
 /// Each set of nodes that may have to form a majority of `log`: before, after and during its move.
-fn electorates(catalog: &Catalog, log: &CatalogLog) -> Vec<BTreeSet<NodeId>> {
+pub(super) fn electorates(catalog: &Catalog, log: &CatalogLog) -> Vec<BTreeSet<NodeId>> {
     let with_disk = |nodes: &mut dyn Iterator<Item = NodeId>| nodes.filter(|it| !catalog.lacks_disk(*it)).collect();
     let without = |node| with_disk(&mut log.wanted.iter().map(|place| place.node).filter(|it| Some(*it) != node));
     match &log.moving {

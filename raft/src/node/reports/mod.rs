@@ -1,6 +1,7 @@
 //! Reports of a node on itself and its replicas, and the status that results from the reports
 //! of all nodes.
 
+mod contacts;
 mod cursor_lags;
 mod disk_usage;
 mod inspection;
@@ -68,7 +69,7 @@ pub struct Reports {
     #[new(default)]
     largest_logs: Mutex<LargestLogs>,
     #[new(default)]
-    contacts: Arc<locations::Contacts>,
+    contacts: Arc<contacts::Contacts>,
     /// The last measurement of the disk.
     #[new(default)]
     disk_account: Arc<Mutex<Option<DiskAccount>>>,

@@ -6218,10 +6218,10 @@ pub struct DescribeTopicResponse {
 pub struct PartitionDescription {
     #[prost(uint64, tag = "1")]
     pub log_id: u64,
-    /// Node that leads, or is to lead after a wake-up; 0 if no replica is available.
+    /// Node that leads, or is to lead after a wake-up; 0 if no majority of the replicas is available.
     #[prost(uint64, tag = "2")]
     pub leader: u64,
-    /// Nodes with a replica, and those of them whose replica is available.
+    /// Nodes with a replica, and those of them whose replica answers and has caught up since its start.
     #[prost(uint64, repeated, tag = "3")]
     pub replicas: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, repeated, tag = "4")]

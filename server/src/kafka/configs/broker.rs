@@ -6,7 +6,7 @@ use quipu_protocol::{LogConfig, TopicName, v1};
 
 use super::{Changes, Described, SET_AT_START, SET_ON_ALL_BROKERS, STRING, described};
 use crate::config::Settings;
-use crate::kafka::call::{Call, REFRESH_WAIT};
+use crate::kafka::call::Call;
 use crate::kafka::failure::Failure;
 
 /// Kafka's default limit of a batch is 1 MiB after its offset and its length.
@@ -99,7 +99,7 @@ impl Defaults {
 
 /// The settings of this node. For the empty `name`, only those that were set for all brokers.
 pub(super) async fn describe(call: &Call, name: &str) -> Vec<Described> {
-    let _ = call.clock().timeout(REFRESH_WAIT, call.directory.refresh()).await;
+    call.refresh_briefly().await;
     let (defaults, changed) = (Defaults::of(call), call.services.0.node.topic_defaults());
     let source = |name| if changed.contains_key(name) { SET_ON_ALL_BROKERS } else { SET_AT_START };
     let dynamic = DYNAMIC.map(|it| described(it.name, (it.get)(&defaults), STRING, source(it.name)));

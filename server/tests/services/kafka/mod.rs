@@ -308,3 +308,21 @@ async fn producer_that_hangs_before_it_sends_its_offsets_loses_its_connection() 
     kafka.call(request).await;
     assert_eq!(kafka.frame().await, None);
 }
+
+#[tokio::test]
+async fn topic_of_kafkas_offsets_is_never_created() {
+    let node = Node::start_as(config_with(1, &[("kafka.auto_create_topics", 1)])).await;
+    let (mut kafka, name) = (connect(&node).await, "__consumer_offsets".to_owned());
+    let topics = Some(vec![metadata::RequestTopic { name: Some(name.clone()), ..Default::default() }]);
+    let described =
+        kafka.call(metadata::Request { topics, allow_auto_topic_creation: true, ..Default::default() }).await;
+    assert_eq!(described.topics[0].error_code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+
+    let log = v1::CreateLogRequest { name: name.clone(), ..Default::default() };
+    let refusal = node.cluster().create_log(log).await.expect_err("is reserved");
+    assert!(refusal.message().contains("reserved"), "{refusal}");
+
+    let topic = create_topics::RequestTopic { name, num_partitions: 1, replication_factor: 1, ..Default::default() };
+    let created = kafka.call(create_topics::Request { topics: vec![topic], ..Default::default() }).await;
+    assert_eq!(created.topics[0].error_code, ErrorCode::INVALID_TOPIC_EXCEPTION);
+}

@@ -1089,13 +1089,21 @@ pub struct LocatedReplica {
     /// Node that has led in that term; 0 if none is known.
     #[prost(uint64, tag = "3")]
     pub leader: u64,
-    /// True if the replica receives heartbeats of that leader.
+    /// True if the replica receives heartbeats of that leader, or is that leader and has a majority.
     #[prost(bool, tag = "4")]
     pub is_following: bool,
-    #[prost(uint64, tag = "5")]
-    pub start: u64,
-    #[prost(uint64, tag = "6")]
-    pub end: u64,
+    /// Its offsets, if they were requested.
+    #[prost(uint64, optional, tag = "5")]
+    pub start: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "6")]
+    pub end: ::core::option::Option<u64>,
+    /// True if it can stand in for the replica of a node that is stopped. For the catalog: if all
+    /// replicas of its node can.
+    #[prost(bool, tag = "7")]
+    pub is_in_sync: bool,
+    /// Node of another replica that it reaches only through a relay; 0 if there is none.
+    #[prost(uint64, tag = "8")]
+    pub apart_from: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TransactRequest {
