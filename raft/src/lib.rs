@@ -34,6 +34,7 @@ mod points;
 mod rate_limiter;
 mod rounds;
 pub mod runtime;
+mod share;
 mod traces;
 pub mod types;
 
@@ -49,10 +50,10 @@ pub use group::{
 };
 pub use log::{
     AppendConditions, AppendError, Appended, BatchRefusal, CommandError, Cursor, CursorAction, CursorError, CursorHold,
-    CursorTotals, CursorView, Hold, HoldPolicy, HoldState, HoldUsage, Isolation, LogMachine, LogOptions, LogRange,
-    LogReplica, LogView, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES, MAX_CURSORS,
-    MAX_HOLDER_BYTES, MAX_HOLDS, Newcomers, ProducerState, REQUEST_ID_BYTES, ReadError, ReadResult, Retained,
-    Retention, SeekResult, TrimError, WeakReplica, WriterLease, WriterStatus, check_batch, limits_timestamps,
+    CursorTotals, CursorView, ForgottenBatch, Hold, HoldPolicy, HoldState, HoldUsage, Isolation, LogMachine,
+    LogOptions, LogRange, LogReplica, LogView, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES,
+    MAX_CURSORS, MAX_HOLDER_BYTES, MAX_HOLDS, Newcomers, ProducerState, REQUEST_ID_BYTES, ReadError, ReadResult,
+    Retained, Retention, SeekResult, TrimError, WeakReplica, WriterLease, WriterStatus, check_batch, limits_timestamps,
     next_producer_id,
 };
 pub use log_store::LogStore;

@@ -14,6 +14,8 @@ use quipu_formats::stored::{self, EndedTransaction, OpenTransaction};
 use quipu_protocol::point;
 use quipu_protocol::v1::TransactionKey;
 
+use crate::share;
+
 /// Maximum number of open transactions in one log.
 pub(crate) const MAX_OPEN_TRANSACTIONS: usize = 4_096;
 /// Number of producers whose last marker is remembered.
@@ -54,12 +56,19 @@ impl Participant {
         !is_late
     }
 
+    /// Returns true if `user` may open one more transaction in a log.
+    pub(crate) fn has_room_for(&self, user: &str) -> bool {
+        let own = self.open.values().filter(|open| !user.is_empty() && open.user == user).count();
+        share::has_room(MAX_OPEN_TRANSACTIONS, self.open.len(), own, 1)
+    }
+
     /// Records a write that was [admitted](Self::admits).
-    pub(crate) fn on_write(&mut self, key: TransactionKey, first_offset: u64) -> &mut OpenTransaction {
+    pub(crate) fn on_write(&mut self, key: TransactionKey, first_offset: u64, user: String) -> &mut OpenTransaction {
         self.open.entry(key.producer_id()).or_insert(OpenTransaction {
             key: Some(key),
             first_offset,
             groups: Vec::new(),
+            user,
         })
     }
 
@@ -96,5 +105,24 @@ impl Participant {
             open: open.into_iter().filter_map(|it| Some((it.key.as_ref()?.producer_id(), it))).collect(),
             ended: ended.into(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_protocol::v1::TransactionalProducer;
+
+    use super::*;
+
+    #[test]
+    fn open_transactions_of_one_user_leave_room_for_those_of_another() {
+        let mut participant = Participant::default();
+        let mut ids = 1..;
+        while participant.has_room_for("ann") {
+            let producer = ids.next().map(|id| TransactionalProducer { id, epoch: 0 });
+            participant.on_write(TransactionKey { producer, ..TransactionKey::default() }, 0, "ann".to_owned());
+        }
+        assert_eq!(participant.open.len(), MAX_OPEN_TRANSACTIONS / 2);
+        assert!(participant.has_room_for("bob"));
     }
 }

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use quipu_protocol::{Offset, Timestamp};
+use quipu_protocol::{Offset, Timestamp, UserName};
 
 /// An active hold: a cursor keeps the records of its log from an offset on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hold {
     /// Name of the cursor.
     pub cursor: String,
+    /// User that has last committed or claimed the cursor; `None` without access control.
+    pub owner: Option<UserName>,
     /// First offset that it keeps.
     pub offset: Offset,
     /// Time at which it ends unless the cursor is committed, on the clock of the log's leader.

@@ -192,7 +192,12 @@ pub(crate) fn node(id: u64) -> Option<NodeId> {
 
 impl FromMessage<v1::Hold> for Hold {
     fn of(hold: v1::Hold) -> Self {
-        Self { cursor: hold.cursor, offset: Offset::new(hold.offset), until: Timestamp::new(hold.until) }
+        Self {
+            cursor: hold.cursor,
+            owner: hold.owner.parse().ok(),
+            offset: Offset::new(hold.offset),
+            until: Timestamp::new(hold.until),
+        }
     }
 }
 

@@ -106,8 +106,14 @@ impl LogCheckpoints {
     }
 
     pub(super) fn holds(&self) -> impl Iterator<Item = Hold> {
-        let hold =
-            |kind, id, offset, until| Hold { cursor: format!("{kind} {id}"), is_checkpoint: true, offset, until };
+        let hold = |kind, id, offset, until| Hold {
+            cursor: format!("{kind} {id}"),
+            owner: String::new(),
+            is_shared: true,
+            is_checkpoint: true,
+            offset,
+            until,
+        };
         let kept = self.kept.iter().map(move |it| hold("checkpoint", it.id, it.offset, Timestamp::new(i64::MAX)));
         kept.chain(self.uploads.iter().map(move |it| hold("upload", it.id, it.offset, it.until)))
     }

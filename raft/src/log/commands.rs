@@ -77,10 +77,11 @@ pub(crate) fn recovery_command(now: Timestamp, recovery: stored::RecoverLog) -> 
 }
 
 /// Command that settles the outcome of the append that begins with `append`'s sequence.
-pub(super) fn resolve(append: Producer) -> Command {
+pub(super) fn resolve(append: Producer, user: String) -> Command {
     Command::Resolve(stored::Resolve {
         producer_id: append.id.get(),
         producer_epoch: append.epoch.get().into(),
         sequence: append.sequence.get(),
+        user,
     })
 }

@@ -137,15 +137,18 @@ pub enum AppendError {
     /// The log does not remember the producer.
     #[error("the log does not remember the producer")]
     UnknownProducer,
-    /// The producer is new, and the log has the maximum number of producers, all of them active.
-    /// The same batch is accepted once one of them is idle.
+    /// The log has forgotten the producer since the batch was proposed. For a retry, the leader searches the records.
+    #[error("the log has just forgotten the producer, and may have this batch already: send it again")]
+    NotSearched,
+    /// The log remembers too many active producers, in all or of this user. The same batch is accepted once some of them
+    /// are idle.
     #[error(
-        "the log already has {limit} producers that appended in the last {} minutes (max_producers): append more with \
-         each producer, or without idempotence",
+        "too many producers have appended to the log in the last {} minutes, in all or for this user (max_producers: \
+         {limit} slots, 3 for a new producer): append more with each producer, or without idempotence",
         PRODUCER_ACTIVE_MS / 60_000
     )]
     TooManyProducers {
-        /// Maximum number of producers.
+        /// Maximum number of slots. A remembered append takes one, and a producer two more.
         limit: u64,
     },
     /// The transaction has ended here, or an earlier one of its producer has not. A retry asks the coordinator.

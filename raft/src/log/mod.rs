@@ -17,6 +17,7 @@ mod checkpoints;
 mod commands;
 mod cursors;
 mod errors;
+mod forgotten;
 mod isolation;
 mod machine;
 mod markers;
@@ -68,12 +69,14 @@ pub use cursors::{
     REMEMBERED_COMMITS,
 };
 pub use errors::{AppendError, CommandError, CursorError, ReadError, TrimError};
+pub use forgotten::ForgottenBatch;
 pub use isolation::{Isolation, LogRange};
 pub(crate) use machine::{Due, Work};
 pub use machine::{HoldUsage, LogMachine, Retained, Retention};
 pub(crate) use offsets::read_offset_row;
 pub use producers::{
-    MAX_PRODUCERS, Newcomers, PRODUCER_EXPIRY_MS, ProducerState, REMEMBERED_APPENDS, allocated_at, next_producer_id,
+    MAX_PRODUCER_SLOTS, Newcomers, PRODUCER_EXPIRY_MS, ProducerState, REMEMBERED_APPENDS, allocated_at,
+    next_producer_id,
 };
 pub(crate) use queue::QueueFootprint;
 pub use queue::{AppendConditions, LogOptions};
@@ -126,10 +129,12 @@ impl<'a> CursorView<'a> {
 }
 
 /// Behaviour of a trim that would delete records that cursors hold.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HoldPolicy {
     /// The trim is refused and reports the holds, unless they all exceed the log's `max_hold_bytes`.
     Refuse,
+    /// The holds that only one of these deleted users has used end. For all others, the policy is [`Refuse`](Self::Refuse).
+    EndOf(Vec<String>),
     /// The trim is done and the holds end.
     End,
 }
@@ -319,15 +324,16 @@ impl LogReplica {
     /// Trimming again is harmless, whatever the outcome of the first attempt.
     pub async fn trim(&self, to: Offset, holds: HoldPolicy) -> Result<Trimmed, TrimError> {
         let Inner { group, commands, .. } = &*self.inner;
-        let on_holds = match holds {
-            HoldPolicy::Refuse => stored::OnHolds::Refuse,
-            HoldPolicy::End => stored::OnHolds::End,
+        let (on_holds, deleted_users) = match holds {
+            HoldPolicy::Refuse => (stored::OnHolds::Refuse, Vec::new()),
+            HoldPolicy::EndOf(users) => (stored::OnHolds::Refuse, users),
+            HoldPolicy::End => (stored::OnHolds::End, Vec::new()),
         };
         let LogConfig { retention_bytes, max_hold_bytes, .. } = self.settings();
         let over = group.view(|log| log.over_before(to, retention_bytes, max_hold_bytes, &*self.kv, self.key()));
         // While rows are unreadable, every hold counts as within its limit.
-        let trim =
-            stored::Trim { to: to.get(), on_holds: on_holds.into(), past_before: over.unwrap_or_default().get() };
+        let past_before = over.unwrap_or_default().get();
+        let trim = stored::Trim { to: to.get(), on_holds: on_holds.into(), past_before, deleted_users };
         match group.outcome_of(commands.now(LogCommand::Trim(trim))).await? {
             Ok(Trimmed { range, ended }) => Ok(Trimmed { range, ended: self.all_by_clock(ended) }),
             Err::<_, Vec<Hold>>(holds) => Err(TrimError::Held(self.all_by_clock(holds))),
@@ -400,9 +406,13 @@ impl LogReplica {
     ///
     /// # Errors
     /// Resolving again is harmless, whatever the outcome of the first attempt.
-    pub async fn resolve(&self, append: Producer) -> Result<Resolution, ProposeError> {
-        let command = self.inner.commands.now(commands::resolve(append));
-        self.inner.group.outcome_of(command).await
+    pub async fn resolve(&self, append: Producer, user: String) -> Result<Resolution, AppendError> {
+        let Inner { group, commands, .. } = &*self.inner;
+        if !group.view(|log| log.has_room_to_resolve(append.id, &user)) {
+            return Err(AppendError::TooManyProducers { limit: MAX_PRODUCER_SLOTS as u64 });
+        }
+        let resolved = group.outcome_of(commands.now(commands::resolve(append, user))).await;
+        resolved.map_err(|error| AppendError::Command(error.into()))
     }
 
     /// Executes a cursor command. Waiting commands are combined with the next append, or into one
@@ -411,7 +421,12 @@ impl LogReplica {
     /// # Errors
     /// A refused command changes nothing. A commit with a request id, a claim and a deletion can
     /// be repeated, whatever the outcome of the first attempt.
-    pub async fn run_cursor(&self, name: String, action: CursorAction) -> Result<CursorAnswer, CursorError> {
+    pub async fn run_cursor(
+        &self,
+        name: String,
+        action: CursorAction,
+        user: String,
+    ) -> Result<CursorAnswer, CursorError> {
         let status = self.inner.group.status();
         if status.role != Role::Leader {
             // Fails now, instead of when the command would be proposed.
@@ -419,7 +434,7 @@ impl LogReplica {
         }
         let now = self.inner.environment.clock.monotonic();
         let due = self.longest_wait(&name, &action).map(|wait| now.saturating_add(wait));
-        let command = stored::CursorCommand { cursor: name, action: Some(action) };
+        let command = stored::CursorCommand { cursor: name, action: Some(action), user };
         match self.inner.queue.push_command(command, now, due).await?? {
             CursorAnswer::Claimed(cursor) => {
                 let committed_at = self.local_cursors(|cursors| cursors.committed_at(&cursor));

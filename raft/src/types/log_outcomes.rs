@@ -100,9 +100,11 @@ pub enum BatchOutcome {
     /// The log does not remember the producer, and the batch cannot be the first one of a new
     /// producer.
     UnknownProducer,
+    /// The log has forgotten the producer since the batch was proposed.
+    NotSearched,
     /// The producer is new, and the log has the maximum number of producers, all of them active.
     TooManyProducers {
-        /// Maximum number of producers.
+        /// Maximum number of slots for producers.
         limit: u64,
     },
     /// The transaction has ended here, or an earlier one of its producer has not.
@@ -130,6 +132,8 @@ pub struct Cursor {
     pub committed_at: Timestamp,
     /// Its present or last hold; `None` if it never had one.
     pub hold: Option<CursorHold>,
+    /// User of the last commit or claim; empty without access control.
+    pub owner: String,
 }
 
 /// Hold of a cursor, active or ended.
@@ -141,6 +145,8 @@ pub struct CursorHold {
     pub ms: u64,
     /// Active, or the reason for its end.
     pub state: HoldState,
+    /// True if several users have used its cursor while that has held records.
+    pub is_shared: bool,
 }
 
 /// An active hold.
@@ -148,6 +154,10 @@ pub struct CursorHold {
 pub struct Hold {
     /// Name of its cursor, or `checkpoint N`, or `upload N`.
     pub cursor: String,
+    /// [Owner](Cursor::owner) of its cursor; empty for a checkpoint or an upload.
+    pub owner: String,
+    /// True if a user other than its owner may depend on it. It then outlasts its owner.
+    pub is_shared: bool,
     /// True if it belongs to a checkpoint or an upload. No limit of bytes ends such a hold.
     pub is_checkpoint: bool,
     /// First offset that it keeps.
@@ -202,7 +212,7 @@ pub enum CheckpointRefusal {
 
 impl From<Hold> for v1::Hold {
     fn from(hold: Hold) -> Self {
-        Self { cursor: hold.cursor, offset: hold.offset.get(), until: hold.until.get() }
+        Self { cursor: hold.cursor, owner: hold.owner, offset: hold.offset.get(), until: hold.until.get() }
     }
 }
 

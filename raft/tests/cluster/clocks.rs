@@ -160,7 +160,7 @@ async fn single_node_whose_clock_was_a_year_ahead_loses_nothing() {
     let (id, _) = cluster.node(1).allocate_producer().await.expect("an id is allotted");
     append(&cluster, &log, numbered(id, 0)).await;
     let commit = CursorAction::Commit(stored::CommitCursor { position: 1, ..stored::CommitCursor::default() });
-    let committed = log.run_cursor("reader".to_owned(), commit);
+    let committed = log.run_cursor("reader".to_owned(), commit, String::new());
     cluster.within("a cursor is committed", committed).await.expect("the position is there");
 
     cluster.set_clock_off_by(1, YEAR_MS);

@@ -18,7 +18,7 @@ async fn leader_on_a_full_disk_refuses_appends_serves_reads_and_recovers_by_itse
     }
     let (leader, log) = cluster.leader("orders").await;
     let hold = stored::CommitCursor { position: 4, hold_ms: 1_000_000, ..stored::CommitCursor::default() };
-    let hold = log.run_cursor("nightly-report".to_owned(), CursorAction::Commit(hold));
+    let hold = log.run_cursor("nightly-report".to_owned(), CursorAction::Commit(hold), String::new());
     cluster.within("a hold begins", hold).await.expect("the offset is there");
     let fill = |node: u64| {
         let disk = cluster.image(node).0;

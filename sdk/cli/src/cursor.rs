@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use quipu_output as output;
 use quipu_output::{Table, counted};
-use quipu_sdk::{Client, Consistency, CursorCommit, CursorDescription, CursorName, LogId, Offset};
+use quipu_sdk::{Client, Consistency, CursorCommit, CursorDescription, CursorName, LogId, Offset, UserName};
 use serde_json::{Value, json};
 
 use super::failure::Failure;
@@ -110,6 +110,8 @@ pub(crate) struct GetArguments {
 }
 
 /// List a log's cursors by name, each with the number of records after it.
+///
+/// With access control, a cursor's owner is the user that has last committed or claimed it.
 #[derive(Debug, Args)]
 pub(crate) struct ListArguments {
     #[arg(help = log_argument::HELP)]
@@ -220,7 +222,8 @@ async fn get(arguments: &GetArguments, client: &Client) -> Result<(), Failure> {
         generation => format!(", generation {generation}"),
     };
     let hold = hold::describe(&cursor).map(|hold| format!("; {hold}")).unwrap_or_default();
-    writeln!(std::io::stdout(), "{name} of {log} {place}{lag}{generation}{hold}")?;
+    let owner = cursor.owner.as_ref().map(|owner| format!(", owned by {owner}")).unwrap_or_default();
+    writeln!(std::io::stdout(), "{name} of {log} {place}{lag}{generation}{owner}{hold}")?;
     Ok(())
 }
 
@@ -233,7 +236,7 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
         }
         return Ok(());
     }
-    let mut table = Table::new(["cursor", " position", " lag", " generation", " of log", "hold"]);
+    let mut table = Table::new(["cursor", " position", " lag", " generation", " of log", "hold", "owner"]);
     for cursor in &cursors {
         let or_dash = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
         table.row([
@@ -243,6 +246,7 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
             &cursor.generation,
             &or_dash(cursor.of.map(LogId::get)),
             &hold::state_name(cursor).unwrap_or("-"),
+            &cursor.owner.as_ref().map_or("-", UserName::as_str),
         ]);
     }
     table.write(&mut output::for_people(), "")?;
@@ -272,10 +276,11 @@ fn to_json(cursor: &CursorDescription) -> Value {
         "metadata": (!cursor.metadata.is_empty()).then(|| String::from_utf8_lossy(&cursor.metadata)),
         "committed_at_ms": cursor.committed_at.get(),
         "hold": hold::to_json(cursor),
+        "owner": cursor.owner.as_ref().map(UserName::as_str),
         "start": cursor.range.start().get(),
         "end": cursor.range.end().get(),
     });
-    output::without_nulls(json, &["of", "metadata", "hold"])
+    output::without_nulls(json, &["of", "metadata", "hold", "owner"])
 }
 
 #[cfg(test)]

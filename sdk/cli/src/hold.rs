@@ -38,7 +38,7 @@ const fn words(state: HoldState) -> (&'static str, &'static str) {
         HoldState::Released => ("released", "its hold was released"),
         HoldState::Expired => ("expired", "its hold has expired: it was not committed in time"),
         HoldState::TooManyBytes => ("too-many-bytes", "its hold has ended: it kept more than max_hold_bytes"),
-        HoldState::Trimmed => ("trimmed", "its hold has ended: a forced trim deleted its records"),
+        HoldState::Trimmed => ("trimmed", "its hold has ended: a trim deleted its records"),
         HoldState::Unknown => ("unknown", "its hold has ended"),
     }
 }
@@ -55,7 +55,14 @@ pub(crate) fn to_json(cursor: &CursorDescription) -> Option<Value> {
 }
 
 pub(crate) fn usage_to_json(HoldUsage { hold, bytes }: &HoldUsage) -> Value {
-    json!({ "cursor": hold.cursor, "offset": hold.offset.get(), "bytes": bytes, "until_ms": hold.until.get() })
+    let json = json!({
+        "cursor": hold.cursor,
+        "owner": hold.owner.as_ref().map(ToString::to_string),
+        "offset": hold.offset.get(),
+        "bytes": bytes,
+        "until_ms": hold.until.get(),
+    });
+    quipu_output::without_nulls(json, &["owner"])
 }
 
 #[cfg(test)]

@@ -3,6 +3,9 @@
 use crate::v1::cursor_refused::Reason;
 use crate::{LogId, Offset, OffsetRange, v1};
 
+/// Ends the message about a limit of cursors or holds.
+pub(crate) const SHARE: &str = "and a user may have as many as are still free. `quipu cursor list` names the owners";
+
 /// Final outcome of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resolution {
@@ -37,8 +40,8 @@ pub enum CursorRefusal {
         /// The end.
         end: Offset,
     },
-    /// The log has as many cursors as it may have. Delete some, or wait until some expire.
-    #[error("the log cannot have another one: max_cursors is {limit}")]
+    /// The log, or the user in it, has as many cursors as it may have. Delete some, or wait until some expire.
+    #[error("the log cannot have another one: max_cursors is {limit}, {SHARE}")]
     TooMany {
         /// Maximum number of cursors.
         limit: u64,
@@ -52,8 +55,8 @@ pub enum CursorRefusal {
     /// The cursor would hold a position in another log. Hold it with a cursor of that log.
     #[error("it can hold only the log that stores it")]
     HoldOfOtherLog,
-    /// The log has as many active holds as it may have.
-    #[error("the log cannot have another hold: max_holds is {limit}")]
+    /// The log, or the user in it, has as many active holds as it may have.
+    #[error("the log cannot have another hold: max_holds is {limit}, {SHARE}")]
     TooManyHolds {
         /// Maximum number of active holds.
         limit: u64,

@@ -15,6 +15,7 @@
 
 use tonic::Code;
 
+use crate::outcomes::SHARE;
 use crate::v1::cursor_refused::Reason;
 use crate::v1::error::Kind;
 use crate::{
@@ -397,10 +398,12 @@ fn cursor_reason(reason: &Reason) -> String {
             "it has no position, and was expected to have one".to_owned()
         }
         Reason::BeyondEnd(beyond) => format!("the position lies beyond the log's end, which is {}", beyond.end),
-        Reason::TooMany(many) => format!("the log has no room for another one: max_cursors is {}", many.limit),
+        Reason::TooMany(many) => format!("the log has no room for another one: max_cursors is {}, {SHARE}", many.limit),
         Reason::HoldBeforeStart(log) => format!("it cannot hold trimmed records: the log starts at {}", log.start),
         Reason::HoldOfOtherLog(_) => "it can hold only the log that stores it".to_owned(),
-        Reason::TooManyHolds(many) => format!("the log has no room for another hold: max_holds is {}", many.limit),
+        Reason::TooManyHolds(many) => {
+            format!("the log has no room for another hold: max_holds is {}, {SHARE}", many.limit)
+        }
         Reason::Holds(_) => "it holds records: release its hold first".to_owned(),
     }
 }
@@ -439,7 +442,10 @@ fn within_a_header(mut holds: Vec<v1::Hold>) -> v1::RecordsHeld {
 }
 
 fn held(holds: &[v1::Hold]) -> String {
-    let name = |hold: &v1::Hold| format!("{:?} (from offset {})", hold.cursor, hold.offset);
+    let name = |hold: &v1::Hold| match hold.owner.as_str() {
+        "" => format!("{:?} (from offset {})", hold.cursor, hold.offset),
+        owner => format!("{:?} of user {owner} (from offset {})", hold.cursor, hold.offset),
+    };
     let named: Vec<String> = holds[..fitting(holds)].iter().map(name).collect();
     format!("trim would delete held records: {}", named.join(", "))
 }
@@ -520,7 +526,7 @@ mod tests {
 
     #[test]
     fn holds_beyond_the_size_of_a_header_are_only_counted() {
-        let hold = |n: u64| v1::Hold { cursor: format!("{n:0256}"), offset: n, until: i64::MAX };
+        let hold = |n: u64| v1::Hold { cursor: format!("{n:0256}"), offset: n, until: i64::MAX, owner: String::new() };
         let error = v1::Error::records_held((0..100).map(hold).collect());
         let Some(Kind::RecordsHeld(refused)) = &error.kind else { panic!("{error:?}") };
         assert!((10..20).contains(&refused.holds.len()), "{}", refused.holds.len());

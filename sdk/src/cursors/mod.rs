@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_protocol::v1::cursors_client::CursorsClient;
-use quipu_protocol::{CursorName, LogId, LogName, Offset, OffsetRange, Timestamp, v1};
+use quipu_protocol::{CursorName, LogId, LogName, Offset, OffsetRange, Timestamp, UserName, v1};
 
 use crate::cluster::{Cluster, NodeResponse, Target};
 use crate::requests::decode;
@@ -60,6 +60,8 @@ pub struct CursorDescription {
     /// Its present or last hold; `None` if it never had one. An active hold expires its duration
     /// after `committed_at`. It is reported as expired from the log's next entry on.
     pub hold: Option<CursorHold>,
+    /// User of the last commit or claim; `None` without access control.
+    pub owner: Option<UserName>,
     /// Readable offsets of the cursor's log, at the time of the answer.
     pub range: OffsetRange,
 }
@@ -276,6 +278,7 @@ fn description(cursor: v1::Cursor, range: OffsetRange) -> Result<CursorDescripti
         metadata: cursor.metadata,
         committed_at: Timestamp::new(cursor.committed_at),
         hold: cursor.hold.map(FromMessage::of),
+        owner: cursor.owner.parse().ok(),
         range,
     })
 }
@@ -305,6 +308,7 @@ mod tests {
             metadata: Bytes::new(),
             committed_at: Timestamp::new(0),
             hold: None,
+            owner: None,
             range: OffsetRange::new(Offset::new(5), Offset::new(9)),
         }
     }

@@ -125,8 +125,11 @@ impl TrimError {
 }
 
 fn named(holds: &[Hold], more: u64) -> String {
-    let named: Vec<String> =
-        holds.iter().map(|hold| format!("{} (from offset {})", hold.cursor, hold.offset)).collect();
+    let name = |hold: &Hold| match &hold.owner {
+        None => format!("{} (from offset {})", hold.cursor, hold.offset),
+        Some(owner) => format!("{} of user {owner} (from offset {})", hold.cursor, hold.offset),
+    };
+    let named: Vec<String> = holds.iter().map(name).collect();
     let others = if more > 0 { format!(" and {more} more") } else { String::new() };
     named.join(", ") + &others
 }

@@ -6,7 +6,6 @@
 //! | 2 (KIP-890) | by its first write | ends with each one, which fences late requests |
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quipu_formats::stored::transaction_command::End;
 use quipu_kafka::{
@@ -166,16 +165,19 @@ pub(super) async fn describe_producers(call: &Call, request: producers::Request)
         .topics
         .into_iter()
         .map(|it| (it.name.into(), it.partition_indexes.into_iter().map(|it| (it, ())).collect()));
-    let total = &AtomicUsize::new(0);
+    let total = &tokio::sync::Mutex::new(0);
     let outcomes = call.for_partitions(&[Action::Read], asked.collect(), |partition, ()| {
         Box::pin(async move {
-            let producers = partition.producers().await?;
-            if total.fetch_add(producers.len(), Ordering::Relaxed) > MAX_PRODUCERS {
+            // One at a time, so that none is copied once the limit is reached.
+            let mut total = total.lock().await;
+            if *total > MAX_PRODUCERS {
                 return Err(Failure::new(
                     ErrorCode::POLICY_VIOLATION,
                     format!("more than {MAX_PRODUCERS} producers: ask for fewer partitions"),
                 ));
             }
+            let producers = partition.producers().await?;
+            *total += producers.len();
             Ok(producers)
         })
     });

@@ -57,7 +57,7 @@ use self::options::node_config;
 use crate::config::{ServerConfig, Settings};
 use crate::grpc::{ClusterCheck, Grpc, LoginLayer, MAX_ACCESS_MESSAGE_BYTES, MAX_MESSAGE_BYTES, read_body};
 use crate::health::Health;
-use crate::listener::{self, ConnectionLimit};
+use crate::listener::{self, ConnectionLimit, Warnings};
 use crate::metrics::MetricsSnapshot;
 use crate::pages::Pages;
 use crate::reflection;
@@ -233,6 +233,7 @@ impl Server {
             background: BackgroundReads::default(),
             read_ahead: ReadAheadSlots::default(),
             expanding: Default::default(),
+            warnings: Warnings::new(Arc::clone(&environment.clock)).into(),
             fetch_ahead: ReadAheadSlots::default(),
             read_buffers: ReadBuffers::new(Arc::clone(&environment.clock), settings.read_buffer_bytes),
             resync_sessions: ResyncSessions::default(),

@@ -165,5 +165,6 @@ fn message(name: &str, cursor: &Cursor, committed_at: Timestamp) -> v1::Cursor {
         metadata: cursor.metadata.clone(),
         committed_at: committed_at.get(),
         hold: cursor.hold.map(hold_message),
+        owner: cursor.owner.clone(),
     }
 }

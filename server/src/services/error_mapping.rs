@@ -63,6 +63,7 @@ pub(super) fn of_append(node: &RaftNode, log: &LogName, producer: Option<Produce
         (AppendError::TooManyProducers { limit }, _) => {
             v1::Error::too_many_producers(limit, AppendError::TooManyProducers { limit })
         }
+        (error @ AppendError::NotSearched, _) => v1::Error::outcome_unknown(error),
         (error @ AppendError::TransactionNotOpen, _) => v1::Error::unavailable(error),
         (error @ AppendError::Malformed, _) => v1::Error::invalid_argument("batch", error),
         // The error is about a producer, and the batch names none.

@@ -8,10 +8,10 @@ use quipu_formats::stored;
 use quipu_protocol::batch::{self, BatchKind, BatchLimits, Inspected, KafkaBatch};
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::trace::TraceContext;
-use quipu_protocol::{CursorName, LogId, LogName, OffsetRange, Writers, v1};
+use quipu_protocol::{CursorName, LogId, LogName, OffsetRange, Resolution, UserName, Writers, v1};
 use quipu_raft::{
-    AppendConditions, Appended, BarrierError, BatchRefusal, CommandError, CursorAction, CursorAnswer, LogHandle,
-    LogReplica, WeakReplica, check_batch, limits_timestamps,
+    AppendConditions, AppendError, Appended, BarrierError, BatchRefusal, CommandError, CursorAction, CursorAnswer,
+    LogHandle, LogReplica, Newcomers, WeakReplica, check_batch, limits_timestamps,
 };
 
 use super::permit::{LogRef, Permit};
@@ -27,6 +27,8 @@ pub(super) struct Log {
     name: LogName,
     replica: LogReplica,
     shared: SharedNode,
+    /// The caller; `None` without access control.
+    user: Option<UserName>,
 }
 
 /// A log that a connection has used before. It may fall asleep meanwhile.
@@ -34,6 +36,7 @@ pub(super) struct CachedLog {
     pub(super) id: LogId,
     name: LogName,
     replica: WeakReplica,
+    user: Option<UserName>,
 }
 
 impl CachedLog {
@@ -45,7 +48,7 @@ impl CachedLog {
     /// to be found again.
     pub(super) fn reuse(&self, shared: &SharedNode, id: Option<LogId>) -> Option<Log> {
         let replica = self.replica.reuse().filter(|_| id.is_none_or(|id| id == self.id))?;
-        Some(Log { name: self.name.clone(), replica, shared: Arc::clone(shared) })
+        Some(Log { name: self.name.clone(), replica, shared: Arc::clone(shared), user: self.user.clone() })
     }
 }
 
@@ -66,7 +69,12 @@ impl Log {
         let replica = permit.node().log_in_lane(name, id, lane).await;
         let replica = replica.map_err(|error| error_mapping::of_lookup_for_leader(name, error))?;
         replica.wait_for_leader().await;
-        Ok(Self { name: name.clone(), replica, shared: Arc::clone(permit.shared()) })
+        Ok(Self {
+            name: name.clone(),
+            replica,
+            shared: Arc::clone(permit.shared()),
+            user: permit.caller().user().cloned(),
+        })
     }
 
     /// Id of the log.
@@ -76,7 +84,7 @@ impl Log {
 
     /// Keeps the log for later requests.
     pub(super) fn into_cached(self) -> CachedLog {
-        CachedLog { id: self.id(), replica: self.replica.downgrade(), name: self.name }
+        CachedLog { id: self.id(), replica: self.replica.downgrade(), name: self.name, user: self.user }
     }
 
     /// Proposes `batch` after all batches that were proposed before, or rejects it. `client_span` is
@@ -134,19 +142,41 @@ impl Log {
         for carried in &mut conditions.cursors {
             carried.commit = carried.commit.take().map(|commit| self.check_commit(commit)).transpose()?;
         }
+        // Most batches continue a known producer, and their entries need no name.
+        let may_add_producer =
+            producer.is_some_and(|producer| producer.sequence.get() == 0 || conditions.newcomers != Newcomers::Strict);
+        if may_add_producer || conditions.transaction.is_some() || !conditions.cursors.is_empty() {
+            conditions.user.clone_from(&self.user);
+        }
         let traced = TracedAppend::start(&self.shared, client_span);
         let bytes = batch.len();
         let outcome = self.replica.append_for(batch, conditions, traced.as_ref().map(TracedAppend::context));
-        let Self { name, shared, .. } = self;
+        let Self { name, shared, user, .. } = self;
         Ok(async move {
-            let refused = |error| error_mapping::of_append(&shared.node, &name, producer, error);
-            let outcome = outcome.await.map_err(refused);
+            let outcome = outcome.await;
+            if let Err(error @ AppendError::TooManyProducers { .. }) = &outcome {
+                // Kafka's clients retry, and report only a timeout.
+                let user = user.as_ref().map(UserName::as_str);
+                shared.warnings.lock().warn(|| tracing::warn!(log = %name, user, %error, "refusing a producer"));
+            }
+            let outcome = outcome.map_err(|error| error_mapping::of_append(&shared.node, &name, producer, error));
             if let Some(traced) = traced {
                 traced.finish(&shared, &name, bytes, &outcome);
             }
             outcome
         }
         .boxed())
+    }
+
+    /// Settles the outcome of the append that begins with this sequence of a producer.
+    pub(super) async fn resolve(&self, append: batch::Producer) -> Result<Resolution, v1::Error> {
+        let resolved = self.replica()?.resolve(append, self.user_name()).await;
+        resolved.map_err(|error| error_mapping::of_append(&self.shared.node, &self.name, Some(append), error))
+    }
+
+    /// Name of the caller; empty without access control.
+    fn user_name(&self) -> String {
+        self.user.as_ref().map(ToString::to_string).unwrap_or_default()
     }
 
     pub(super) fn check_accepts_transactions(&self) -> Result<(), v1::Error> {
@@ -193,7 +223,7 @@ impl Log {
         cursor: &CursorName,
         action: CursorAction,
     ) -> Result<CursorAnswer, v1::Error> {
-        let ran = self.replica()?.run_cursor(cursor.to_string(), action).await;
+        let ran = self.replica()?.run_cursor(cursor.to_string(), action, self.user_name()).await;
         ran.map_err(|error| error_mapping::of_cursor(&self.shared.node, &self.name, cursor, error))
     }
 

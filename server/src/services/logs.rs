@@ -1,7 +1,9 @@
 //! Logs of the cluster, their trims, ids for their producers, and the status of the cluster.
 
-use quipu_protocol::{ClusterId, LogConfig, LogId, LogName, LogPattern, NodeAddress, Offset, v1};
-use quipu_raft::{HoldPolicy, TrimError, Trimmed};
+use std::collections::BTreeSet;
+
+use quipu_protocol::{ClusterId, LogConfig, LogId, LogName, LogPattern, NodeAddress, Offset, UserName, v1};
+use quipu_raft::{Hold, HoldPolicy, TrimError, Trimmed};
 
 use super::log::Log;
 use super::permit::{LogRef, Permit};
@@ -103,7 +105,13 @@ pub(super) async fn trim(permit: &Permit, request: v1::TrimRequest) -> Result<v1
     if replica.log_range().stable_end < to {
         permit.node().transactions().fetch_markers(log.id()).await;
     }
-    let Trimmed { range, ended } = replica.trim(Offset::new(request.to), holds).await.map_err(|error| match error {
+    let mut outcome = replica.trim(to, holds).await;
+    if let Err(TrimError::Held(holds)) = &outcome
+        && let Some(users) = Box::pin(deleted_owners(permit, holds)).await
+    {
+        outcome = replica.trim(to, HoldPolicy::EndOf(users)).await;
+    }
+    let Trimmed { range, ended } = outcome.map_err(|error| match error {
         TrimError::Held(holds) => v1::Error::records_held(holds.into_iter().map(Into::into).collect()),
         TrimError::Propose(error) => log.refused(error),
     })?;
@@ -113,6 +121,25 @@ pub(super) async fn trim(permit: &Permit, request: v1::TrimRequest) -> Result<v1
         end: range.end().get(),
         log_id: log.id().get(),
     })
+}
+
+/// The owners of `holds` that were deleted, if there are any.
+///
+/// Only a requested trim passes their holds. Retention waits for their expiry, so that the deletion of the wrong user
+/// deletes no record.
+async fn deleted_owners(permit: &Permit, holds: &[Hold]) -> Option<Vec<String>> {
+    let missing = || {
+        let owners: BTreeSet<UserName> = holds.iter().filter_map(|hold| hold.owner.parse().ok()).collect();
+        let missing: Vec<String> = permit.node().view_catalog(|catalog| {
+            let missing = owners.iter().filter(|owner| !owner.is_admin() && catalog.access().user(owner).is_none());
+            missing.map(ToString::to_string).collect()
+        })?;
+        (!missing.is_empty()).then_some(missing)
+    };
+    missing()?;
+    // An old copy of the catalog also lacks a new user.
+    permit.node().refresh_catalog().await.ok()?;
+    missing()
 }
 
 pub(super) async fn status(permit: &Permit, request: v1::StatusRequest) -> Result<v1::StatusResponse, v1::Error> {

@@ -62,7 +62,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::Settings;
-use crate::listener::ConnectionLimit;
+use crate::listener::{ConnectionLimit, Warnings};
 use crate::security::{Caller, Registration, Security};
 use crate::telemetry::LogFilter;
 
@@ -140,6 +140,8 @@ pub(crate) struct Shared {
     pub(crate) read_buffers: Arc<read_buffers::ReadBuffers>,
     /// Held while a batch that expands very much is checked on a thread of its own.
     pub(crate) expanding: tokio::sync::Mutex<()>,
+    /// Limits the warnings about refused appends.
+    pub(crate) warnings: parking_lot::Mutex<Warnings>,
     pub(crate) resync_sessions: resync::ResyncSessions,
     pub(crate) catalog_refreshes: directory::CatalogRefreshes,
     /// `None` if another part of the program decides what is logged.

@@ -1,5 +1,6 @@
 //! A partition of a topic. Only an append wakes its log.
 
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,8 +11,10 @@ use quipu_protocol::access::Action;
 use quipu_protocol::batch::{BatchError, BatchHeader, BatchLimits, Compression, KafkaBatch};
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::v1::error::Kind;
-use quipu_protocol::{LogId, LogName, Offset, OffsetRange, ProducerId, Timestamp, v1};
-use quipu_raft::{AppendConditions, Isolation, LogHandle, LogRange, Newcomers, ProducerState, ReadResult};
+use quipu_protocol::{LogId, LogName, Offset, OffsetRange, ProducerId, Timestamp, UserName, v1};
+use quipu_raft::{
+    AppendConditions, Appended, ForgottenBatch, Isolation, LogHandle, LogRange, Newcomers, ProducerState, ReadResult,
+};
 
 use super::log::{Log, PendingAppend, in_memory, open_local};
 use super::permit::Permit;
@@ -27,6 +30,10 @@ const LEADER_CHECK_AFTER: Duration = Duration::from_secs(1);
 
 /// Size of decompressed records that a thread of the runtime checks itself: a few milliseconds of work.
 const INLINE_BYTES: usize = 4 << 20;
+
+/// Reason to refuse a batch for good. After UNKNOWN_PRODUCER_ID, a client would send it again under a new epoch.
+const MAY_BE_A_RETRY: &str = "it may be stored already: its timestamps are old, and the partition has so many producers \
+                              that it forgets those that are idle for 5 minutes. Continue with a new producer";
 
 /// A partition whose offsets the caller may see. Appends and reads check their own permissions.
 pub(crate) struct Partition {
@@ -125,13 +132,30 @@ impl Partition {
             Position::Oldest | Position::Repeated => Newcomers::Resuming { below: self.resumes_below },
             Position::Later => Newcomers::Strict,
         };
-        Ok((
-            start,
-            log.append_for_kafka(
-                batch,
-                AppendConditions { newcomers, transaction: transaction.map(Box::new), ..AppendConditions::default() },
-            )?,
-        ))
+        let transaction = transaction.map(Box::new);
+        let mut conditions = AppendConditions { newcomers, transaction, ..AppendConditions::default() };
+        let header = &batch.inspected.header;
+        let user = permit.caller().user().map_or("", UserName::as_str);
+        if position != Position::Later && log.replica()?.may_have_forgotten(header, user) {
+            // An earlier batch may be on its way to a former leader. A client repeats its batches in their order.
+            let is_first = header.producer.is_some_and(|producer| producer.sequence.get() == 0);
+            if position == Position::Oldest && !is_first {
+                return Err(v1::Error::outcome_unknown("this producer was idle: send its oldest batch again"));
+            }
+            let _turn = self.turn().await;
+            if permit.shared().environment.clock.monotonic() >= deadline {
+                return Err(v1::Error::outcome_unknown("the request has no time left to search for this batch"));
+            }
+            let found = Box::pin(log.replica()?.find_forgotten(header, user)).await;
+            match found.map_err(v1::Error::unavailable)? {
+                ForgottenBatch::Stored(range) => {
+                    return Ok((start, ready(Ok(Appended { range, duplicate: true })).boxed()));
+                }
+                ForgottenBatch::AbsentAt(time) => conditions.absent_at = Some(time),
+                ForgottenBatch::Unknown => return Err(v1::Error::invalid_argument("batch", MAY_BE_A_RETRY)),
+            }
+        }
+        Ok((start, log.append_for_kafka(batch, conditions)?))
     }
 
     /// Checks a batch. Its log checks its size.
@@ -159,7 +183,7 @@ impl Partition {
         Ok(inspected.await.map_err(|_| super::shutting_down())??)
     }
 
-    /// Lets other tasks run before each decompression of one request. A megabyte of it can expand to gigabytes.
+    /// Lets other tasks run before each decompression or search of one request. A megabyte of it can expand to gigabytes.
     async fn turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
         let turn = self.turn.lock().await;
         tokio::task::yield_now().await;

@@ -85,7 +85,7 @@ pub(super) async fn describe_writer(
 pub(super) async fn resolve(permit: &Permit, request: v1::ResolveRequest) -> Result<v1::ResolveResponse, v1::Error> {
     let append = producer(&request)?;
     let log = Log::open(permit, request.log_id).await?;
-    let outcome = match log.replica()?.resolve(append).await.map_err(|error| log.refused(error))? {
+    let outcome = match log.resolve(append).await? {
         Resolution::Appended(range) => {
             Outcome::Appended(Appended { start: range.start().get(), end: range.end().get() })
         }

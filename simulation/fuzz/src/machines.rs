@@ -85,7 +85,11 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let commit = |position| stored::CommitCursor { position, of: 9, request_id: position, ..Default::default() };
     let cursors = {
         use stored::cursor_command::Action;
-        let command = |cursor: &str, action| stored::CursorCommand { cursor: cursor.to_owned(), action: Some(action) };
+        let command = |cursor: &str, action| stored::CursorCommand {
+            cursor: cursor.to_owned(),
+            action: Some(action),
+            user: String::new(),
+        };
         let carried = stored::CarriedCommit { cursor: "c".to_owned(), commit: Some(commit(3)) };
         let command = stored::AppendBatches {
             batches: vec![batch(None)],

@@ -95,7 +95,7 @@ impl ConsumerGroups {
         };
         if answer.is_ok() {
             (group.used_at, group.owner) = (now, owner);
-            if let Some(open) = transaction.map(|key| self.transactions.on_write(key, 0))
+            if let Some(open) = transaction.map(|key| self.transactions.on_write(key, 0, String::new()))
                 && !open.groups.contains(&id)
             {
                 open.groups.push(id.clone());

@@ -8,7 +8,7 @@
 //!   commit with a duration ─▶ active ─┬▶ released
 //!                              ▲   │  ├▶ expired         no commit or claim in time
 //!          commit: it moves,   └───┘  ├▶ too many bytes  a trim reaches it above the log's limit
-//!          and its time restarts      └▶ trimmed         a trim is forced
+//!          and its time restarts      └▶ trimmed         a trim is forced, or its only user was deleted
 //! ```
 //!
 //! An ended hold stays with its cursor, and shows the reason. Each commit with a duration begins a
@@ -22,7 +22,8 @@ use std::ops::RangeInclusive;
 use quipu_formats::stored;
 use quipu_protocol::{CursorRefusal, Offset, Timestamp, point};
 
-use super::Cursors;
+use super::{Cursors, count_owned};
+use crate::share;
 use crate::types::{Cursor, CursorHold, Hold, HoldState};
 
 /// Maximum number of active holds of a log.
@@ -37,6 +38,12 @@ pub(super) fn expiry(cursor: &Cursor) -> Option<Timestamp> {
     Some(Timestamp::new(cursor.committed_at.get().saturating_add_unsigned(hold.ms)))
 }
 
+/// Returns true if `cursor` holds records for a user other than `user`.
+pub(super) fn holds_for_others(cursor: &Cursor, user: &str) -> bool {
+    let active = cursor.hold.filter(|hold| hold.state == HoldState::Active);
+    active.is_some_and(|hold| hold.is_shared || cursor.owner != user)
+}
+
 impl Cursors {
     /// The active holds, in the order of their expiry.
     pub(crate) fn holds(&self) -> impl Iterator<Item = Hold> {
@@ -46,7 +53,14 @@ impl Cursors {
     /// The hold of a cursor, if it is active.
     pub(crate) fn hold_of(&self, name: &str) -> Option<Hold> {
         let cursor = self.get(name)?;
-        Some(Hold { until: expiry(cursor)?, offset: cursor.position?, cursor: name.to_owned(), is_checkpoint: false })
+        Some(Hold {
+            until: expiry(cursor)?,
+            offset: cursor.position?,
+            cursor: name.to_owned(),
+            owner: cursor.owner.clone(),
+            is_shared: cursor.hold?.is_shared,
+            is_checkpoint: false,
+        })
     }
 
     /// Ends the holds that have expired by the log time `now`.
@@ -80,7 +94,7 @@ impl Cursors {
 
     pub(super) fn new_hold(&mut self, ms: u64) -> CursorHold {
         self.last_hold += 1;
-        CursorHold { number: self.last_hold, ms, state: HoldState::Active }
+        CursorHold { number: self.last_hold, ms, state: HoldState::Active, is_shared: false }
     }
 
     /// True if the log has one active hold more after `commit`.
@@ -88,8 +102,9 @@ impl Cursors {
         commit.hold_ms > 0 && !self.is_holding(name)
     }
 
-    pub(super) fn has_room_for_holds(&self, fresh: usize) -> Result<(), CursorRefusal> {
-        let fits = fresh == 0 || self.holding.len() + fresh <= MAX_HOLDS;
+    pub(super) fn has_room_for_holds(&self, user: &str, fresh: usize) -> Result<(), CursorRefusal> {
+        let own = || count_owned(self.holding.iter().filter_map(|(_, name)| self.get(name)), user);
+        let fits = fresh == 0 || share::has_room(MAX_HOLDS, self.holding.len(), own(), fresh);
         fits.then_some(()).ok_or(CursorRefusal::TooManyHolds { limit: MAX_HOLDS as u64 })
     }
 

@@ -13,10 +13,12 @@
 //! 3. The cursor is at the expected position.
 //! 4. `position <= the log's end`, for a position in this log
 //! 5. The position can be [held](holds), if the cursor is to hold it.
-//! 6. There is room for another cursor, and for another hold, if they are new.
+//! 6. There is room for another cursor, and for another hold, if they are new. Each user has a [share] of it.
 //!
 //! Commits that an append carries pass the same checks from the second on. They take effect if the
 //! append does.
+//!
+//! A cursor belongs to the user of its last commit or claim. So a program that gets a new login keeps its cursor.
 //!
 //! Without a hold, a position may lie before the log's start: trims do not move cursors. A read at
 //! such a position fails and reports the start.
@@ -37,6 +39,7 @@ use quipu_formats::stored::cursor_command::Action;
 use quipu_protocol::{CursorName, CursorRefusal, LogId, Offset, OffsetRange, Timestamp};
 
 use crate::machine::MachineError;
+use crate::share;
 use crate::types::{Cursor, CursorAnswer, CursorHold, HoldState};
 
 pub use holds::MAX_HOLDS;
@@ -57,7 +60,7 @@ pub const MAX_CARRIED_BYTES: u64 =
 /// Number of a cursor's commits that are remembered to detect repetitions.
 pub const REMEMBERED_COMMITS: usize = 8;
 
-/// Size of a cursor in the state without its name and its metadata, in bytes.
+/// Size of a cursor in the state without its name, its metadata and its owner, in bytes.
 const FIXED_BYTES: u64 = 64;
 
 /// Upper bound of the size of a log's cursor commands. Larger values are corrupt.
@@ -136,12 +139,13 @@ impl Cursors {
         self.written += bytes as u64;
     }
 
-    /// Executes a command at log time `now`, while the log has `range`. A refused command
+    /// Executes a command of `user` at log time `now`, while the log has `range`. A refused command
     /// changes nothing.
     pub(crate) fn run(
         &mut self,
         name: String,
         action: Action,
+        user: &str,
         range: OffsetRange,
         now: Timestamp,
     ) -> Result<CursorAnswer, CursorRefusal> {
@@ -151,9 +155,9 @@ impl Cursors {
                     return Ok(CursorAnswer::Committed);
                 }
                 self.refuses(&name, &commit, range)?;
-                self.has_room_for_holds(self.adds_hold(&name, &commit).into())?;
-                self.has_room_for(usize::from(!self.known.contains_key(&name)))?;
-                self.set(name, commit, now);
+                self.has_room_for_holds(user, self.adds_hold(&name, &commit).into())?;
+                self.has_room_for(user, usize::from(!self.known.contains_key(&name)))?;
+                self.set(name, commit, user, now);
                 Ok(CursorAnswer::Committed)
             }
             Action::Claim(stored::ClaimCursor { generation }) => {
@@ -161,8 +165,8 @@ impl Cursors {
                 if generation < current {
                     return Err(CursorRefusal::Fenced { generation: current });
                 }
-                self.has_room_for(usize::from(!self.known.contains_key(&name)))?;
-                let claimed = self.change(name, now, |known| known.cursor.generation = generation);
+                self.has_room_for(user, usize::from(!self.known.contains_key(&name)))?;
+                let claimed = self.change(name, user, now, |known| known.cursor.generation = generation);
                 Ok(CursorAnswer::Claimed(claimed))
             }
             Action::Delete(_) if self.is_holding(&name) => Err(CursorRefusal::Holds),
@@ -175,6 +179,7 @@ impl Cursors {
     pub(crate) fn refuses_carried(
         &self,
         carried: &[stored::CarriedCommit],
+        user: &str,
         range: OffsetRange,
     ) -> Option<(String, CursorRefusal)> {
         let (mut fresh, mut fresh_holds) = (0, 0);
@@ -182,8 +187,8 @@ impl Cursors {
             fresh += usize::from(!self.known.contains_key(cursor));
             fresh_holds += usize::from(commit.as_ref().is_some_and(|commit| self.adds_hold(cursor, commit)));
             let refused = commit.as_ref().map_or(Ok(()), |commit| self.refuses(cursor, commit, range));
-            let refused = refused.and_then(|()| self.has_room_for_holds(fresh_holds));
-            if let Err(refusal) = refused.and_then(|()| self.has_room_for(fresh)) {
+            let refused = refused.and_then(|()| self.has_room_for_holds(user, fresh_holds));
+            if let Err(refusal) = refused.and_then(|()| self.has_room_for(user, fresh)) {
                 return Some((cursor.clone(), refusal));
             }
         }
@@ -191,12 +196,12 @@ impl Cursors {
     }
 
     /// Applies the commits of an append that was applied.
-    pub(crate) fn commit_carried(&mut self, carried: Vec<stored::CarriedCommit>, now: Timestamp) {
+    pub(crate) fn commit_carried(&mut self, carried: Vec<stored::CarriedCommit>, user: &str, now: Timestamp) {
         for one in carried {
             self.count(one.encoded_len());
             if let Some(commit) = one.commit {
                 quipu_protocol::point!("cursor-carried");
-                self.set(one.cursor, commit, now);
+                self.set(one.cursor, commit, user, now);
             }
         }
     }
@@ -232,15 +237,16 @@ impl Cursors {
         self.refuses_hold(name, commit, range.start())
     }
 
-    fn has_room_for(&self, fresh: usize) -> Result<(), CursorRefusal> {
-        let fits = fresh == 0 || self.known.len() + fresh <= MAX_CURSORS;
+    fn has_room_for(&self, user: &str, fresh: usize) -> Result<(), CursorRefusal> {
+        let own = || count_owned(self.known.values().map(|known| &known.cursor), user);
+        let fits = fresh == 0 || share::has_room(MAX_CURSORS, self.known.len(), own(), fresh);
         fits.then_some(()).ok_or(CursorRefusal::TooMany { limit: MAX_CURSORS as u64 })
     }
 
-    fn set(&mut self, name: String, commit: stored::CommitCursor, now: Timestamp) {
+    fn set(&mut self, name: String, commit: stored::CommitCursor, user: &str, now: Timestamp) {
         quipu_protocol::point!("cursor-committed");
         let hold = (commit.hold_ms > 0).then(|| self.new_hold(commit.hold_ms));
-        self.change(name, now, |known| {
+        self.change(name, user, now, |known| {
             let cursor = &mut known.cursor;
             cursor.hold = hold.or(cursor.hold);
             (cursor.position, cursor.of) = (Some(Offset::new(commit.position)), log(commit.of));
@@ -255,10 +261,15 @@ impl Cursors {
     }
 
     /// Changes a cursor or creates it, and returns its new state.
-    fn change(&mut self, name: String, now: Timestamp, change: impl FnOnce(&mut Known)) -> Cursor {
+    fn change(&mut self, name: String, user: &str, now: Timestamp, change: impl FnOnce(&mut Known)) -> Cursor {
         let mut known = self.remove(&name).unwrap_or_default();
+        let holds_for_others = holds::holds_for_others(&known.cursor, user);
         change(&mut known);
+        if let Some(hold) = &mut known.cursor.hold {
+            hold.is_shared = holds_for_others;
+        }
         known.cursor.committed_at = now;
+        user.clone_into(&mut known.cursor.owner);
         let cursor = known.cursor.clone();
         self.insert(name, known);
         cursor
@@ -315,7 +326,13 @@ impl Cursors {
             metadata: cursor.metadata.clone(),
             committed_at: cursor.committed_at.get(),
             recent: recent.iter().copied().collect(),
-            hold: cursor.hold.map(|it| stored::CursorHold { number: it.number, ms: it.ms, state: it.state.into() }),
+            owner: cursor.owner.clone(),
+            hold: cursor.hold.map(|CursorHold { number, ms, state, is_shared }| stored::CursorHold {
+                number,
+                ms,
+                state: state.into(),
+                is_shared,
+            }),
         };
         snapshot.cursors = self.known.iter().map(cursor).collect();
         (snapshot.cursor_bytes, snapshot.last_hold) = (self.written, self.last_hold);
@@ -339,8 +356,8 @@ impl Cursors {
             if cursor.recent.len() > REMEMBERED_COMMITS {
                 return Err(refuse(format!("{:?} has {} commits", cursor.name, cursor.recent.len())));
             }
-            let decode = |it: stored::CursorHold| match HoldState::try_from(it.state) {
-                Ok(state) => Ok(CursorHold { number: it.number, ms: it.ms, state }),
+            let decode = |hold: stored::CursorHold| match HoldState::try_from(hold.state) {
+                Ok(state) => Ok(CursorHold { number: hold.number, ms: hold.ms, state, is_shared: hold.is_shared }),
                 Err(error) => Err(refuse(format!("the hold of {:?}: {error}", cursor.name))),
             };
             let known = Known {
@@ -351,6 +368,7 @@ impl Cursors {
                     generation: cursor.generation,
                     metadata: cursor.metadata,
                     committed_at: Timestamp::new(cursor.committed_at),
+                    owner: cursor.owner,
                 },
                 recent: cursor.recent.into(),
             };
@@ -361,13 +379,18 @@ impl Cursors {
     }
 }
 
+/// Number of the `cursors` that count against the share of `user`.
+fn count_owned<'a>(cursors: impl Iterator<Item = &'a Cursor>, user: &str) -> usize {
+    if user.is_empty() { 0 } else { cursors.filter(|cursor| cursor.owner == user).count() }
+}
+
 /// Converts a stored log id. 0 stands for the cursor's own log.
 fn log(id: u64) -> Option<LogId> {
     (id != 0).then_some(LogId::new(id))
 }
 
 fn bytes_of(name: &str, cursor: &Cursor) -> u64 {
-    FIXED_BYTES + name.len() as u64 + cursor.metadata.len() as u64
+    FIXED_BYTES + (name.len() + cursor.metadata.len() + cursor.owner.len()) as u64
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ fn from(expected: Option<u64>, position: u64) -> stored::CommitCursor {
 }
 
 fn run(cursors: &mut Cursors, name: &str, action: Action, now: Timestamp) -> Result<CursorAnswer, CursorRefusal> {
-    cursors.run(name.to_owned(), action, RANGE, now)
+    cursors.run(name.to_owned(), action, "", RANGE, now)
 }
 
 fn commit(cursors: &mut Cursors, name: &str, commit: stored::CommitCursor) -> Result<CursorAnswer, CursorRefusal> {
@@ -52,6 +52,22 @@ fn cursor_keeps_its_committed_position_which_may_move_back() {
         assert_eq!(position(&cursors, "a"), Some(at));
     }
     assert_eq!(position(&cursors, "b"), None);
+}
+
+#[test]
+fn each_user_gets_half_of_the_cursors_and_holds_that_are_free() {
+    for (hold_ms, limit) in [(0, MAX_CURSORS), (1_000, MAX_HOLDS)] {
+        let mut cursors = Cursors::default();
+        let mut fill = |user: &str| {
+            let commit = Action::Commit(stored::CommitCursor { hold_ms, ..to(END.get()) });
+            (0..).find(|number| cursors.run(format!("{user}-{number}"), commit.clone(), user, RANGE, NOW).is_err())
+        };
+        assert_eq!([fill("first"), fill("second")], [Some(limit / 2), Some(limit / 4)]);
+
+        let another = carried(&[("another", stored::CommitCursor { hold_ms, ..to(END.get()) })]);
+        assert!(cursors.refuses_carried(&another, "first", RANGE).is_some());
+        assert_eq!(cursors.refuses_carried(&another, "third", RANGE), None);
+    }
 }
 
 #[test]
@@ -128,12 +144,12 @@ fn commits_of_an_append_are_refused_together_and_change_nothing_before_it() {
     let mut cursors = Cursors::default();
     commit(&mut cursors, "a", under(2, 5)).unwrap();
     let before = cursors.totals();
-    let refused = cursors.refuses_carried(&carried(&[("b", to(1)), ("a", under(1, 6))]), RANGE);
+    let refused = cursors.refuses_carried(&carried(&[("b", to(1)), ("a", under(1, 6))]), "", RANGE);
     assert_eq!(refused, Some(("a".to_owned(), CursorRefusal::Fenced { generation: 2 })));
     let both = carried(&[("b", to(1)), ("a", under(2, 6))]);
-    assert_eq!(cursors.refuses_carried(&both, RANGE), None);
+    assert_eq!(cursors.refuses_carried(&both, "", RANGE), None);
     assert_eq!((position(&cursors, "a"), position(&cursors, "b"), cursors.totals()), (Some(5), None, before));
-    cursors.commit_carried(both, NOW);
+    cursors.commit_carried(both, "", NOW);
     assert_eq!((position(&cursors, "a"), position(&cursors, "b")), (Some(6), Some(1)));
 }
 
@@ -145,7 +161,7 @@ fn full_log_refuses_new_cursors_and_moves_existing_ones() {
     }
     let limit = MAX_CURSORS as u64;
     let two = carried(&[("x", to(1)), ("y", to(1))]);
-    let refused = cursors.refuses_carried(&two, RANGE);
+    let refused = cursors.refuses_carried(&two, "", RANGE);
     assert_eq!(refused, Some(("y".to_owned(), CursorRefusal::TooMany { limit })), "both have to have room");
     commit(&mut cursors, "x", to(1)).unwrap();
     assert_eq!(commit(&mut cursors, "y", to(1)), Err(CursorRefusal::TooMany { limit }));

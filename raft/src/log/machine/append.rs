@@ -23,7 +23,7 @@ use quipu_storage::journal::EntryId;
 
 use super::{LogMachine, unknown};
 use crate::log::offsets::{MAX_OFFSET, OffsetRow};
-use crate::log::producers::Newcomers;
+use crate::log::producers::{MAX_SKEW_MS, Newcomers, PRODUCER_EXPIRY_MS};
 use crate::machine::MachineError;
 use crate::types::{self, BatchOutcome};
 
@@ -86,7 +86,8 @@ impl LogMachine {
             || conditions.transaction.is_some()
             || conditions.writer_epoch.is_some()
             || conditions.expected_end.is_some()
-            || !conditions.cursors.is_empty();
+            || !conditions.cursors.is_empty()
+            || self.needs_search(header, &conditions);
         if let Some(answer) = has_conditions.then(|| self.answer_by_conditions(header, &conditions)).flatten() {
             return answer;
         }
@@ -94,17 +95,19 @@ impl LogMachine {
         if self.end.get() > MAX_OFFSET - u64::from(header.count) {
             return BatchOutcome::Malformed;
         }
-        self.keep_open_producers();
         let outcome = match header.producer {
             Some(producer) => {
-                self.producers.append(producer, header.count, self.end, self.time.now(), newcomers(&conditions))
+                let rule = newcomers(&conditions);
+                let time = self.time.now();
+                self.producers.append(producer, header.count, self.end, time, rule, &conditions.user)
             }
             None => BatchOutcome::Appended(types::range(self.end, header.count.into())),
         };
         if matches!(outcome, BatchOutcome::Appended(_)) {
-            self.cursors.commit_carried(conditions.cursors, self.time.now());
+            self.note_timestamps(header);
+            self.cursors.commit_carried(conditions.cursors, &conditions.user, self.time.now());
             if let Some(key) = conditions.transaction {
-                self.transactions.on_write(key, self.end.get());
+                self.transactions.on_write(key, self.end.get(), conditions.user);
             }
         }
         outcome
@@ -122,11 +125,14 @@ impl LogMachine {
             if let Some(unclear) = self.producers.unknown_outcome(producer, newcomers(conditions)) {
                 return Some(unclear);
             }
+            if self.needs_search(header, conditions) {
+                return Some(BatchOutcome::NotSearched);
+            }
             if let Some(range) = self.producers.find_repeated(producer, header.count) {
                 return Some(BatchOutcome::Duplicate(range));
             }
         }
-        if let Some(refusal) = self.refuses_transaction(header, conditions.transaction.as_ref()) {
+        if let Some(refusal) = self.refuses_transaction(header, conditions) {
             return Some(refusal);
         }
         let claimed = conditions.writer_epoch.map(WriterEpoch::new);
@@ -136,9 +142,40 @@ impl LogMachine {
             .or(is_elsewhere.then_some(BatchOutcome::OffsetMismatch { end: self.end }))
             .or_else(|| {
                 let after = OffsetRange::new(self.start, self.end.advance(header.count.into()));
-                let refused = self.cursors.refuses_carried(&conditions.cursors, after);
+                let refused = self.cursors.refuses_carried(&conditions.cursors, &conditions.user, after);
                 refused.map(|(cursor, refusal)| BatchOutcome::CursorRefused { cursor, refusal })
             })
+    }
+
+    /// Records a stored batch whose timestamps are in the future.
+    fn note_timestamps(&mut self, header: &BatchHeader) {
+        let Some(producer) = header.producer else { return };
+        let now = self.time.now();
+        let ahead_ms = header.max_timestamp.get().saturating_sub(self.time.by_clock(now).get());
+        let delay_ms = ahead_ms.saturating_sub(MAX_SKEW_MS).min(PRODUCER_EXPIRY_MS);
+        if delay_ms > 0 {
+            self.producers.on_batch_ahead(producer.id, Timestamp::new(now.get().saturating_add(delay_ms)));
+        }
+    }
+
+    /// Returns true if a batch may repeat one that neither the log remembers nor its leader has searched for.
+    fn needs_search(&self, header: &BatchHeader, conditions: &stored::AppendConditions) -> bool {
+        let Some(last_append) = self.crowded_out_at(header, &conditions.user) else { return false };
+        conditions.absent_at.is_none_or(|absent_at| absent_at <= last_append.get())
+    }
+
+    /// If the producer of a batch may have been crowded out: the latest log time of its last append.
+    pub(in crate::log) fn crowded_out_at(&self, header: &BatchHeader, user: &str) -> Option<Timestamp> {
+        // A log forgets a transactional producer only between its transactions, when it has nothing to retry.
+        let producer = header.producer.filter(|_| header.kind == BatchKind::Plain)?;
+        self.producers.crowded_out_at(producer.id, user, self.time.now())
+    }
+
+    /// Returns true if the timestamps of a batch prove that it repeats none that `user` has had crowded out.
+    pub(in crate::log) fn is_newer_than_forgotten(&self, header: &BatchHeader, user: &str) -> bool {
+        let Some(last_append) = self.crowded_out_at(header, user) else { return false };
+        let Some(newest) = self.producers.newest_forgotten(last_append, self.time.now()) else { return false };
+        header.max_timestamp.get() > self.time.by_clock(newest).get().saturating_add(MAX_SKEW_MS)
     }
 }
 

@@ -17,7 +17,7 @@ pub(super) fn command(cursor: &str, commit: stored::CommitCursor) -> stored::Cur
 }
 
 pub(super) fn of(cursor: &str, action: Action) -> stored::CursorCommand {
-    stored::CursorCommand { cursor: cursor.to_owned(), action: Some(action) }
+    stored::CursorCommand { cursor: cursor.to_owned(), action: Some(action), user: String::new() }
 }
 
 /// Conditions of the first batch, which carries these commits.
@@ -163,7 +163,7 @@ fn snapshot_contains_cursors_and_the_size_of_their_commands() {
 
 #[test]
 fn unknown_cursor_command_stops_the_replica() {
-    let nothing = stored::CursorCommand { cursor: "a".to_owned(), action: None };
+    let nothing = stored::CursorCommand { cursor: "a".to_owned(), action: None, user: String::new() };
     let unknown = stored::CarriedCommit { cursor: "a".to_owned(), commit: None };
     let carries = stored::AppendConditions { cursors: vec![unknown], ..stored::AppendConditions::default() };
     let entries = [

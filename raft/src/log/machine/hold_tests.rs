@@ -54,7 +54,12 @@ impl Story {
     /// Returns the new start and the cursors whose holds have ended, or the cursors that refuse.
     pub(super) fn trim(&mut self, to: u64, on_holds: OnHolds, past_before: u64) -> Result<(u64, String), String> {
         let names = |holds: Vec<Hold>| holds.into_iter().map(|hold| hold.cursor).collect::<Vec<_>>().join(" ");
-        match self.run(Command::Trim(stored::Trim { to, on_holds: on_holds.into(), past_before })) {
+        match self.run(Command::Trim(stored::Trim {
+            to,
+            on_holds: on_holds.into(),
+            past_before,
+            deleted_users: Vec::new(),
+        })) {
             LogReply::Trim(Trimmed { range, ended }) => Ok((range.start().get(), names(ended))),
             LogReply::Held(holds) => Err(names(holds)),
             reply => panic!("{reply:?}"),

@@ -179,7 +179,9 @@ impl LogMachine {
     fn trim(&mut self, trim: &stored::Trim) -> LogReply {
         let (mut to, past_before) = (Offset::new(trim.to).min(self.stable_end()), Offset::new(trim.past_before));
         let mut holds = self.holds();
-        let is_in_the_way = |hold: &&Hold| hold.offset < to && (hold.is_checkpoint || hold.offset >= past_before);
+        let is_abandoned = |hold: &Hold| !hold.is_shared && trim.deleted_users.contains(&hold.owner);
+        let has_lapsed = |hold: &Hold| hold.offset < past_before || is_abandoned(hold);
+        let is_in_the_way = |hold: &&Hold| hold.offset < to && (hold.is_checkpoint || !has_lapsed(hold));
         let in_the_way: Vec<Hold> = holds.iter().filter(is_in_the_way).cloned().collect();
         match trim.on_holds() {
             stored::OnHolds::Refuse if !in_the_way.is_empty() => return LogReply::Held(in_the_way),
@@ -218,7 +220,7 @@ impl LogMachine {
             self.trim(&stored::Trim {
                 to: oldest.offset.get(),
                 on_holds: stored::OnHolds::Stop.into(),
-                past_before: 0,
+                ..stored::Trim::default()
             });
         }
         Ok(LogReply::Checkpoint(answer))
@@ -240,9 +242,13 @@ impl LogMachine {
         self.time
     }
 
-    /// Number of producers that the log remembers.
-    pub(crate) fn producers(&self) -> usize {
-        self.producers.count()
+    /// Size of the producers that the log remembers, in slots.
+    pub(crate) fn producer_slots(&self) -> usize {
+        self.producers.slots()
+    }
+
+    pub(super) fn has_room_to_resolve(&self, id: ProducerId, user: &str) -> bool {
+        self.producers.has_room_to_resolve(id, user)
     }
 
     pub(super) fn recent_rows(&self) -> &RecentRows {
@@ -277,8 +283,8 @@ impl LogMachine {
         self.time.advance(Stamp { at: Timestamp::new(command.stamp), steady_ms: command.steady_ms });
         let unissued = (command.unissued_producer > 0).then_some(ProducerId::new(command.unissued_producer));
         self.producers.begin_entry(ProducerId::new(command.next_producer), unissued);
-        self.keep_open_producers();
-        self.producers.expire(self.time.now());
+        let open = self.transactions.open();
+        self.producers.expire(self.time.now(), |id| open.contains_key(&id.get()));
         self.cursors.expire_holds(self.time.now());
         self.checkpoints.expire(self.time.now());
     }
@@ -296,7 +302,7 @@ impl LogMachine {
         let run = |command: stored::CursorCommand| {
             self.cursors.count(command.encoded_len());
             let action = command.action.ok_or_else(|| unknown("a command to a cursor"))?;
-            Ok(self.cursors.run(command.cursor, action, self.range(), self.time.now()))
+            Ok(self.cursors.run(command.cursor, action, &command.user, self.range(), self.time.now()))
         };
         commands.into_iter().map(run).collect()
     }
@@ -379,7 +385,7 @@ impl Machine for LogMachine {
                 }
                 let (id, sequence) = (ProducerId::new(append.producer_id), Sequence::new(append.sequence));
                 let producer = Producer { id, epoch: ProducerEpoch::new(epoch), sequence };
-                Ok(LogReply::Resolved(self.producers.resolve(producer, self.time.now())))
+                Ok(LogReply::Resolved(self.producers.resolve(producer, self.time.now(), &append.user)))
             }
             None => Err(refuse(&"its kind is unknown to this version: upgrade this node")),
         }
@@ -395,6 +401,8 @@ impl Machine for LogMachine {
             producers: self.producers.snapshot(),
             writer: self.writer.snapshot(),
             forgotten_producer: self.producers.forgotten().get(),
+            crowded_out: self.producers.crowded_out(),
+            ahead_until: self.producers.ahead_until().map(Timestamp::get),
             bytes: self.bytes,
             times: Some(self.times.snapshot()),
             checkpoints: self.checkpoints.snapshot(),
@@ -433,7 +441,7 @@ impl Machine for LogMachine {
             start: Offset::new(state.start),
             end: Offset::new(state.end),
             time: GroupTime::from_snapshot(state.time, state.last_stamp),
-            producers: Producers::from_snapshot(&state.producers, ProducerId::new(state.forgotten_producer))?,
+            producers: Producers::from_snapshot(&state)?,
             writer: Writer::from_snapshot(state.writer, Offset::new(state.end))?,
             cursors,
             checkpoints,

@@ -25,7 +25,7 @@ impl LogMachine {
         if start > self.start.get() {
             // Open transactions would stop the trim.
             self.transactions.limit_to(start..self.end.get());
-            self.trim(&stored::Trim { to: start, on_holds: stored::OnHolds::End.into(), past_before: 0 });
+            self.trim(&stored::Trim { to: start, on_holds: stored::OnHolds::End.into(), ..stored::Trim::default() });
         }
         Ok(LogReply::None)
     }
@@ -69,6 +69,8 @@ impl LogMachine {
             };
             cursor.position = cursor.position.map(|position| position.min(end));
             cursor.committed_at = self.time.now().get();
+            // This cluster may not have the original's users, and their holds must not count as those of deleted ones.
+            cursor.owner.clear();
         }
         // Room for the counters to grow.
         check_number(state.cursor_bytes.max(state.last_hold))?;

@@ -247,7 +247,7 @@ fn resolve_is_decided_when_applied_and_is_in_the_snapshot() {
     let mut machine = LogMachine::new();
     apply(&mut machine, 1, NOW, vec![batch(2, producer(0))]);
     let resolve = |machine: &mut LogMachine, index, sequence| {
-        let resolve = stored::Resolve { producer_id: NOW << 20, producer_epoch: 0, sequence };
+        let resolve = stored::Resolve { producer_id: NOW << 20, producer_epoch: 0, sequence, user: String::new() };
         match run(machine, index, stored::log_command::Command::Resolve(resolve)) {
             LogReply::Resolved(resolution) => resolution,
             reply => panic!("{reply:?}"),
@@ -317,7 +317,7 @@ fn entries_with_cursor_commits_only_are_purgeable() {
             metadata: vec![0; 100].into(),
             ..stored::CommitCursor::default()
         });
-        let command = stored::CursorCommand { cursor: "in".to_owned(), action: Some(action) };
+        let command = stored::CursorCommand { cursor: "in".to_owned(), action: Some(action), user: String::new() };
         let commands = vec![command];
         let append = stored::AppendBatches { commands, ..stored::AppendBatches::default() };
         run(&mut machine, index, stored::log_command::Command::Append(append));
@@ -350,7 +350,7 @@ fn recovery_trims_missing_records_even_of_an_open_transaction() {
     let after_recovery_at = |start| {
         let mut machine = LogMachine::new();
         apply(&mut machine, 1, NOW, vec![batch(6, None)]);
-        machine.transactions.on_write(quipu_protocol::v1::TransactionKey::default(), 2);
+        machine.transactions.on_write(quipu_protocol::v1::TransactionKey::default(), 2, String::new());
         machine.recover(&stored::RecoverLog { start, ..Default::default() }).unwrap();
         LogMachine::new().install(&machine.snapshot()).expect("the state is valid");
         (machine.range().start().get(), machine.stable_end().get(), machine.transactions().open().len())
@@ -407,7 +407,7 @@ fn snapshot_at_the_last_offset_accepts_no_append() {
 #[test]
 fn snapshot_with_an_append_beyond_the_last_offset_is_refused() {
     let append = stored::Remembered { first_sequence: 0, last_sequence: 9, base_offset: u64::MAX - 3 };
-    let producer = stored::Producer { id: 1, epoch: 0, last_append: NOW, appends: vec![append], ended: None };
+    let producer = stored::Producer { id: 1, epoch: 0, last_append: NOW, appends: vec![append], ..Default::default() };
     let snapshot = stored::LogState { producers: vec![producer], ..Default::default() }.encode_to_vec();
     LogMachine::new().install(&snapshot.into()).unwrap_err();
 }
@@ -422,7 +422,7 @@ fn inconsistent_snapshot_is_refused() {
 fn ended_producer_epoch_gets_no_error_about_a_fence_or_an_end() {
     let mut machine = LogMachine::new();
     apply_under(&mut machine, 1, vec![batch(2, producer(0))], vec![conditions(0, None, Some(0))]);
-    let resolve = stored::Resolve { producer_id: NOW << 20, producer_epoch: 0, sequence: 2 };
+    let resolve = stored::Resolve { producer_id: NOW << 20, producer_epoch: 0, sequence: 2, user: String::new() };
     run(&mut machine, 2, stored::log_command::Command::Resolve(resolve));
     // The append was applied, and its epoch ended before the retry.
     let outcomes = apply_under(&mut machine, 3, vec![batch(2, producer(0))], vec![conditions(0, None, Some(0))]);
@@ -493,11 +493,48 @@ fn apply_by(machine: &mut LogMachine, index: u64, stamp: i64, append: stored::Ap
 fn clock_jump_of_a_year_expires_nothing() {
     let mut machine = LogMachine::new();
     let commit = stored::cursor_command::Action::Commit(stored::CommitCursor::default());
-    let cursor = stored::CursorCommand { cursor: "c".to_owned(), action: Some(commit) };
+    let cursor = stored::CursorCommand { cursor: "c".to_owned(), action: Some(commit), user: String::new() };
     let commands = [cursor, hold_tests::hold("h", 0, 60_000)];
     let (batches, commands) = (vec![batch(1, producer(0))], commands.into());
     apply_by(&mut machine, 1, NOW, stored::AppendBatches { batches, commands, ..Default::default() });
     let expires = stored::AppendBatches { cursor_expiry_ms: 60_000, ..Default::default() };
     apply_by(&mut machine, 2, NOW + YEAR, expires);
-    assert_eq!((machine.producers(), machine.cursors().totals().count, machine.holds().len()), (1, 2, 1));
+    assert_eq!((machine.producer_slots(), machine.cursors().totals().count, machine.holds().len()), (3, 2, 1));
+}
+
+/// Applies one batch of Kafka's clients at `stamp`.
+fn apply_for_kafka(machine: &mut LogMachine, stamp: i64, absent_at: Option<i64>, producer: Producer) -> BatchOutcome {
+    let conditions = vec![stored::AppendConditions { resumes_below: Some(0), absent_at, ..Default::default() }];
+    let batches = vec![batch(1, Some(producer))];
+    let append = stored::AppendBatches { batches, conditions, ..Default::default() };
+    let command = Some(stored::log_command::Command::Append(append));
+    let command = stored::LogCommand { stamp, command, steady_ms: u64::MAX, ..Default::default() };
+    match machine.apply(id(machine.end.get() + 1), &command.encode_to_vec().into()).unwrap() {
+        LogReply::Append(mut outcomes, _) => outcomes.remove(0),
+        reply => panic!("an append is answered by {reply:?}"),
+    }
+}
+
+#[test]
+fn producer_that_was_crowded_out_resumes_only_after_a_search_that_covers_its_last_append() {
+    let first_of = |number: i64| Producer {
+        id: ProducerId::new((NOW << 20) + number),
+        epoch: ProducerEpoch::new(0),
+        sequence: Sequence::new(0),
+    };
+    let mut machine = LogMachine::new();
+    for number in 0..17_000 {
+        apply_for_kafka(&mut machine, NOW, None, first_of(number));
+    }
+    let last_append = machine.log_time().now().get();
+    let later = NOW + 6 * 60_000;
+    for absent_at in [None, Some(last_append)] {
+        assert_eq!(apply_for_kafka(&mut machine, later, absent_at, first_of(0)), BatchOutcome::NotSearched);
+    }
+    let mut restored = LogMachine::new();
+    restored.install(&machine.snapshot()).unwrap();
+    assert_eq!(restored, machine);
+
+    let resumed = apply_for_kafka(&mut machine, later, Some(last_append + 1), first_of(0));
+    assert_eq!(resumed, BatchOutcome::Appended(range(17_000, 17_001)));
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: No trim and no pass goes beyond the last stable offset.
 
-use quipu_formats::stored::AbortedRow;
+use quipu_formats::stored::{AbortedRow, AppendConditions};
 use quipu_protocol::batch::{BatchHeader, BatchKind, Marker};
 use quipu_protocol::v1::TransactionKey;
 use quipu_protocol::{Index, Offset};
@@ -12,7 +12,7 @@ use crate::log::aborted::Aborted;
 use crate::log::isolation::LogRange;
 use crate::log::offsets::MAX_OFFSET;
 use crate::log::producers::ProducerState;
-use crate::participant::{MAX_OPEN_TRANSACTIONS, Participant};
+use crate::participant::Participant;
 use crate::types::{self, BatchOutcome};
 
 impl LogMachine {
@@ -46,24 +46,15 @@ impl LogMachine {
         self.producers.states().map(complete).collect()
     }
 
-    /// Keeps the producers with open transactions from being forgotten next.
-    pub(super) fn keep_open_producers(&mut self) {
-        let open = self.transactions.open();
-        if !open.is_empty() {
-            self.producers.renew_oldest(|id| open.contains_key(&id.get()), self.time.now());
-        }
-    }
-
     pub(super) fn refuses_transaction(
         &self,
         header: &BatchHeader,
-        key: Option<&TransactionKey>,
+        conditions: &AppendConditions,
     ) -> Option<BatchOutcome> {
-        let is_full = self.transactions.open().len() >= MAX_OPEN_TRANSACTIONS;
-        match (header.kind, key) {
+        match (header.kind, &conditions.transaction) {
             (BatchKind::Plain, None) => None,
             (BatchKind::Transactional, Some(key)) if key.producer == header.producer.map(Into::into) => {
-                if is_full && self.transactions.number_of(key).is_none() {
+                if self.transactions.number_of(key).is_none() && !self.transactions.has_room_for(&conditions.user) {
                     return Some(BatchOutcome::TooManyTransactions);
                 }
                 (!self.transactions.admits(key)).then_some(BatchOutcome::TransactionNotOpen)

@@ -20,7 +20,10 @@
 //! - The producers are a function of the log's commands: they expire by log time, and the bounds
 //!   are constants. With other bounds, a replica would accept appends that its peers refuse:
 //!   changing a bound changes the format.
-//! - An active producer is never forgotten. If there are too many, new ones are refused.
+//! - An active producer is never forgotten. If a user has too many, its new ones are refused.
+//! - The crowd of one user does not make the log forget the few producers of another one.
+
+mod accounts;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -31,6 +34,9 @@ use quipu_protocol::{Offset, OffsetRange, ProducerEpoch, ProducerId, Resolution,
 use super::offsets::MAX_OFFSET;
 use crate::machine::MachineError;
 use crate::types::{self, BatchOutcome};
+use accounts::{Account, Accounts, PRODUCER_SLOTS};
+
+pub use accounts::MAX_PRODUCER_SLOTS;
 
 /// Number of a producer's appends that are remembered. At most so many may be in flight under one
 /// producer id.
@@ -40,16 +46,19 @@ pub const REMEMBERED_APPENDS: usize = 64;
 /// h). Clients must stop retrying before.
 pub const PRODUCER_EXPIRY_MS: i64 = 24 * 60 * 60 * 1000;
 
-/// Maximum number of producers that a log remembers. A full log forgets the producer with the
-/// oldest last append if that is idle, and refuses the new one otherwise.
-///
-/// In a snapshot, a producer takes about 40 bytes after its first append, about 1 kB after
-/// [`REMEMBERED_APPENDS`], and 3.1 kB at most. All of them take 51 MB at most.
-pub const MAX_PRODUCERS: usize = 16_384;
+/// Number of producers, and of their slots, above which a log is crowded. It then forgets those that are not active.
+const CROWDED_PRODUCERS: usize = 16_384;
+const CROWDED_SLOTS: usize = MAX_PRODUCER_SLOTS / 4;
+
+/// Answer to a batch for which the log or its user has no slot.
+const NO_ROOM: BatchOutcome = BatchOutcome::TooManyProducers { limit: MAX_PRODUCER_SLOTS as u64 };
 
 /// Time after its last append for which a producer is active, in milliseconds of log time (5 min).
 /// A client that retries for less than that is never forgotten in between.
-pub(super) const PRODUCER_ACTIVE_MS: i64 = 5 * 60 * 1000;
+pub(in crate::log) const PRODUCER_ACTIVE_MS: i64 = 5 * 60 * 1000;
+
+/// Time by which the clock of a client or a node may be wrong, in ms. A producer is crowded out only after twice that.
+pub(in crate::log) const MAX_SKEW_MS: i64 = PRODUCER_ACTIVE_MS / 2;
 
 /// Number of low bits that distinguish the producer ids of one millisecond.
 const COUNTER_BITS: u32 = 20;
@@ -106,6 +115,12 @@ pub(crate) struct Producers {
     known: BTreeMap<ProducerId, Known>,
     /// The same producers by the log time of their last append.
     by_time: BTreeSet<(Timestamp, ProducerId)>,
+    /// Derived from `known`.
+    accounts: Accounts,
+    /// For each account, the log time of the last append of any producer that was forgotten before its expiry.
+    crowded_out: BTreeMap<Account, Timestamp>,
+    /// Log time of the newest batch from the future whose producer is not kept until then.
+    ahead_until: Option<Timestamp>,
     /// Newest id that was ever forgotten. Ids are allotted in order: refusing unknown ids up to
     /// this one refuses every id that may have appended before, whatever the clocks showed.
     forgotten: ProducerId,
@@ -118,13 +133,15 @@ pub(crate) struct Producers {
 
 impl PartialEq for Producers {
     fn eq(&self, other: &Self) -> bool {
-        let Self { known, by_time, forgotten, next, unissued: _ } = self;
+        let Self { known, by_time, accounts, crowded_out, ahead_until, forgotten, next, unissued: _ } = self;
         (known, by_time, forgotten, next) == (&other.known, &other.by_time, &other.forgotten, &other.next)
+            && (accounts, crowded_out, ahead_until) == (&other.accounts, &other.crowded_out, &other.ahead_until)
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
 struct Known {
+    account: Account,
     epoch: ProducerEpoch,
     last_append: Timestamp,
     /// Last appends of this epoch, oldest first. Empty only if the epoch was raised without an
@@ -172,25 +189,71 @@ impl Producers {
         id >= self.next && self.unissued.is_some_and(|unissued| ahead(unissued) > PRODUCER_EXPIRY_MS)
     }
 
-    /// Forgets producers whose last append is too long before the log time `now`.
-    pub(crate) fn expire(&mut self, now: Timestamp) {
-        while let Some((last_append, id)) = self.by_time.first().copied()
-            && now.get().saturating_sub(last_append.get()) > PRODUCER_EXPIRY_MS
-        {
-            self.forget(last_append, id);
+    /// Forgets the producers that have expired by the log time `now`, and in a crowded log all that are not active.
+    /// Those that `is_kept` accepts count as active instead. In a crowded log, so do those of small users.
+    pub(crate) fn expire(&mut self, now: Timestamp, is_kept: impl Fn(ProducerId) -> bool) {
+        while let Some((last_append, id)) = self.by_time.first().copied() {
+            let idle_ms = now.get().saturating_sub(last_append.get());
+            let has_expired = idle_ms > PRODUCER_EXPIRY_MS;
+            let is_crowded_out = idle_ms > PRODUCER_ACTIVE_MS && self.is_crowded();
+            if !has_expired && !is_crowded_out {
+                return;
+            }
+            let mut known = self.remove(id);
+            if is_kept(id) || (!has_expired && self.accounts.is_spared(known.account)) {
+                known.last_append = now;
+                self.insert(id, known);
+                continue;
+            }
+            if !self.is_forged(id) {
+                self.forgotten = self.forgotten.max(id);
+            }
+            if !has_expired {
+                self.note_crowded_out(known.account, last_append);
+            }
         }
     }
 
-    /// Counts the oldest producers as active, for as long as `is_kept` accepts them.
-    pub(crate) fn renew_oldest(&mut self, is_kept: impl Fn(ProducerId) -> bool, now: Timestamp) {
-        while let Some((last_append, id)) = self.by_time.first().copied()
-            && now.get().saturating_sub(last_append.get()) > PRODUCER_ACTIVE_MS
-            && let Some(known) = self.known.get_mut(&id).filter(|_| is_kept(id))
-        {
-            known.last_append = now;
-            self.by_time.pop_first();
-            self.by_time.insert((now, id));
+    fn note_crowded_out(&mut self, account: Account, last_append: Timestamp) {
+        let is_new_account = self.crowded_out.insert(account, last_append).is_none();
+        if is_new_account {
+            self.crowded_out.retain(|_, until| last_append.get().saturating_sub(until.get()) <= PRODUCER_EXPIRY_MS);
         }
+    }
+
+    /// Records that the last batch of `id` has timestamps in the future, up to the log time `until`.
+    ///
+    /// Once its producer is forgotten, its retry would look newer than all forgotten batches. So the producer is kept
+    /// until then. If slots are short, timestamps [prove nothing](Self::newest_forgotten) until then instead.
+    pub(crate) fn on_batch_ahead(&mut self, id: ProducerId, until: Timestamp) {
+        if self.accounts.total() > CROWDED_SLOTS {
+            self.ahead_until = self.ahead_until.max(Some(until));
+            return;
+        }
+        let mut known = self.remove(id);
+        known.last_append = known.last_append.max(until);
+        self.insert(id, known);
+    }
+
+    /// Log time of the newest timestamp that a batch may have if it was crowded out by `last_append`. `None` if that
+    /// may still be in the future.
+    pub(crate) fn newest_forgotten(&self, last_append: Timestamp, now: Timestamp) -> Option<Timestamp> {
+        let newest = self.ahead_until.map_or(last_append, |ahead| ahead.max(last_append));
+        (newest < now).then_some(newest)
+    }
+
+    fn is_crowded(&self) -> bool {
+        self.known.len() > CROWDED_PRODUCERS || self.accounts.total() > CROWDED_SLOTS
+    }
+
+    /// If the log may have forgotten the producer `id` of `user` although it had not expired by `now`: the latest log
+    /// time of its last append.
+    pub(crate) fn crowded_out_at(&self, id: ProducerId, user: &str, now: Timestamp) -> Option<Timestamp> {
+        if self.crowded_out.is_empty() || id > self.forgotten || self.known.contains_key(&id) {
+            return None;
+        }
+        let until = *self.crowded_out.get(&Account::of(user))?;
+        (now.get().saturating_sub(until.get()) <= PRODUCER_EXPIRY_MS).then_some(until)
     }
 
     pub(crate) fn states(&self) -> impl Iterator<Item = ProducerState> {
@@ -203,12 +266,18 @@ impl Producers {
         })
     }
 
-    fn forget(&mut self, last_append: Timestamp, id: ProducerId) {
-        self.by_time.remove(&(last_append, id));
-        self.known.remove(&id);
-        if !self.is_forged(id) {
-            self.forgotten = self.forgotten.max(id);
-        }
+    fn insert(&mut self, id: ProducerId, known: Known) {
+        self.accounts.resize(known.account, 0, known.slots());
+        self.by_time.insert((known.last_append, id));
+        self.known.insert(id, known);
+        assert_eq!(self.known.len(), self.by_time.len(), "every producer known is in the order of times once");
+    }
+
+    fn remove(&mut self, id: ProducerId) -> Known {
+        let known = self.known.remove(&id).expect("a producer in the order of times is known");
+        self.by_time.remove(&(known.last_append, id));
+        self.accounts.resize(known.account, known.slots(), 0);
+        known
     }
 
     /// Answer to a batch of which it is unknown if it repeats an applied one; `None` if that is
@@ -233,7 +302,8 @@ impl Producers {
         matches!(rule, Newcomers::Resuming { below } if id <= self.forgotten || id < below)
     }
 
-    /// Accepts `count` records from `producer` at offset `base`. A refused append changes nothing.
+    /// Accepts `count` records from `producer` at offset `base`. A new producer counts for `user`. A refused append
+    /// changes nothing.
     pub(crate) fn append(
         &mut self,
         producer: Producer,
@@ -241,64 +311,76 @@ impl Producers {
         base: Offset,
         now: Timestamp,
         rule: Newcomers,
+        user: &str,
     ) -> BatchOutcome {
         debug_assert!(count > 0, "a batch has records");
         let append = Remembered { first: producer.sequence, last: producer.sequence.advance(count - 1), base };
-        let starts = producer.sequence == Sequence::new(0);
-        match self.known.get_mut(&producer.id) {
-            None => {
-                match self.may_be_new(producer.id) {
-                    true if starts => {}
-                    _ if self.may_resume(producer.id, rule) => quipu_protocol::point!("producer-resumed"),
-                    // Its earlier batches are being retried.
-                    true if rule != Newcomers::Strict => {
-                        return BatchOutcome::OutOfSequence { expected: Sequence::new(0) };
-                    }
-                    _ => return BatchOutcome::UnknownProducer,
-                }
-                if !self.make_room(now) {
-                    return BatchOutcome::TooManyProducers { limit: MAX_PRODUCERS as u64 };
-                }
-                let appends = VecDeque::from([append]);
-                let known = Known { epoch: producer.epoch, last_append: now, appends, ended: None };
-                self.known.insert(producer.id, known);
-            }
-            Some(known) if known.is_over(producer.epoch) => {
-                return BatchOutcome::ProducerFenced { current: known.epoch };
-            }
-            Some(known) if producer.epoch > known.epoch => {
-                if !starts {
-                    return BatchOutcome::OutOfSequence { expected: Sequence::new(0) };
-                }
-                self.by_time.remove(&(known.last_append, producer.id));
-                known.end_epoch();
-                known.epoch = producer.epoch;
-                known.last_append = now;
-                known.appends.push_back(append);
-            }
-            Some(known) => {
-                if let Some(range) = known.repeats(append) {
-                    return BatchOutcome::Duplicate(range);
-                }
-                let expected = known.next();
-                if producer.sequence != expected {
-                    return BatchOutcome::OutOfSequence { expected };
-                }
-                if known.appends.len() == REMEMBERED_APPENDS {
-                    known.appends.pop_front();
-                }
-                known.appends.push_back(append);
-                // All appends of an entry have the same time.
-                if known.last_append == now {
-                    return BatchOutcome::Appended(types::range(base, count.into()));
-                }
-                self.by_time.remove(&(known.last_append, producer.id));
-                known.last_append = now;
+        let Some(known) = self.known.get_mut(&producer.id) else {
+            return self.append_first(producer, append, now, rule, user);
+        };
+        if known.is_over(producer.epoch) {
+            return BatchOutcome::ProducerFenced { current: known.epoch };
+        }
+        let begins_epoch = producer.epoch > known.epoch;
+        if !begins_epoch && let Some(range) = known.repeats(append) {
+            return BatchOutcome::Duplicate(range);
+        }
+        let expected = if begins_epoch { Sequence::new(0) } else { known.next() };
+        if producer.sequence != expected {
+            return BatchOutcome::OutOfSequence { expected };
+        }
+        let replaces_oldest = !begins_epoch && known.appends.len() == REMEMBERED_APPENDS;
+        if !replaces_oldest && !self.accounts.has_reserve(known.account, 1) {
+            return NO_ROOM;
+        }
+
+        let slots_before = known.slots();
+        if begins_epoch {
+            known.end_epoch();
+            known.epoch = producer.epoch;
+        }
+        if replaces_oldest {
+            known.appends.pop_front();
+        }
+        known.appends.push_back(append);
+        self.accounts.resize(known.account, slots_before, known.slots());
+        // All appends of an entry have the same time.
+        if known.last_append < now {
+            self.by_time.remove(&(known.last_append, producer.id));
+            self.by_time.insert((now, producer.id));
+            known.last_append = now;
+        }
+        BatchOutcome::Appended(types::range(base, count.into()))
+    }
+
+    /// Accepts the batch of a producer that the log does not know.
+    fn append_first(
+        &mut self,
+        producer: Producer,
+        append: Remembered,
+        now: Timestamp,
+        rule: Newcomers,
+        user: &str,
+    ) -> BatchOutcome {
+        let may_be_new = self.may_be_new(producer.id);
+        let is_new = may_be_new && producer.sequence == Sequence::new(0);
+        if !is_new {
+            if self.may_resume(producer.id, rule) {
+                quipu_protocol::point!("producer-resumed");
+            } else if may_be_new && rule != Newcomers::Strict {
+                // Its earlier batches are being retried.
+                return BatchOutcome::OutOfSequence { expected: Sequence::new(0) };
+            } else {
+                return BatchOutcome::UnknownProducer;
             }
         }
-        self.by_time.insert((now, producer.id));
-        assert_eq!(self.known.len(), self.by_time.len(), "every producer known is in the order of times once");
-        BatchOutcome::Appended(types::range(base, count.into()))
+        let account = Account::of(user);
+        if !self.accounts.has_room_for_producer(account) {
+            return NO_ROOM;
+        }
+        let appends = VecDeque::from([append]);
+        self.insert(producer.id, Known { account, epoch: producer.epoch, last_append: now, appends, ended: None });
+        BatchOutcome::Appended(append.range())
     }
 
     /// Offsets of `count` records of `producer`, if they repeat a remembered append.
@@ -311,56 +393,45 @@ impl Producers {
 
     /// Settles the outcome of the append of `producer` that begins with its sequence, at log time
     /// `now`. If it was not applied, its epoch ends, so that it never will be.
-    pub(crate) fn resolve(&mut self, producer: Producer, now: Timestamp) -> Resolution {
+    pub(crate) fn resolve(&mut self, producer: Producer, now: Timestamp, user: &str) -> Resolution {
         let Producer { id, epoch, sequence } = producer;
-        let Some(known) = self.known.get_mut(&id) else {
-            if !self.may_be_new(id) {
-                return Resolution::Forgotten;
-            }
-            if !self.make_room(now) {
-                // Unknown ids up to this one are refused, so that the append cannot be applied any
-                // more.
-                self.forgotten = self.forgotten.max(id);
-                return Resolution::NotAppended;
-            }
-            let mut known = Known { epoch, last_append: now, appends: VecDeque::new(), ended: None };
+        if let Some(known) = self.known.get_mut(&id) {
+            let slots_before = known.slots();
+            let resolution = known.resolve(epoch, sequence);
+            self.accounts.resize(known.account, slots_before, known.slots());
+            return resolution;
+        }
+        if !self.may_be_new(id) {
+            return Resolution::Forgotten;
+        }
+        let account = Account::of(user);
+        if self.accounts.has_reserve(account, PRODUCER_SLOTS) {
+            let mut known = Known { account, epoch, last_append: now, appends: VecDeque::new(), ended: None };
             known.raise_epoch();
-            self.known.insert(id, known);
-            self.by_time.insert((now, id));
-            return Resolution::NotAppended;
-        };
-        if let Some(ended) = known.ended.as_ref().filter(|ended| ended.epoch == epoch) {
-            return resolved_of(&ended.appends, ended.next, sequence);
+            self.insert(id, known);
+        } else {
+            // Unknown ids up to this one are refused, so that the append cannot be applied any more.
+            self.forgotten = self.forgotten.max(id);
         }
-        if epoch < known.epoch {
-            // Nothing was appended between the remembered epoch and this one.
-            let nothing_appended = known.ended.as_ref().is_none_or(|ended| epoch > ended.epoch);
-            return if nothing_appended { Resolution::NotAppended } else { Resolution::Forgotten };
-        }
-        if epoch > known.epoch {
-            // Nothing was appended under this epoch, and nothing may be from now on.
-            known.end_epoch();
-            known.epoch = epoch;
-            known.raise_epoch();
-            return Resolution::NotAppended;
-        }
-        let resolved = resolved_of(&known.appends, known.next(), sequence);
-        if resolved == Resolution::NotAppended {
-            known.raise_epoch();
-        }
-        resolved
+        Resolution::NotAppended
     }
 
-    /// Makes room for one more producer at log time `now`. Returns false if every producer is
-    /// active.
-    fn make_room(&mut self, now: Timestamp) -> bool {
-        let oldest = self.by_time.first().copied().filter(|_| self.known.len() >= MAX_PRODUCERS);
-        let Some((last_append, id)) = oldest else { return true };
-        if now.get().saturating_sub(last_append.get()) <= PRODUCER_ACTIVE_MS {
-            return false;
-        }
-        self.forget(last_append, id);
-        true
+    /// Returns true if a leader may propose to resolve an append of `id`. This refuses long before [`Self::resolve`] runs
+    /// out of slots, which would lock out the new producers of all users.
+    pub(crate) fn has_room_to_resolve(&self, id: ProducerId, user: &str) -> bool {
+        self.known.contains_key(&id) || self.accounts.has_room_for_producer(Account::of(user))
+    }
+
+    /// The accounts whose producers were crowded out; part of a snapshot.
+    pub(crate) fn crowded_out(&self) -> Vec<stored::CrowdedOut> {
+        let encode =
+            |(account, until): (&Account, &Timestamp)| stored::CrowdedOut { account: account.0, until: until.get() };
+        self.crowded_out.iter().map(encode).collect()
+    }
+
+    /// Time until which timestamps prove nothing; part of a snapshot.
+    pub(crate) fn ahead_until(&self) -> Option<Timestamp> {
+        self.ahead_until
     }
 
     /// Newest id that was ever forgotten; part of a snapshot.
@@ -373,9 +444,9 @@ impl Producers {
         self.next
     }
 
-    /// Number of producers.
-    pub(crate) fn count(&self) -> usize {
-        self.known.len()
+    /// Used part of [`MAX_PRODUCER_SLOTS`].
+    pub(crate) fn slots(&self) -> usize {
+        self.accounts.total()
     }
 
     /// Encodes the producers for a snapshot, by id.
@@ -384,6 +455,7 @@ impl Producers {
             .iter()
             .map(|(id, known)| stored::Producer {
                 id: id.get(),
+                account: known.account.0,
                 epoch: known.epoch.get().into(),
                 last_append: known.last_append.get(),
                 appends: appends_snapshot(&known.appends),
@@ -397,9 +469,15 @@ impl Producers {
     }
 
     /// Decodes the producers of a snapshot.
-    pub(crate) fn from_snapshot(snapshot: &[stored::Producer], forgotten: ProducerId) -> Result<Self, MachineError> {
-        let mut producers = Self { forgotten, ..Self::default() };
-        for producer in snapshot {
+    pub(crate) fn from_snapshot(snapshot: &stored::LogState) -> Result<Self, MachineError> {
+        let decode = |stored: &stored::CrowdedOut| (Account(stored.account), Timestamp::new(stored.until));
+        let mut producers = Self {
+            forgotten: ProducerId::new(snapshot.forgotten_producer),
+            crowded_out: snapshot.crowded_out.iter().map(decode).collect(),
+            ahead_until: snapshot.ahead_until.map(Timestamp::new),
+            ..Self::default()
+        };
+        for producer in &snapshot.producers {
             let id = ProducerId::new(producer.id);
             let epoch = epoch_of(producer.epoch)?;
             if producer.appends.is_empty() && producer.ended.is_none() {
@@ -411,20 +489,47 @@ impl Producers {
             if ended.as_ref().is_some_and(|ended| ended.epoch > epoch) {
                 return Err(refuse(format!("producer {id} has ended a later epoch than its own")));
             }
-            let known = Known { epoch, last_append, appends, ended };
-            if producers.known.insert(id, known).is_some() {
+            if producers.known.contains_key(&id) {
                 return Err(refuse(format!("producer {id} twice")));
             }
-            producers.by_time.insert((last_append, id));
+            producers.insert(id, Known { account: Account(producer.account), epoch, last_append, appends, ended });
         }
-        if producers.known.len() > MAX_PRODUCERS {
-            return Err(refuse(format!("{} producers", producers.known.len())));
+        if producers.slots() > MAX_PRODUCER_SLOTS {
+            return Err(refuse(format!("{} slots", producers.slots())));
         }
         Ok(producers)
     }
 }
 
 impl Known {
+    fn slots(&self) -> usize {
+        PRODUCER_SLOTS + self.appends.len() + self.ended.as_ref().map_or(0, |ended| ended.appends.len())
+    }
+
+    /// See [`Producers::resolve`].
+    fn resolve(&mut self, epoch: ProducerEpoch, sequence: Sequence) -> Resolution {
+        if let Some(ended) = self.ended.as_ref().filter(|ended| ended.epoch == epoch) {
+            return resolved_of(&ended.appends, ended.next, sequence);
+        }
+        if epoch < self.epoch {
+            // Nothing was appended between the remembered epoch and this one.
+            let nothing_appended = self.ended.as_ref().is_none_or(|ended| epoch > ended.epoch);
+            return if nothing_appended { Resolution::NotAppended } else { Resolution::Forgotten };
+        }
+        if epoch > self.epoch {
+            // Nothing was appended under this epoch, and nothing may be from now on.
+            self.end_epoch();
+            self.epoch = epoch;
+            self.raise_epoch();
+            return Resolution::NotAppended;
+        }
+        let resolved = resolved_of(&self.appends, self.next(), sequence);
+        if resolved == Resolution::NotAppended {
+            self.raise_epoch();
+        }
+        resolved
+    }
+
     /// The sequence that follows its last append.
     fn next(&self) -> Sequence {
         self.appends.back().map_or(Sequence::new(0), |append| append.last.advance(1))

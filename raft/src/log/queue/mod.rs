@@ -30,7 +30,7 @@ use quipu_formats::stored;
 use quipu_protocol::environment::Clock;
 use quipu_protocol::trace::TraceContext;
 use quipu_protocol::v1::TransactionKey;
-use quipu_protocol::{LogConfig, Offset, WriterEpoch};
+use quipu_protocol::{LogConfig, Offset, Timestamp, UserName, WriterEpoch};
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::commands::IssuedProducers;
@@ -134,8 +134,12 @@ pub struct AppendConditions {
     pub cursors: Vec<stored::CarriedCommit>,
     /// Rule for a producer that the log does not know.
     pub newcomers: Newcomers,
+    /// Log time until which a search has shown that the batch of a forgotten producer was not stored.
+    pub absent_at: Option<Timestamp>,
     /// Transaction of a transactional batch, or of a marker.
     pub transaction: Option<Box<TransactionKey>>,
+    /// User whose shares of the log's limits a new producer, transaction or cursor uses.
+    pub user: Option<UserName>,
 }
 
 /// Sends the answer to one append.

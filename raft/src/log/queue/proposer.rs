@@ -8,7 +8,7 @@ use futures_util::FutureExt as _;
 use quipu_formats::stored;
 use quipu_formats::stored::log_command::Command;
 use quipu_protocol::environment::Clock;
-use quipu_protocol::{Offset, WriterEpoch};
+use quipu_protocol::{Offset, Timestamp, WriterEpoch};
 use quipu_storage::journal::Journal;
 
 use super::waiting::{self, CommandResponder, refuse};
@@ -150,6 +150,8 @@ pub(super) fn conditions_of(taken: &[QueuedAppend]) -> Vec<stored::AppendConditi
         expected_end: waiting.conditions.expected_end.map(Offset::get),
         cursors: waiting.conditions.cursors.clone(),
         transaction: waiting.conditions.transaction.as_deref().cloned(),
+        user: waiting.conditions.user.as_ref().map(ToString::to_string).unwrap_or_default(),
+        absent_at: waiting.conditions.absent_at.map(Timestamp::get),
         resumes_below: match waiting.conditions.newcomers {
             Newcomers::Strict => None,
             Newcomers::Resuming { below } => Some(below.get()),
@@ -227,6 +229,7 @@ fn outcome(outcome: BatchOutcome) -> Result<Appended, AppendError> {
         BatchOutcome::CursorRefused { cursor, refusal } => Err(AppendError::CursorRefused { cursor, refusal }),
         BatchOutcome::ProducerFenced { current } => Err(AppendError::ProducerFenced { current }),
         BatchOutcome::OutOfSequence { expected } => Err(AppendError::OutOfSequence { expected }),
+        BatchOutcome::NotSearched => Err(AppendError::NotSearched),
         BatchOutcome::UnknownProducer => Err(AppendError::UnknownProducer),
         BatchOutcome::TooManyProducers { limit } => Err(AppendError::TooManyProducers { limit }),
         BatchOutcome::TransactionNotOpen => Err(AppendError::TransactionNotOpen),

@@ -143,7 +143,7 @@ pub(super) fn refuse<T, E: From<CommandError>>(
 /// Returns true for a commit that moves a hold forward. It frees space, so a full disk does not refuse it.
 pub(super) fn advances_hold(group: &Group<LogMachine>, command: &stored::CursorCommand) -> bool {
     use stored::cursor_command::Action;
-    let stored::CursorCommand { cursor, action: Some(Action::Commit(commit)) } = command else {
+    let stored::CursorCommand { cursor, action: Some(Action::Commit(commit)), .. } = command else {
         return false;
     };
     let is_ahead = |log: &LogMachine, held: u64| held < commit.position && commit.position <= log.range().end().get();
@@ -187,7 +187,7 @@ mod tests {
     fn with_metadata(cursor: &str, bytes: u64) -> stored::CursorCommand {
         let metadata = vec![0; usize::try_from(bytes).expect("small")].into();
         let action = Action::Commit(stored::CommitCursor { position: 1, metadata, ..stored::CommitCursor::default() });
-        stored::CursorCommand { cursor: cursor.to_owned(), action: Some(action) }
+        stored::CursorCommand { cursor: cursor.to_owned(), action: Some(action), user: String::new() }
     }
 
     fn queue() -> AppendQueue {

@@ -7,7 +7,9 @@ use quipu_storage::journal::MAX_WAITING_CLIENT_READS;
 use super::RaftNode;
 use crate::coordinator::{self, CoordinatorFootprint, CoordinatorReplica};
 use crate::gauge::Gauge;
-use crate::log::{LogMachine, LogOptions, LogReplica, MAX_CARRIED_BYTES, MAX_CURSORS, MAX_PRODUCERS, QueueFootprint};
+use crate::log::{
+    LogMachine, LogOptions, LogReplica, MAX_CARRIED_BYTES, MAX_CURSORS, MAX_PRODUCER_SLOTS, QueueFootprint,
+};
 use crate::peers::bounds::MAX_APPEND_BYTES_IN_FLIGHT;
 
 /// Largest number of journal reads that one group has in flight: one to apply entries, one for
@@ -37,7 +39,7 @@ impl RaftNode {
             of("entries-in-flight", |queue, options| (queue.entries_in_flight, options.entries_in_flight as u64)),
             of("waiting-commands", |queue, options| (queue.commands, options.waiting_commands as u64)),
             Gauge::worst("cursors", logs.iter().map(|log| (cursors(log), MAX_CURSORS as u64))),
-            Gauge::worst("producers", logs.iter().map(|log| (producers(log), MAX_PRODUCERS as u64))),
+            Gauge::worst("producers", logs.iter().map(|log| (producers(log), MAX_PRODUCER_SLOTS as u64))),
         ];
         let mut gauges: Vec<Gauge> = queued.into_iter().flatten().collect();
         gauges.extend(self.coordinator_gauges());
@@ -114,5 +116,5 @@ fn cursors(log: &LogReplica) -> u64 {
 }
 
 fn producers(log: &LogReplica) -> u64 {
-    log.group().view(LogMachine::producers) as u64
+    log.group().view(LogMachine::producer_slots) as u64
 }

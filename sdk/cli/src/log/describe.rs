@@ -75,9 +75,10 @@ pub(super) async fn run(arguments: DescribeArguments, client: &Client) -> Result
         let (state, entries) = (described.cursor_bytes, counted(described.cursor_entry_bytes, "byte", "bytes"));
         writeln!(output, "  cursors  {cursors}, {state} B of state; {entries} written by commits so far")?;
     }
-    for HoldUsage { hold: Hold { cursor, offset, until }, bytes } in &described.holds {
+    for HoldUsage { hold: Hold { cursor, owner, offset, until }, bytes } in &described.holds {
         let (bytes, until) = (counted(*bytes, "byte", "bytes"), until_text(*until));
-        writeln!(output, "  hold     {cursor} keeps {bytes} from offset {offset} on, {until}")?;
+        let owner = owner.as_ref().map(|owner| format!(" of user {owner}")).unwrap_or_default();
+        writeln!(output, "  hold     {cursor}{owner} keeps {bytes} from offset {offset} on, {until}")?;
     }
     match leader {
         Some(node) => writeln!(output, "  leader   node {node}, term {term}")?,

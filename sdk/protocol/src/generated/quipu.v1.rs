@@ -417,7 +417,8 @@ pub struct HoldBeforeStart {
 /// The cursor would hold a position in another log. It can hold only the log that stores it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HoldOfOtherLog {}
-/// The log has the maximum number of active holds (max_holds).
+/// The log has the maximum number of active holds (max_holds), or the user has as many as
+/// are still free.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TooManyHolds {
     #[prost(uint64, tag = "1")]
@@ -448,8 +449,8 @@ pub struct CursorBeyondEnd {
     #[prost(uint64, tag = "1")]
     pub end: u64,
 }
-/// The log has the maximum number of cursors (max_cursors). Delete some, or wait until
-/// some expire.
+/// The log has the maximum number of cursors (max_cursors), or the user has as many as are
+/// still free. Delete some, or wait until some expire.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TooManyCursors {
     #[prost(uint64, tag = "1")]
@@ -587,6 +588,10 @@ pub struct Hold {
     /// Time at which it ends unless the cursor is committed, ms since 1970.
     #[prost(int64, tag = "3")]
     pub until: i64,
+    /// User that has last committed or claimed the cursor. Empty without access control, and
+    /// for a checkpoint or an upload.
+    #[prost(string, tag = "4")]
+    pub owner: ::prost::alloc::string::String,
 }
 /// The replica has not applied the requested records in time.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1608,6 +1613,9 @@ pub struct Cursor {
     /// Its present or last hold; unset if it never had one.
     #[prost(message, optional, tag = "7")]
     pub hold: ::core::option::Option<CursorHold>,
+    /// User of the last commit or claim; empty without access control.
+    #[prost(string, tag = "8")]
+    pub owner: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CursorHold {
@@ -1643,7 +1651,7 @@ pub mod cursor_hold {
         Expired = 3,
         /// It kept more than the log's max_hold_bytes.
         TooManyBytes = 4,
-        /// A forced trim has deleted its records.
+        /// A trim has deleted its records: it was forced, or the owner had been deleted.
         Trimmed = 5,
     }
     impl State {

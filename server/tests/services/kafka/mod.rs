@@ -1,6 +1,7 @@
 //! Kafka's protocol, request by request. tests/kafka has the tests with real clients.
 
 pub(crate) mod client;
+mod forgotten;
 
 use quipu_kafka::*;
 use quipu_protocol::batch::{BatchBuilder, Compression, EXPECTED_OFFSET_HEADER, Record, WRITER_EPOCH_HEADER};

@@ -6,7 +6,7 @@ use quipu_protocol::access::{Action, Subject};
 use quipu_protocol::v1::cluster_client::ClusterClient;
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{LogName, UserName, v1};
-use quipu_sdk::{Login, ProducerConfig, ReaderConfig};
+use quipu_sdk::{Login, Offset, ProducerConfig, ReaderConfig};
 use tonic::Streaming;
 
 use super::cluster::Cluster;
@@ -43,6 +43,48 @@ async fn cluster_with_log() -> Cluster {
     let cluster = Cluster::start().await;
     cluster.create_log(LOG).await;
     cluster
+}
+
+#[tokio::test]
+async fn hold_names_its_owner_and_stops_no_trim_once_that_is_deleted() {
+    let cluster = cluster_with_log().await;
+    let log: LogName = parsed(LOG);
+    let operator = cluster.user("operator", &[(Action::Administer, LOG)]).await.client();
+    for (position, user) in [(0, "ann"), (1, "bob")] {
+        let identity = cluster.user(user, &APPEND_AND_READ).await;
+        Appends::open(identity.link()).await.append().await.expect("is appended");
+        let cursor = identity.client().cursor(&log, &parsed(&format!("of-{user}")));
+        within(cursor.commit_as(cursor.at(Offset::new(position)).holding(MINUTE))).await.expect("holds");
+    }
+    let cursors = within(operator.cursors(&log, "")).await.expect("are listed");
+    let owners: Vec<_> = cursors.into_iter().map(|cursor| cursor.owner).collect();
+    assert_eq!(owners, [Some(parsed("ann")), Some(parsed("bob"))]);
+    let refusal = within(operator.trim(&log, Offset::new(1))).await.expect_err("is held").to_string();
+    assert!(refusal.contains("of user ann"), "{refusal}");
+
+    within(cluster.access().delete_user(&parsed("ann"))).await.expect("is deleted");
+    let refusal = within(operator.trim(&log, Offset::new(2))).await.expect_err("is held").to_string();
+    assert!(refusal.contains("of user bob") && !refusal.contains("ann"), "{refusal}");
+    let range = within(operator.trim(&log, Offset::new(1))).await.expect("passes the hold of the deleted user");
+    assert_eq!(range.start(), Offset::new(1));
+}
+
+#[tokio::test]
+async fn hold_that_two_users_have_used_outlasts_the_deletion_of_the_second() {
+    let cluster = cluster_with_log().await;
+    let (log, name): (LogName, _) = (parsed(LOG), parsed("billing"));
+    let operator = cluster.user("operator", &[(Action::Administer, LOG)]).await.client();
+    for user in ["program", "person"] {
+        let identity = cluster.user(user, &APPEND_AND_READ).await;
+        Appends::open(identity.link()).await.append().await.expect("is appended");
+        let cursor = identity.client().cursor(&log, &name);
+        for _ in 0..2 {
+            within(cursor.commit_as(cursor.at(Offset::ZERO).holding(MINUTE))).await.expect("holds");
+        }
+    }
+    within(cluster.access().delete_user(&parsed("person"))).await.expect("is deleted");
+    let refusal = within(operator.trim(&log, Offset::new(1))).await.expect_err("is held").to_string();
+    assert!(refusal.contains("billing"), "{refusal}");
 }
 
 #[tokio::test]

@@ -30,6 +30,8 @@ enum Share {
     Of(Quota),
     /// A fixed share for each user.
     Fixed,
+    /// Each user may have as much as is still free.
+    Half,
     /// The limit belongs to one log, stream or group, whose users trust each other.
     Local,
     /// Calls wait for their turn, and nothing is kept for long.
@@ -39,7 +41,7 @@ enum Share {
 }
 
 /// All limits, by the names of their gauges where they have one.
-const LIMITS: [(&str, Share); 15] = [
+const LIMITS: [(&str, Share); 16] = [
     ("logs", Share::Of(Quota::Logs)),
     ("disk", Share::Of(Quota::StoredBytes)),
     ("audit-log", Share::Of(Quota::AuditBytes)),
@@ -50,7 +52,8 @@ const LIMITS: [(&str, Share); 15] = [
     ("writer-sessions", Share::Of(Quota::WriterSessions)),
     ("transactional-ids", Share::Of(Quota::TransactionalIds)),
     ("audit-records http-connections listed-resync-sessions permissions-of-a-user consumer-bytes", Share::Fixed),
-    ("cursors holds uploads producers members-of-a-group waiting-commands entries-in-flight", Share::Local),
+    ("producers cursors holds", Share::Half),
+    ("uploads members-of-a-group waiting-commands entries-in-flight", Share::Local),
     ("append-queue-batches append-queue-bytes append-stream-appends append-stream-bytes", Share::Local),
     (
         "staged-bytes tail-cache-bytes waiting-client-reads read-ahead-readers read-buffer-bytes wake-ups-by-request \

@@ -120,7 +120,7 @@ pub struct TracedCommand {
     pub trace: ::prost::bytes::Bytes,
 }
 /// Moves the log's start forward, to min(`to`, end). The start never moves back.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Trim {
     #[prost(uint64, tag = "1")]
     pub to: u64,
@@ -130,6 +130,9 @@ pub struct Trim {
     /// Holds of offsets before this one keep too many bytes, and do not stop the trim.
     #[prost(uint64, tag = "51")]
     pub past_before: u64,
+    /// Users that do not exist any more. Their holds do not stop the trim.
+    #[prost(string, repeated, tag = "52")]
+    pub deleted_users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Ends the hold of a cursor. Changes nothing if it has none.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -243,6 +246,9 @@ pub struct CursorHold {
     pub ms: u64,
     #[prost(enumeration = "HoldState", tag = "3")]
     pub state: i32,
+    /// True if several users have used its cursor while that has held records.
+    #[prost(bool, tag = "4")]
+    pub is_shared: bool,
 }
 /// Batches of several callers, in the order in which they get their offsets. Each is
 /// accepted or rejected on its own.
@@ -266,6 +272,9 @@ pub struct AppendBatches {
 pub struct CursorCommand {
     #[prost(string, tag = "1")]
     pub cursor: ::prost::alloc::string::String,
+    /// The caller; empty without access control.
+    #[prost(string, tag = "5")]
+    pub user: ::prost::alloc::string::String,
     #[prost(oneof = "cursor_command::Action", tags = "2, 3, 4")]
     pub action: ::core::option::Option<cursor_command::Action>,
 }
@@ -347,6 +356,12 @@ pub struct AppendConditions {
     /// Set for a transactional batch, and for a marker.
     #[prost(message, optional, tag = "5")]
     pub transaction: ::core::option::Option<::quipu_protocol::v1::TransactionKey>,
+    /// User whose shares of the log's limits the batch uses. Empty without access control, and if it needs none.
+    #[prost(string, tag = "6")]
+    pub user: ::prost::alloc::string::String,
+    /// Log time until which a search has shown that the batch of a forgotten producer was not stored.
+    #[prost(int64, optional, tag = "7")]
+    pub absent_at: ::core::option::Option<i64>,
 }
 /// A commit that an append carries.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -383,7 +398,7 @@ pub struct ReleaseWriter {
 }
 /// Settles the outcome of one append of a producer. If its batch was not appended, it
 /// never will be.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Resolve {
     #[prost(int64, tag = "1")]
     pub producer_id: i64,
@@ -392,6 +407,9 @@ pub struct Resolve {
     /// Sequence of the append's first record.
     #[prost(int32, tag = "3")]
     pub sequence: i32,
+    /// The caller; empty without access control.
+    #[prost(string, tag = "4")]
+    pub user: ::prost::alloc::string::String,
 }
 /// A command to the catalog. An unknown command stops the replica, because a newer version
 /// has written it.
@@ -797,6 +815,12 @@ pub struct LogState {
     /// this one may have appended before.
     #[prost(int64, tag = "16")]
     pub forgotten_producer: i64,
+    /// The accounts that have had a producer forgotten before its expiry, in their order.
+    #[prost(message, repeated, tag = "19")]
+    pub crowded_out: ::prost::alloc::vec::Vec<CrowdedOut>,
+    /// Log time of the newest batch from the future whose producer is not kept until then.
+    #[prost(int64, optional, tag = "20")]
+    pub ahead_until: ::core::option::Option<i64>,
     /// Bytes of all batches that have got offsets so far.
     #[prost(uint64, tag = "17")]
     pub bytes: u64,
@@ -854,6 +878,9 @@ pub struct Cursor {
     /// Its present or last hold; unset if it never had one.
     #[prost(message, optional, tag = "8")]
     pub hold: ::core::option::Option<CursorHold>,
+    /// User of the last commit or claim; empty without access control.
+    #[prost(string, tag = "9")]
+    pub owner: ::prost::alloc::string::String,
 }
 /// Newest timestamp of each block of entries with records.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -918,6 +945,18 @@ pub struct Producer {
     /// The previous epoch, if there was one.
     #[prost(message, optional, tag = "5")]
     pub ended: ::core::option::Option<EndedEpoch>,
+    /// Hash of the user that has sent its first batch; 0 without access control.
+    #[prost(fixed32, tag = "6")]
+    pub account: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CrowdedOut {
+    /// See Producer.account.
+    #[prost(fixed32, tag = "1")]
+    pub account: u32,
+    /// Log time of the last append of any of its producers that were forgotten.
+    #[prost(int64, tag = "2")]
+    pub until: i64,
 }
 /// Epoch of a producer that was ended by a newer one.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1984,6 +2023,9 @@ pub struct OpenTransaction {
     /// In a coordinator.
     #[prost(string, repeated, tag = "3")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// In a log: the user that has sent its first batch.
+    #[prost(string, tag = "4")]
+    pub user: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EndedTransaction {

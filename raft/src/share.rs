@@ -1,0 +1,27 @@
+//! The rule by which users share a limit of a log.
+//!
+//! A user may take more only while it has less than is free. So the first user gets half of the limit, the second a
+//! quarter, and no single user takes the rest. The rule needs no setting, and is the same on all replicas.
+
+/// Returns true if a user that has `own` of the `used` part of `limit` may take `more`.
+///
+/// Without access control there are no users to protect from each other: `own` is 0 then.
+pub(crate) const fn has_room(limit: usize, used: usize, own: usize, more: usize) -> bool {
+    used + own + more <= limit
+}
+
+#[cfg(test)]
+mod tests {
+    use super::has_room;
+
+    #[test]
+    fn each_user_gets_half_of_what_the_earlier_ones_have_left() {
+        let mut used = 0;
+        let shares = [(); 3].map(|()| {
+            let own = (0..).find(|own| !has_room(1_000, used + own, *own, 1)).expect("the limit is finite");
+            used += own;
+            own
+        });
+        assert_eq!(shares, [500, 250, 125]);
+    }
+}
