@@ -42,8 +42,8 @@ pub use catalog::{AccessRules, JoinToken, MAX_PERMISSIONS, Topic, User};
 pub use clocks::{NodeClock, Skew, Stamp};
 pub use coordinator::{
     ASSIGNORS, ConsumerGroup, ConsumerRefusal, CoordinatorError, CoordinatorReplica, DEFAULT_SESSION_MS,
-    JoinedGeneration, LogAssignment, MAX_CLIENT_BYTES, MAX_GROUP_LOGS, NewMember, Owner, Refused, TransactionAnswer,
-    WriterSession,
+    ExpectedProtocol, JoinedGeneration, LogAssignment, MAX_CLIENT_BYTES, MAX_GROUP_LOGS, NewMember, Owner, Refused,
+    TransactionAnswer, WriterSession,
 };
 pub use group::{
     BarrierError, Group, GroupOptions, GroupStatus, PeerSpace, ProposeError, Role, Staleness, StartError, StopReason,

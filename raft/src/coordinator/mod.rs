@@ -49,7 +49,7 @@ pub use commands::{Matched, NewMember, encode};
 pub use consumers::{ASSIGNORS, ConsumerGroup};
 pub use owner::Owner;
 pub(crate) use replica::CoordinatorFootprint;
-pub use replica::{CoordinatorError, CoordinatorReplica, JoinedGeneration, MemberAssignment};
+pub use replica::{CoordinatorError, CoordinatorReplica, ExpectedProtocol, JoinedGeneration, MemberAssignment};
 pub use state::{GroupCoordinator, Member, ReaderGroup};
 pub use writer_sessions::WriterSession;
 

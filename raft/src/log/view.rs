@@ -106,6 +106,11 @@ impl LogView {
         self.state.view(|log| log.archive().clone())
     }
 
+    /// The records before this offset are only in the object store.
+    pub fn tiered_end(&self) -> Offset {
+        self.state.view(|log| Offset::new(log.archive().stored_end))
+    }
+
     /// The part of the log that key compaction has changed.
     pub fn compaction(&self) -> v1::KeyCompaction {
         self.archive().compaction()

@@ -60,7 +60,7 @@ pub(super) async fn txn_offset_commit(call: &Call, request: txn::Request) -> Res
         let key = transaction
             .enlist(producer, &[coordinator], call.header.version >= 5)
             .await
-            .map_err(Failure::of_transaction)?;
+            .map_err(|error| Failure::of_enlisting(error, call.header.version >= 4))?;
         let stored = group.commit(sender, offsets, Some(key)).await;
         stored.map_err(|error| {
             Failure::from(error).replacing(ErrorCode::STALE_MEMBER_EPOCH, ErrorCode::ILLEGAL_GENERATION)
@@ -180,7 +180,9 @@ pub(super) async fn offset_delete(call: &Call, request: delete::Request) -> Resu
         let subscribed = group.look(subscriptions).await??;
         let mut logs = call.logs_of(&[Action::Read], asked).await;
         for (_, log) in logs.iter_mut().filter(|(key, _)| subscribed.contains(&key.name)).flat_map(|(_, logs)| logs) {
-            *log = Err(Failure::new(ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC, "a member reads the topic"));
+            if log.is_ok() {
+                *log = Err(Failure::new(ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC, "a member reads the topic"));
+            }
         }
         let deletion = DeleteOffsets { logs: successes(&logs).into_iter().map(LogId::get).collect() };
         group.change(None, GroupAction::DeleteOffsets(deletion)).await?;

@@ -78,6 +78,17 @@ impl Failure {
         Self::new(code, error.message)
     }
 
+    /// Converts the error of a write in a transaction. A client that knows TRANSACTION_ABORTABLE survives a write to a
+    /// partition that it has not added.
+    pub(super) fn of_enlisting(error: v1::Error, knows_abortable: bool) -> Self {
+        let failure = Self::of_transaction(error);
+        if knows_abortable {
+            failure.replacing(ErrorCode::INVALID_TXN_STATE, ErrorCode::TRANSACTION_ABORTABLE)
+        } else {
+            failure
+        }
+    }
+
     /// Converts the error of a change of a topic.
     pub(super) fn of_change(error: v1::Error) -> Self {
         match error.kind {

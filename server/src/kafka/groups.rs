@@ -9,7 +9,7 @@ use quipu_kafka::{
 };
 use quipu_protocol::ConsumerGroupId;
 use quipu_protocol::v1::{self, ConsumerGroupState as State};
-use quipu_raft::{ConsumerGroup, Refused};
+use quipu_raft::{ConsumerGroup, ExpectedProtocol, Refused};
 
 use super::call::{Call, check_count};
 use super::failure::{Close, Failure};
@@ -38,6 +38,8 @@ async fn join(
     let member = consumer_of(call, &request)?;
     let is_new = member_id.is_empty();
     if is_new {
+        let check = |group: &ConsumerGroup| group.check_protocols(&request.protocol_type, &member.protocols);
+        group.look(|group| check(group.unwrap_or(&ConsumerGroup::default()))).await??;
         *member_id = group.issue_member_id(member.instance.as_ref().unwrap_or(&member.client)).await?;
         if call.header.version >= 4 && member.instance.is_none() {
             return Err(Failure::new(ErrorCode::MEMBER_ID_REQUIRED, "join again with this id"));
@@ -110,7 +112,9 @@ pub(super) async fn sync_group(call: &Call, request: sync_group::Request) -> Res
     };
     let assignments =
         request.assignments.into_iter().map(|it| NamedBytes { name: it.member_id, bytes: it.assignment }).collect();
-    let synced = async { Ok::<_, Failure>(call.group(&request.group_id).await?.sync(&sender, assignments).await?) };
+    let expected = ExpectedProtocol { protocol_type: request.protocol_type, name: request.protocol_name };
+    let synced =
+        async { Ok::<_, Failure>(call.group(&request.group_id).await?.sync(&sender, &expected, assignments).await?) };
     Ok(match synced.await {
         Ok((assignment, kind, name)) => sync_group::Response {
             assignment,

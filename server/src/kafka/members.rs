@@ -183,6 +183,9 @@ fn description(call: &Call, group: ConsumerGroup) -> describe::Group {
         |partitions: &[_]| describe::Assignment { topic_partitions: by_topic(partitions).filter_map(topic).collect() };
     let member = |member: Consumer| {
         let progress = member.progress.unwrap_or_default();
+        // A member reads a revoked partition until it has released it.
+        let mut held = [progress.assigned, progress.revoked].concat();
+        held.sort_unstable();
         describe::Member {
             member_id: member.id,
             instance_id: member.instance,
@@ -191,8 +194,8 @@ fn description(call: &Call, group: ConsumerGroup) -> describe::Group {
             client_id: member.client,
             client_host: format!("/{}", member.host),
             subscribed_topic_names: member.topics,
-            subscribed_topic_regex: member.subscription.map(|it| it.regex).filter(|it| !it.is_empty()),
-            assignment: assignment(&progress.assigned),
+            subscribed_topic_regex: member.subscription.map(|subscription| subscription.regex),
+            assignment: assignment(&held),
             target_assignment: assignment(&progress.target),
             member_type: 1,
         }

@@ -16,6 +16,7 @@ const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const NEWEST_RECORD: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
 
 pub(super) async fn list_offsets(call: &Call, request: list_offsets::Request) -> Result<list_offsets::Response, Close> {
     let asked = request
@@ -47,11 +48,15 @@ async fn offset_at(
     let end = range.end_for(isolation);
     Ok(match at {
         LATEST => Some((end, Timestamp::new(-1))),
-        EARLIEST | EARLIEST_LOCAL => Some((range.start(), Timestamp::new(-1))),
+        EARLIEST => Some((range.start(), Timestamp::new(-1))),
+        EARLIEST_LOCAL => Some((partition.tiered_end().await?.max(range.start()), Timestamp::new(-1))),
+        LATEST_TIERED => {
+            let tiered = range.start().get()..partition.tiered_end().await?.get();
+            tiered.max().map(|last| (Offset::new(last), Timestamp::new(-1)))
+        }
         _ if range.count() == 0 => None,
         NEWEST_RECORD => newest_record(&partition).await?.filter(|(offset, _)| *offset < end),
         0.. => partition.seek(Timestamp::new(at)).await?.filter(|(offset, _)| *offset < end),
-        // Offsets in tiered storage.
         _ => None,
     })
 }

@@ -69,7 +69,8 @@ pub(super) async fn enlist(
     let logs = successes(&call.logs_of(&[Action::Append], topics.iter().map(numbers).collect()).await);
     let key = transaction.enlist(sender.into(), &logs, call.header.version >= 12).await;
     let key = key.map_err(|error| {
-        Failure::of_transaction(error).replacing(ErrorCode::COORDINATOR_NOT_AVAILABLE, ErrorCode::NOT_ENOUGH_REPLICAS)
+        Failure::of_enlisting(error, call.header.version >= 11)
+            .replacing(ErrorCode::COORDINATOR_NOT_AVAILABLE, ErrorCode::NOT_ENOUGH_REPLICAS)
     })?;
     Ok(Some(Enlisted { key, logs: logs.into_iter().collect() }))
 }
@@ -130,8 +131,8 @@ pub(super) async fn add_offsets_to_txn(
 pub(super) async fn end_txn(call: &Call, request: end_txn::Request) -> Result<end_txn::Response, Close> {
     let (sender, raises_epoch) = (producer(request.producer_id, request.producer_epoch), call.header.version >= 5);
     let next = async {
-        let (end, connection) =
-            (End { commit: request.committed, raises_epoch }, if raises_epoch { 0 } else { call.connection });
+        let end = End { commit: request.committed, raises_epoch, refuses_empty_commit: true };
+        let connection = if raises_epoch { 0 } else { call.connection };
         let ended = call
             .transaction(&request.transactional_id)
             .await?
@@ -186,7 +187,7 @@ pub(super) async fn describe_producers(call: &Call, request: producers::Request)
         producer_epoch: it.epoch.get().into(),
         last_sequence: it.last_sequence.map_or(-1, Sequence::get),
         last_timestamp: it.last_append.get(),
-        coordinator_epoch: 0,
+        coordinator_epoch: -1,
         current_txn_start_offset: it.transaction_start.map_or(-1, |it| it.get().cast_signed()),
     };
     let partition = |partition_index, outcome: Result<Vec<_>, _>| {

@@ -264,6 +264,11 @@ impl Partition {
         sought.map(|it| it.record).map_err(|error| read::refusal(shared, self.name(), &replica, Offset::ZERO, error))
     }
 
+    /// The records before this offset are only in the object store.
+    pub(crate) async fn tiered_end(&self) -> Result<Offset, v1::Error> {
+        Ok(self.open().await?.view().tiered_end())
+    }
+
     pub(crate) async fn producers(&self) -> Result<Vec<ProducerState>, v1::Error> {
         Ok(self.open().await?.view().producer_states())
     }

@@ -2,6 +2,7 @@
 # Three nodes of Quipu, or one broker of Apache Kafka as the reference, and the clients' settings for them.
 
 tls=false
+uses_object_store=false
 auto_create=true
 default_partitions=1
 rebalance_delay_ms=0
@@ -52,6 +53,10 @@ start_node() {
   local node=$1 flags
   read -ra flags <<<"${SERVE:-}"
   if $tls; then flags+=(--certs "$run/certs/node-$node"); fi
+  if $uses_object_store; then
+    mkdir -p "$run/store"
+    flags+=(--set archive.store="$run/store")
+  fi
   start "node-$node" "$quipu" serve --node-id "$node" --peers "$peers" --data-dir "$run/node-$node" \
     --kafka "127.0.0.1:$((PORT + 10 + node))" --metrics "127.0.0.1:$((PORT + 5 + node))" \
     --set kafka.auto_create_topics="$auto_create" \
@@ -110,6 +115,8 @@ auto.create.topics.enable=$auto_create
 num.partitions=$default_partitions
 group.initial.rebalance.delay.ms=$rebalance_delay_ms
 group.min.session.timeout.ms=1000
+group.consumer.assignment.interval.ms=0
+group.consumer.assignor.offload.enable=false
 offsets.topic.num.partitions=2
 offsets.topic.replication.factor=1
 transaction.state.log.num.partitions=2

@@ -117,17 +117,12 @@ impl ConsumerGroup {
     /// Adds a member, or lets it join again. Returns the first generation that answers it.
     pub(super) fn join(&mut self, join: Join, fits: Fits<'_>) -> Result<i32, Refused> {
         let mut member = join.member.unwrap_or_default();
+        self.check_protocols(&join.protocol_type, &member.protocols)?;
         let before = match join.is_new && !self.members.contains_key(&member.id) {
             true => member.instance.as_deref().and_then(|instance| self.static_member(instance)).cloned(),
             false => Some(self.member(&member.id, member.instance.as_deref())?.clone()),
         };
         let others = || self.members.values().filter(|other| before.as_ref().is_none_or(|it| it.id != other.id));
-        let is_common = |protocol: &NamedBytes| others().all(|other| supports(other, &protocol.name));
-        let has_other_type =
-            !self.members.is_empty() && (self.is_server_assigned || join.protocol_type != self.protocol_type);
-        if join.protocol_type.is_empty() || has_other_type || !member.protocols.iter().any(is_common) {
-            return Err(ConsumerRefusal::InconsistentProtocol.into());
-        }
         member.protocols.iter_mut().for_each(|protocol| protocol.bytes = owned(&protocol.bytes));
         member.assignment = before.as_ref().map(|it| it.assignment.clone()).unwrap_or_default();
         let bytes = self.bytes + bytes_of(&member) - before.as_ref().map_or(0, bytes_of);
@@ -149,6 +144,20 @@ impl ConsumerGroup {
         let generation = self.generation.saturating_add((!continues).into());
         self.complete_if_all_joined();
         Ok(generation)
+    }
+
+    /// Checks that a member with these protocols could join.
+    ///
+    /// # Errors
+    /// Unless all present members support one of them. That includes the member itself, if it joins again.
+    pub fn check_protocols(&self, protocol_type: &str, protocols: &[NamedBytes]) -> Result<(), Refused> {
+        let is_common = |protocol: &NamedBytes| self.members.values().all(|member| supports(member, &protocol.name));
+        let has_other_type =
+            !self.members.is_empty() && (self.is_server_assigned || protocol_type != self.protocol_type);
+        if protocol_type.is_empty() || has_other_type || !protocols.iter().any(is_common) {
+            return Err(ConsumerRefusal::InconsistentProtocol.into());
+        }
+        Ok(())
     }
 
     /// Returns true if this generation stays valid although a member joins again.

@@ -63,7 +63,12 @@ impl ConsumerGroups {
     ) -> Result<CoordinatorAnswer, Refused> {
         let stored::ConsumerGroupCommand { group: id, sender, owner, action } = command;
         let (action, owner) = (action.ok_or(Refused::UnknownGroup)?, Owner::from_stored(owner));
-        let (exists, deletes) = (self.groups.contains_key(&id), matches!(action, Action::Delete(_)));
+        let exists = self.groups.contains_key(&id);
+        let leaves_a_group = match &action {
+            Action::Delete(_) => false,
+            Action::Commit(commit) => exists || !commit.offsets.is_empty(),
+            _ => true,
+        };
         if !exists && !matches!(action, Action::Join(_) | Action::Commit(_) | Action::Reconcile(_)) {
             return Err(Refused::UnknownGroup);
         }
@@ -101,7 +106,8 @@ impl ConsumerGroups {
                 open.groups.push(id.clone());
             }
         }
-        if if answer.is_ok() { !deletes } else { exists } {
+        let is_kept = if answer.is_ok() { leaves_a_group } else { exists };
+        if is_kept {
             self.put(id, group);
         }
         answer

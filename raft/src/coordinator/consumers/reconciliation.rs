@@ -153,8 +153,8 @@ impl ConsumerGroup {
     /// Begins a generation.
     pub(super) fn assign_targets(&mut self) {
         let mut members: Vec<_> = self.members.values_mut().collect();
-        // Static members keep their ranges across restarts.
-        members.sort_by(|one, other| one.instance.cmp(&other.instance));
+        // Static members come first, as in Kafka. So their ranges do not depend on the ids of the others.
+        members.sort_by_cached_key(|member| (member.instance.is_none(), member.instance.clone()));
         let (assignor, targets) = assignors::assign(&members.iter().map(|it| &**it).collect::<Vec<_>>());
         members
             .into_iter()

@@ -37,6 +37,22 @@ pub struct JoinedGeneration {
     pub is_assigned: bool,
 }
 
+/// The protocol for which a member wants its assignment, as far as it says so.
+#[derive(Clone, Debug, Default)]
+pub struct ExpectedProtocol {
+    /// Such as `consumer` or `connect`.
+    pub protocol_type: Option<String>,
+    /// Such as `range`.
+    pub name: Option<String>,
+}
+
+impl ExpectedProtocol {
+    fn is_that_of(&self, group: &ConsumerGroup) -> bool {
+        let has_type = self.protocol_type.as_ref().is_none_or(|expected| *expected == group.protocol_type);
+        has_type && self.name.as_ref().is_none_or(|expected| *expected == group.protocol)
+    }
+}
+
 impl CoordinatorReplica {
     /// Returns an id with which `client` can join as a new member. A client that repeats its join with it
     /// does not become two members.
@@ -91,10 +107,17 @@ impl CoordinatorReplica {
         id: &str,
         owner: &Owner,
         sender: &ConsumerId,
+        expected: &ExpectedProtocol,
         assignments: Vec<NamedBytes>,
     ) -> Result<(Bytes, String, String), CoordinatorError> {
         let shared = &self.inner.shared;
-        if shared.wait_for_group(id, sender, |group, member| Ok(Some(member.id == group.leader))).await? {
+        let leads = |group: &ConsumerGroup, member: &Consumer| {
+            if sender.generation == group.generation && !expected.is_that_of(group) {
+                return Err(ConsumerRefusal::InconsistentProtocol.into());
+            }
+            Ok(Some(member.id == group.leader))
+        };
+        if shared.wait_for_group(id, sender, leads).await? {
             self.change_consumers(id, owner, Some(sender.clone()), Action::Assign(Assign { assignments })).await?;
         }
         let assigned = |group: &ConsumerGroup, _: &Consumer| match (group.current(sender)?, group.state) {

@@ -26,7 +26,7 @@ use crate::clocks::NodeClock;
 use crate::group::{BarrierError, Group, ProposeError, Resources, Role, StartError, StopReason, Transport};
 use crate::types::Outcome;
 
-pub use consumers::JoinedGeneration;
+pub use consumers::{ExpectedProtocol, JoinedGeneration};
 
 /// Maximum time to wait until this node's copy of the catalog has the logs that the coordinator
 /// refers to.

@@ -66,7 +66,8 @@ impl Row {
     }
 
     /// Decides the transaction of `sender`, unless it is decided. Returns true if it is committed.
-    pub(super) fn end(&mut self, sender: Sender, End { commit, raises_epoch }: End) -> Result<bool, Refused> {
+    pub(super) fn end(&mut self, sender: Sender, end: End) -> Result<bool, Refused> {
+        let End { commit, raises_epoch, refuses_empty_commit } = end;
         let has_begun = sender.is_some() && sender == self.begun_by;
         let has_same_id = sender.map(|it| it.id) == self.producer.map(|it| it.id);
         let never_began =
@@ -75,6 +76,9 @@ impl Row {
             return Err(Reason::Fenced.into());
         }
         if self.is_held_by(sender) {
+            if commit && !has_begun && refuses_empty_commit {
+                return Err(Reason::NotOpen.into());
+            }
             if self.state() == Open {
                 self.set_state(if commit { Committing } else { Aborting });
             }

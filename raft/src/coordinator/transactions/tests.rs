@@ -46,7 +46,8 @@ impl Story {
     }
 
     fn commit(&mut self, producer: Producer, raises_epoch: bool) -> Result<(bool, Option<Producer>), Refused> {
-        self.run(Some(producer), Action::End(End { commit: true, raises_epoch })).map(|it| (it.is_committed, it.next))
+        self.run(Some(producer), Action::End(End { commit: true, raises_epoch, refuses_empty_commit: false }))
+            .map(|it| (it.is_committed, it.next))
     }
 
     fn complete(&mut self) {
@@ -59,6 +60,15 @@ impl Story {
         assert_eq!((producer.epoch, story.add(producer)), (0, Ok(1)));
         (story, producer)
     }
+}
+
+#[test]
+fn refused_commit_without_a_transaction_leaves_the_producer_its_epoch() {
+    let mut story = Story::default();
+    let producer = story.init(None).unwrap();
+    let end = End { commit: true, raises_epoch: true, refuses_empty_commit: true };
+    assert_eq!(story.run(Some(producer), Action::End(end)), Err(Reason::NotOpen.into()));
+    assert_eq!(story.add(producer), Ok(1));
 }
 
 #[test]

@@ -42,7 +42,9 @@ const SET_AT_START: i8 = 4;
 const DEFAULT: i8 = 5;
 
 /// Types of a value.
+const BOOLEAN: i8 = 1;
 const STRING: i8 = 2;
+const INT: i8 = 3;
 const LONG: i8 = 5;
 const DOUBLE: i8 = 6;
 const LIST: i8 = 7;
@@ -110,13 +112,14 @@ pub(super) fn of_topic(call: &Call, topic: &v1::TopicSummary) -> Vec<Described> 
         match setting.unit {
             LogUnit::CleanupPolicy => described(name, setting.text(value), LIST, source),
             LogUnit::Ratio => described(name, setting.text(value), DOUBLE, source),
-            _ if value == 0 && setting.is_limit() => described(name, unlimited, LONG, source),
-            _ => described(name, value.try_into().unwrap_or(i64::MAX), LONG, source),
+            _ if value == 0 && setting.is_limit() => described(name, unlimited, type_of_number(name), source),
+            _ => described(name, value.try_into().unwrap_or(i64::MAX), type_of_number(name), source),
         }
     });
     let properties = PROPERTIES.iter().map(|(name, default, values)| {
         let kind = match values {
-            Values::From(_) => LONG,
+            Values::From(_) => type_of_number(name),
+            Values::OneOf(["false", "true"]) => BOOLEAN,
             Values::OneOf(_) => STRING,
         };
         match topic.properties.iter().find(|it| it.name == *name) {
@@ -128,6 +131,13 @@ pub(super) fn of_topic(call: &Call, topic: &v1::TopicSummary) -> Vec<Described> 
         }
     });
     of_logs.chain(properties).collect()
+}
+
+/// Kafka has 32 bits for a few settings, and 64 for the others.
+fn type_of_number(name: &str) -> i8 {
+    let is_size =
+        matches!(name, "index.interval.bytes" | "max.message.bytes" | "segment.bytes" | "segment.index.bytes");
+    if is_size || name.starts_with("compression.") || name == "min.insync.replicas" { INT } else { LONG }
 }
 
 fn described(name: &str, value: impl ToString, config_type: i8, config_source: i8) -> Described {

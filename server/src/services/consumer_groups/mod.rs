@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quipu_formats::stored::consumer_group_command::{Action, Commit, Join, Reconcile};
 use quipu_formats::stored::{CommittedOffset, Consumer, ConsumerId, MemberProgress, NamedBytes};
 use quipu_protocol::{ConsumerGroupId, LogId, v1};
-use quipu_raft::{ConsumerGroup, CoordinatorError, CoordinatorReplica, JoinedGeneration};
+use quipu_raft::{ConsumerGroup, CoordinatorError, CoordinatorReplica, ExpectedProtocol, JoinedGeneration};
 
 use super::directory::Directory;
 use super::parse;
@@ -89,12 +89,13 @@ impl GroupHandle {
     pub(crate) async fn sync(
         &self,
         sender: &ConsumerId,
+        expected: &ExpectedProtocol,
         assignments: Vec<NamedBytes>,
     ) -> Result<(Bytes, String, String), GroupError> {
         Ok(self
             .for_change()
             .await?
-            .sync_consumer(self.id.as_str(), &self.permit.caller().owner(), sender, assignments)
+            .sync_consumer(self.id.as_str(), &self.permit.caller().owner(), sender, expected, assignments)
             .await?)
     }
 

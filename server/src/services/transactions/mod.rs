@@ -51,8 +51,8 @@ pub(super) async fn end_transaction(
     request: v1::EndTransactionRequest,
 ) -> Result<v1::EndTransactionResponse, v1::Error> {
     let handle = TransactionHandle::of(permit, &request.transactional_id).await?;
-    let ended =
-        handle.end(request.producer.unwrap_or_default(), End { commit: request.commit, raises_epoch: true }, 0).await?;
+    let end = End { commit: request.commit, raises_epoch: true, refuses_empty_commit: false };
+    let ended = handle.end(request.producer.unwrap_or_default(), end, 0).await?;
     // A log without a majority delays its readers, but changes no outcome.
     let _ = handle.wait_for_markers().await;
     Ok(v1::EndTransactionResponse { is_committed: ended.is_committed, next: ended.next })

@@ -2134,6 +2134,9 @@ pub mod transaction_command {
         /// Ends the producer epoch too (KIP-890).
         #[prost(bool, tag = "2")]
         pub raises_epoch: bool,
+        /// A commit without a transaction is refused, as in Kafka.
+        #[prost(bool, tag = "3")]
+        pub refuses_empty_commit: bool,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Action {

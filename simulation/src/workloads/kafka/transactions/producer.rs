@@ -133,7 +133,10 @@ impl Transaction<'_> {
             let response = connection.call_as(11 + i16::from(self.is_version_2), &request).await?;
             let answer = &response.responses[0].partition_responses[0];
             // A late batch finds its transaction ended.
-            self.succeeded("Produce", Some(answer.error_code).filter(|code| *code != ErrorCode::INVALID_TXN_STATE)?)?;
+            if answer.error_code == ErrorCode::TRANSACTION_ABORTABLE {
+                return None;
+            }
+            self.succeeded("Produce", answer.error_code)?;
             self.workload.check(|ledger| ledger.on_stored(first, (partition, answer.base_offset.cast_unsigned())));
         }
         Some(())
