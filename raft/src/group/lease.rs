@@ -112,6 +112,11 @@ impl<M: Machine> Group<M> {
         self.inner.lease.is_in_doubt.load(Ordering::Relaxed)
     }
 
+    /// True if this replica leads, and its beats have reached no majority for longer than `time`.
+    pub fn is_cut_off_for(&self, time: Duration) -> bool {
+        self.lacks_majority() && self.majority_age().is_some_and(|age| age > time)
+    }
+
     /// Like [`quorum_as_of`](Self::quorum_as_of), whatever this leader has applied.
     fn followed_at(&self, now: Duration) -> Option<Duration> {
         let metrics = self.inner.metrics.borrow_watched();

@@ -28,6 +28,10 @@ const ELECTION_WAIT: Duration = Duration::from_secs(2);
 /// Time after which an unanswered append checks that its node still leads.
 const LEADER_CHECK_AFTER: Duration = Duration::from_secs(1);
 
+/// Time without a majority after which a leader refuses batches. After a mere timeout, librdkafka would send them to
+/// the same node again.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(2);
+
 /// Size of decompressed records that a thread of the runtime checks itself: a few milliseconds of work.
 const INLINE_BYTES: usize = 4 << 20;
 
@@ -91,7 +95,8 @@ impl Partition {
         let outcome = async move {
             let clock = &shared.environment.clock;
             let is_hopeless = async {
-                clock.sleep(LEADER_CHECK_AFTER).await;
+                // This future runs only once the earlier requests of its connection are answered.
+                clock.sleep((began + LEADER_CHECK_AFTER).saturating_sub(clock.monotonic())).await;
                 let is_cut_off =
                     Box::pin(shared.node.wait_for_record(id, Offset::new(u64::MAX), Isolation::Uncommitted));
                 clock.timeout(deadline.saturating_sub(clock.monotonic()), is_cut_off).await
@@ -127,6 +132,9 @@ impl Partition {
             }
         };
         log.replica()?.wait_for_first_leader(ELECTION_WAIT).await;
+        if log.replica()?.group().is_cut_off_for(CUT_OFF_AFTER) {
+            return Err(v1::Error::unavailable("this node reaches no majority of the partition's replicas"));
+        }
         let start = log.replica()?.range().start();
         let newcomers = match position {
             Position::Oldest | Position::Repeated => Newcomers::Resuming { below: self.resumes_below },

@@ -99,7 +99,7 @@ impl Replicas {
         let (group, timeout) = (replica.group(), self.context.config().group.election_max);
         let is_replaced = async {
             let mut roles = group.watch_roles();
-            while roles.leader().is_none_or(|(_, node)| self.context.is_me(node)) {
+            while roles.leader().is_none_or(|(_, node)| self.context.is_me(node)) && !group.is_cut_off_for(timeout) {
                 let is_late = match self.context.clock().timeout(timeout, roles.changed()).await {
                     Ok(false) => return false,
                     changed => changed.is_err(),
