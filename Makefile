@@ -55,7 +55,7 @@ test: set-up-tests ## test every feature and guarantee, or with NAMES="a b" run 
 	scripts/test $(NAMES)
 
 .PHONY: test-long
-test-long: set-up-tests ## run the tests of scale, sweeps, seeded bugs, fuzzing and Kafka's programs, or the PARTS named
+test-long: set-up-tests ## run the tests of scale, sweeps, seeded bugs, fuzzing, Kafka's programs and the queue, or the PARTS named
 	$(if $(NAMES),scripts/test --long $(NAMES),scripts/test-long $(PARTS))
 
 .PHONY: test-kafka
@@ -79,6 +79,10 @@ simulate: set-up ## run new seeds in the simulator for MINUTES (default: 60)
 check-history: set-up-rocksdb ## let Porcupine judge real nodes under kills, pauses, partitions and power loss, in ROUNDS (default: 10)
 	$(BUILD_COMPLETE) --release --bin quipu --example record_history
 	scripts/check-history "$(TARGET)" $(ROUNDS)
+
+.PHONY: check-queue
+check-queue: release ## check exactly-once processing by Kafka's clients under faults, for MINUTES (default: 60), with options in QUEUE
+	scripts/check-queue "$(RELEASE)/quipu" --minutes $(MINUTES) $(QUEUE)
 
 .PHONY: fuzz
 fuzz: set-up ## run the fuzz targets for MINUTES (default: 60)
