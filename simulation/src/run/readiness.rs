@@ -1,6 +1,7 @@
 //! Checks what nodes report as their readiness, and that internal groups have enough voters.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use quipu_protocol::{LogId, NodeId, ReplicaId};
 use quipu_raft::RaftNode;
@@ -37,6 +38,9 @@ pub(super) fn obstacle(raft: &RaftNode, always: &Always, may_have_new_replicas: 
     })
 }
 
+/// Time within which a vote that has begun to move arrives in all internal groups.
+const VOTE_MOVE_LIMIT: Duration = Duration::from_secs(10);
+
 impl Run<'_> {
     /// Checks that all nodes become ready, and that none takes a log for lost.
     pub(super) fn check_readiness(&mut self) {
@@ -54,10 +58,19 @@ impl Run<'_> {
         }
     }
 
-    /// Checks that the coordinators and the audit log have a voter wherever the catalog has one.
+    /// Checks that the coordinators and the audit log have a voter wherever the catalog has one. A vote may still be
+    /// moving back to a node that has returned, and the groups change their voters one after the other.
     pub(super) fn check_internal_groups(&mut self) {
         self.observe_nodes();
-        let Some(server) = self.cluster.nodes.values().find_map(|node| node.server()) else { return };
+        self.until(VOTE_MOVE_LIMIT, |run| run.difference_of_voters().is_none());
+        if let Some(difference) = self.difference_of_voters() {
+            self.violated("internal-groups-match-the-catalog", format!("after {VOTE_MOVE_LIMIT:?}: {difference}"));
+        }
+    }
+
+    /// Describes an internal group whose voters are not on the nodes of the catalog's voters.
+    fn difference_of_voters(&self) -> Option<String> {
+        let server = self.cluster.nodes.values().find_map(|node| node.server())?;
         let voters = |group: LogId| -> Option<BTreeSet<NodeId>> {
             let (_, replicas) = self.always.groups().find(|(id, _)| *id == group)?;
             let newest = replicas.values().map(|it| &it.status.membership).max_by_key(|it| it.set_at)?;
@@ -65,9 +78,7 @@ impl Run<'_> {
         };
         let of_catalog = voters(LogId::CATALOG).unwrap_or_default();
         let mut groups = server.node().internal_groups().into_iter().filter_map(|group| Some((group, voters(group)?)));
-        if let Some((group, nodes)) = groups.find(|(_, nodes)| *nodes != of_catalog) {
-            let details = format!("group {group} has voters on {nodes:?}, and the catalog on {of_catalog:?}");
-            self.violated("internal-groups-match-the-catalog", details);
-        }
+        let (group, nodes) = groups.find(|(_, nodes)| *nodes != of_catalog)?;
+        Some(format!("group {group} has voters on {nodes:?}, and the catalog on {of_catalog:?}"))
     }
 }
