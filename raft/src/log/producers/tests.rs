@@ -1,7 +1,11 @@
 use prost::Message;
+use quipu_formats::stored;
 
 use super::Newcomers::{Resuming, Strict};
+use super::forgetting::{CROWDED_PRODUCERS, CROWDED_SLOTS};
 use super::*;
+use crate::log::offsets::MAX_OFFSET;
+use crate::machine::MachineError;
 
 const NOW: Timestamp = Timestamp::new(1_700_000_000_000);
 
