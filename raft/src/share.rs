@@ -17,11 +17,10 @@ mod tests {
     #[test]
     fn each_user_gets_half_of_what_the_earlier_ones_have_left() {
         let mut used = 0;
-        let shares = [(); 3].map(|()| {
-            let own = (0..).find(|own| !has_room(1_000, used + own, *own, 1)).expect("the limit is finite");
-            used += own;
-            own
-        });
-        assert_eq!(shares, [500, 250, 125]);
+        for share in [500, 250, 125] {
+            let refused_at = (0..).find(|own| !has_room(1_000, used + own, *own, 1));
+            assert_eq!(refused_at, Some(share));
+            used += share;
+        }
     }
 }

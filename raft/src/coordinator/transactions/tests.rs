@@ -46,8 +46,9 @@ impl Story {
     }
 
     fn commit(&mut self, producer: Producer, raises_epoch: bool) -> Result<(bool, Option<Producer>), Refused> {
-        self.run(Some(producer), Action::End(End { commit: true, raises_epoch, refuses_empty_commit: false }))
-            .map(|it| (it.is_committed, it.next))
+        let end = End { commit: true, raises_epoch, refuses_empty_commit: false };
+        let answer = self.run(Some(producer), Action::End(end))?;
+        Ok((answer.is_committed, answer.next))
     }
 
     fn complete(&mut self) {
