@@ -112,6 +112,7 @@ impl ConsumerGroup {
             self.remove(std::slice::from_ref(&sender.member));
         } else if let Some(progress) = self.members.get_mut(&sender.member).and_then(|it| it.progress.as_mut()) {
             (progress.epoch, progress.previous_epoch, progress.revoked) = (WILL_RETURN, WILL_RETURN, Vec::new());
+            self.update_state();
         }
         Ok(())
     }

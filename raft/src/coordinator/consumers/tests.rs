@@ -199,6 +199,17 @@ fn no_two_members_read_a_partition_while_they_come_go_and_miss_answers() {
 }
 
 #[test]
+fn group_is_not_stable_while_a_static_member_is_away() {
+    let mut story = Story::default();
+    let member = Consumer { id: "a".into(), instance: Some("static".into()), ..Consumer::default() };
+    let heartbeat = Reconcile { member: Some(member), reports_owned: true, owned: Vec::new() };
+    for (epoch, state) in [(0, Stable), (-2, CompletingRebalance), (0, Stable)] {
+        story.run(Some(("a", epoch)), Action::Reconcile(heartbeat.clone())).unwrap();
+        assert_eq!(story.group().state, state, "after the epoch {epoch}");
+    }
+}
+
+#[test]
 fn uniform_is_even_and_moves_partitions_only_to_a_new_member() {
     let mut story = Story::default();
     story.heartbeat(("a", 0), "", &[12], &[]).unwrap();
