@@ -31,3 +31,26 @@ impl LogRange {
         }
     }
 }
+
+/// What a reader waits for.
+#[derive(Clone, Copy, Debug)]
+pub struct Awaited {
+    /// Offset of the next record that it wants.
+    pub offset: Offset,
+    /// Decides when that record can be read.
+    pub isolation: Isolation,
+    /// For a reader that reports the log's range, the one that it knows. Any other one also ends its wait.
+    pub known_range: Option<LogRange>,
+}
+
+impl Awaited {
+    /// A wait that no record ends.
+    pub const NOTHING: Self =
+        Self { offset: Offset::new(u64::MAX), isolation: Isolation::Uncommitted, known_range: None };
+
+    /// Returns true if the wait ends in a log with this range.
+    pub(crate) fn is_met_by(&self, range: LogRange) -> bool {
+        let has_record = range.end_for(self.isolation) > self.offset;
+        has_record || self.known_range.is_some_and(|known| known != range)
+    }
+}

@@ -70,7 +70,7 @@ pub use cursors::{
 };
 pub use errors::{AppendError, CommandError, CursorError, ReadError, TrimError};
 pub use forgotten::ForgottenBatch;
-pub use isolation::{Isolation, LogRange};
+pub use isolation::{Awaited, Isolation, LogRange};
 pub(crate) use machine::{Due, Work};
 pub use machine::{HoldUsage, LogMachine, Retained, Retention};
 pub(crate) use offsets::read_offset_row;
@@ -537,7 +537,7 @@ impl LogReplica {
 
     /// Waits until the record at `offset` can be read here. Fails once this replica has stopped.
     pub async fn wait_past(&self, offset: Offset) -> Result<(), StopReason> {
-        self.wait_for_record(offset, Isolation::Committed).await
+        self.wait_for(Awaited { offset, isolation: Isolation::Committed, known_range: None }).await
     }
 
     /// Number of readers that wait here for records behind an open transaction.
@@ -545,7 +545,7 @@ impl LogReplica {
         Arc::strong_count(&self.inner.held_up) - 1
     }
 
-    pub(crate) async fn wait_for_record(&self, offset: Offset, isolation: Isolation) -> Result<(), StopReason> {
+    pub(crate) async fn wait_for(&self, awaited: Awaited) -> Result<(), StopReason> {
         let _reader = self.inner.group.readers().wait();
         let mut applied = self.inner.group.applied();
         let stopped = self.inner.group.stopped();
@@ -553,10 +553,10 @@ impl LogReplica {
         loop {
             applied.mark_unchanged();
             let range = self.log_range();
-            if range.end_for(isolation) > offset {
+            if awaited.is_met_by(range) {
                 return Ok(());
             }
-            let _held_up = (range.end() > offset).then(|| Arc::clone(&self.inner.held_up));
+            let _held_up = (range.end() > awaited.offset).then(|| Arc::clone(&self.inner.held_up));
             tokio::select! {
                 biased;
                 reason = &mut stopped => return Err(reason),

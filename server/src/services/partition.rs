@@ -13,7 +13,8 @@ use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{LogId, LogName, Offset, OffsetRange, ProducerId, Timestamp, UserName, v1};
 use quipu_raft::{
-    AppendConditions, Appended, ForgottenBatch, Isolation, LogHandle, LogRange, Newcomers, ProducerState, ReadResult,
+    AppendConditions, Appended, Awaited, ForgottenBatch, Isolation, LogHandle, LogRange, Newcomers, ProducerState,
+    ReadResult,
 };
 
 use super::log::{Log, PendingAppend, in_memory, open_local};
@@ -97,8 +98,7 @@ impl Partition {
             let is_hopeless = async {
                 // This future runs only once the earlier requests of its connection are answered.
                 clock.sleep((began + LEADER_CHECK_AFTER).saturating_sub(clock.monotonic())).await;
-                let is_cut_off =
-                    Box::pin(shared.node.wait_for_record(id, Offset::new(u64::MAX), Isolation::Uncommitted));
+                let is_cut_off = Box::pin(shared.node.wait_for(id, Awaited::NOTHING));
                 clock.timeout(deadline.saturating_sub(clock.monotonic()), is_cut_off).await
             };
             let outcome = tokio::select! {
@@ -210,11 +210,12 @@ impl Partition {
         self.permit.node().served_range(self.id).await
     }
 
-    /// Returns true once the record at `offset` can be read, and false if the range has to be confirmed again.
-    /// The future may be paused.
-    pub(crate) fn wait_for_record(&self, offset: Offset) -> BoxFuture<'static, bool> {
-        let (shared, id, isolation) = (Arc::clone(self.permit.shared()), self.id, self.isolation);
-        async move { shared.node.wait_for_record(id, offset, isolation).await }.boxed()
+    /// Returns true once the record at `offset` can be read or the range is no longer `known`, and false if the range
+    /// has to be confirmed again. The future may be paused.
+    pub(crate) fn wait_for_change(&self, offset: Offset, known: LogRange) -> BoxFuture<'static, bool> {
+        let (shared, id) = (Arc::clone(self.permit.shared()), self.id);
+        let awaited = Awaited { offset, isolation: self.isolation, known_range: Some(known) };
+        async move { shared.node.wait_for(id, awaited).await }.boxed()
     }
 
     /// Size of the batches from `offset` on; `None` if it is unknown.

@@ -25,14 +25,14 @@ use quipu_formats::peer::catalog_reply::Outcome;
 use quipu_formats::peer::peers_server::PeersServer;
 use quipu_protocol::environment::Environment;
 use quipu_protocol::{
-    ClusterId, LogAlteration, LogConfig, LogId, LogName, LogPattern, NodeAddress, NodeId, Offset, ProducerId,
-    ReplicaId, Timestamp, UserName, v1,
+    ClusterId, LogAlteration, LogConfig, LogId, LogName, LogPattern, NodeAddress, NodeId, ProducerId, ReplicaId,
+    Timestamp, UserName, v1,
 };
 use quipu_storage::{Disk, Kv, KvError};
 use tokio::sync::watch;
 
 use crate::catalog::{self, Catalog};
-use crate::log::{Isolation, LogRange, LogReplica};
+use crate::log::{Awaited, LogRange, LogReplica};
 use crate::node::archives::Archives;
 use crate::node::catalog_client::{self, CatalogClient};
 use crate::node::checkpoints::{Checkpoints, Chunks};
@@ -298,10 +298,10 @@ impl RaftNode {
         self.parts.replicas.served_range(log).await
     }
 
-    /// Returns true once the record at `offset` can be read here, and false once this node may no longer
+    /// Returns true once what is `awaited` has happened here, and false once this node may no longer
     /// serve `log`. Does not wake it.
-    pub async fn wait_for_record(&self, log: LogId, offset: Offset, isolation: Isolation) -> bool {
-        self.parts.replicas.wait_for_record(log, offset, isolation).await
+    pub async fn wait_for(&self, log: LogId, awaited: Awaited) -> bool {
+        self.parts.replicas.wait_for(log, awaited).await
     }
 
     /// Id of the log `name`, if this node knows it.

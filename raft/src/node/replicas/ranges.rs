@@ -12,13 +12,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::{LogId, NodeId, Offset, point};
+use quipu_protocol::{LogId, NodeId, point};
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::oneshot;
 
 use super::{Replicas, START_TIMEOUT};
 use crate::catalog::CatalogLog;
-use crate::log::{Isolation, LogRange, LogReplica, LogView};
+use crate::log::{Awaited, LogRange, LogReplica, LogView};
 use crate::node::table::{LocalLog, LogState, SleepId, SleepingRange};
 
 /// Interval at which a waiting reader checks that this replica still has the newest records.
@@ -76,26 +76,25 @@ impl Replicas {
         }
     }
 
-    /// Returns true once the record at `offset` can be read here, and false once it may appear only elsewhere.
-    pub(crate) async fn wait_for_record(&self, log: LogId, offset: Offset, isolation: Isolation) -> bool {
+    /// Returns true once what is `awaited` has happened here, and false once it may happen only elsewhere.
+    pub(crate) async fn wait_for(&self, log: LogId, awaited: Awaited) -> bool {
         loop {
             let Some(here) = self.settled(log).await else { return false };
             let outcome = match here.state {
-                LogState::Running(replica) => Box::pin(self.wait_while_running(&replica, offset, isolation)).await,
+                LogState::Running(replica) => Box::pin(self.wait_while_running(&replica, awaited)).await,
                 LogState::Asleep(sleep) => {
-                    self.wait_while_asleep(ReplicaKey { group: log, replica: here.replica }, sleep, offset, isolation)
-                        .await
+                    self.wait_while_asleep(ReplicaKey { group: log, replica: here.replica }, sleep, awaited).await
                 }
                 _ => Some(false),
             };
-            if let Some(has_record) = outcome {
-                return has_record;
+            if let Some(is_met) = outcome {
+                return is_met;
             }
         }
     }
 
     /// `None` once the replica has stopped.
-    async fn wait_while_running(&self, replica: &LogReplica, offset: Offset, isolation: Isolation) -> Option<bool> {
+    async fn wait_while_running(&self, replica: &LogReplica, awaited: Awaited) -> Option<bool> {
         let (group, timeout) = (replica.group(), self.context.config().group.election_max);
         let is_replaced = async {
             let mut roles = group.watch_roles();
@@ -112,22 +111,16 @@ impl Replicas {
         };
         tokio::select! {
             biased;
-            Ok(()) = replica.wait_for_record(offset, isolation) => Some(true),
+            Ok(()) = replica.wait_for(awaited) => Some(true),
             true = is_replaced => Some(false),
             else => self.table.wait_for(group.key().group, |here| (!runs(here.as_ref(), replica)).then_some(None)).await,
         }
     }
 
     /// `None` once the sleep has ended.
-    async fn wait_while_asleep(
-        &self,
-        key: ReplicaKey,
-        sleep: SleepId,
-        offset: Offset,
-        isolation: Isolation,
-    ) -> Option<bool> {
+    async fn wait_while_asleep(&self, key: ReplicaKey, sleep: SleepId, awaited: Awaited) -> Option<bool> {
         let mut range = self.sleeping_range(key, sleep).await.map(|range| range.offsets);
-        while range.is_some_and(|range| range.end_for(isolation) <= offset) {
+        while range.is_some_and(|range| !awaited.is_met_by(range)) {
             let ended =
                 self.table.wait_for(key.group, |_| (!self.table.lock().still_sleeps(key.group, sleep)).then_some(()));
             // All readers ask at the same moments, and share their requests.

@@ -162,6 +162,7 @@ fn answer(fetched: &mut Fetched, batches: &[PlacedBatch]) -> fetch::ResponsePart
         (fetched.opened, fetched.range) = (None, None);
     }
     fetched.sent = fetched.range;
+    fetched.has_news = false;
     let [start, stable_end, end] =
         fetched.range.map_or([-1; 3], |it| [it.start(), it.stable_end, it.end()].map(|it| it.get().cast_signed()));
     fetch::ResponsePartition {

@@ -3,7 +3,7 @@
 //! ```text
 //!   new ─▶ confirming ─▶ due ─┬─ has records or an error: answered, and due again
 //!              ▲          ▲   └─ at its end ─▶ waiting ─┐
-//!              │          └────────── a record ─────────┤
+//!              │          └─────── another range ───────┤
 //!              └─ offset out of range; leader in doubt ─┘
 //! ```
 //!
@@ -65,6 +65,8 @@ pub(super) struct Fetched {
     pub(super) range: Option<LogRange>,
     /// Range in the last response.
     pub(super) sent: Option<LogRange>,
+    /// True if the present request already knows that `range` differs from `sent`.
+    pub(super) has_news: bool,
     pub(super) error: Option<ErrorCode>,
     is_due: bool,
     wait: Option<AbortHandle>,
@@ -72,7 +74,7 @@ pub(super) struct Fetched {
 
 enum Event {
     Confirmed(Option<LogRange>),
-    Grown,
+    Changed,
     InDoubt,
 }
 
@@ -159,7 +161,7 @@ impl Session {
                     None => Some(ErrorCode::NOT_LEADER_OR_FOLLOWER),
                 };
             }
-            Event::Grown => {}
+            Event::Changed => {}
             Event::InDoubt => fetched.range = None,
         }
         self.make_due(at);
@@ -194,10 +196,14 @@ impl Session {
                     ready.push(at);
                     continue;
                 }
-                Some(_) => {
-                    named.extend((fetched.sent != fetched.range).then_some(at));
-                    let event = move |has_grown| (at, if has_grown { Event::Grown } else { Event::InDoubt });
-                    partition.wait_for_record(fetched.offset).map(event).boxed()
+                Some(range) => {
+                    // Behind an open transaction, the range may change any number of times during one request.
+                    if fetched.sent != fetched.range && !fetched.has_news {
+                        fetched.has_news = true;
+                        named.push(at);
+                    }
+                    let event = move |has_changed| (at, if has_changed { Event::Changed } else { Event::InDoubt });
+                    partition.wait_for_change(fetched.offset, range).map(event).boxed()
                 }
                 None => {
                     self.confirming += 1;

@@ -121,6 +121,21 @@ async fn fetch_session_waits_for_the_partition_that_grows_and_wakes_no_other() {
 }
 
 #[tokio::test]
+async fn fetch_without_new_records_reports_the_present_range() {
+    let (_node, mut kafka) = with_topic(1).await;
+    assert_eq!(kafka.produce(0, batch(&["a", "b", "c"])).await, Ok(0));
+    let at_the_end = fetch::Request { max_wait_ms: 0, ..fetching(&[(0, 3)]) };
+    let before = kafka.call(at_the_end.clone()).await;
+    assert_eq!(before.responses[0].partitions[0].log_start_offset, 0);
+
+    let partitions = vec![delete_records::RequestPartition { partition_index: 0, offset: 2 }];
+    let topics = vec![delete_records::RequestTopic { name: TOPIC.into(), partitions }];
+    kafka.call(delete_records::Request { topics, timeout_ms: 30_000 }).await;
+    let after = kafka.call(at_the_end).await;
+    assert_eq!(after.responses[0].partitions[0].log_start_offset, 2);
+}
+
+#[tokio::test]
 async fn partitions_take_turns_if_one_batch_exceeds_the_limit_of_a_fetch() {
     let (_node, mut kafka) = with_topic(2).await;
     for partition in 0..2 {
