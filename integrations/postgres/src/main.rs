@@ -5,7 +5,9 @@ use std::env;
 use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
 
-use quipu_postgres::commands::{CommandLine, Exit, Failure, exit_before_run, install_panic_exit};
+use quipu_postgres::commands::{
+    CommandLine, Exit, Failure, exit_before_run, fail_writes_beyond_limit, install_panic_exit,
+};
 use quipu_sdk::system;
 use tracing::level_filters::LevelFilter;
 
@@ -30,6 +32,7 @@ async fn run() -> ExitCode {
     let format = tracing_subscriber::fmt().with_writer(io::stderr).with_ansi(io::stderr().is_terminal());
     // The report of a failed write would panic, since it goes to standard error too.
     format.log_internal_errors(false).with_target(false).with_max_level(level).init();
+    fail_writes_beyond_limit();
     let environment = system::environment();
     if let Some(code) = command.run_without_cluster(&environment).await {
         return code;

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use quipu_sdk::{CheckpointError, ChunkSize, Digest, LogConfig, LogId, Offset};
-use quipu_tests::{Cluster, Node, eventually};
+use quipu_tests::{Cluster, Command, Node, eventually, quipu};
 
 /// Bytes that look random, and follow from `seed`.
 pub(crate) fn state(seed: u64, bytes: u64) -> Vec<u8> {
@@ -254,4 +254,16 @@ async fn chunks_are_removed_with_their_checkpoint_upload_or_log_unless_an_upload
             .map_or(Ok(()), |node| Err(format!("node {}", node.id())))
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn download_beyond_the_limit_on_file_sizes_fails_with_a_message() {
+    let cluster = Cluster::start(1).await;
+    cluster.quipu(["log", "create", "orders", "--replicas", "1"]).succeeds().await;
+    cluster.quipu(["checkpoint", "put", "orders", "--offset", "0"]).input(state(1, 1 << 20)).succeeds().await;
+
+    let copy = cluster.directory().join("copy");
+    let limited = format!("ulimit -f 100 && exec '{}' checkpoint get orders '{}'", quipu().display(), copy.display());
+    let download = Command::program("sh", ["-c", &limited]).variable("QUIPU_BOOTSTRAP", &cluster.bootstrap());
+    download.run().await.exits_with(1).complains_of("File too large");
 }

@@ -22,6 +22,7 @@ use quipu_sdk::{Client, Environment};
 
 pub use arguments::{LogArgument, SourceArgument};
 pub use exit::{Exit, Failure};
+pub use signals::fail_writes_beyond_limit;
 
 /// PostgreSQL on Quipu: synchronous standby, WAL archive and fence.
 ///

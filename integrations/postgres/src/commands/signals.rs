@@ -1,4 +1,4 @@
-//! The signals that stop a command which runs without an end.
+//! The signals that would end a command.
 
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -12,5 +12,14 @@ pub(super) async fn until_stopped(work: impl Future<Output = Result<(), Failure>
         outcome = work => outcome,
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
+    }
+}
+
+/// Lets a write beyond the limit on file sizes (`ulimit -f`) fail with "File too large". By default, the kernel ends
+/// the process without a message.
+pub fn fail_writes_beyond_limit() {
+    // The handler stays installed without its stream.
+    if let Err(error) = signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw())) {
+        tracing::warn!(%error, "cannot handle SIGXFSZ, so a limit on file sizes would end this process");
     }
 }
