@@ -10,6 +10,8 @@ import multiprocessing
 import random
 import sys
 import time
+import traceback
+from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 from typing import Callable
 
@@ -87,10 +89,15 @@ def theme_of(seed):
 
 
 def compare(seed):
-    outcome = run(seed, QUIET)
-    if outcome.unknown and theme_of(seed) == "classic-groups":
-        outcome = run(seed, LONG_QUIET)
-        outcome.was_hasty = not outcome.unknown
+    try:
+        outcome = run(seed, QUIET)
+        if outcome.unknown and theme_of(seed) == "classic-groups":
+            outcome = run(seed, LONG_QUIET)
+            outcome.was_hasty = not outcome.unknown
+    except OSError as error:
+        # A closed connection or a timeout fails the test, but must not discard the other sequences.
+        no_answer = differences.Difference("no answer:", str(error), "", "", "")
+        return Outcome(seed, unknown=no_answer, history=traceback.format_exc().splitlines())
     return outcome
 
 
@@ -174,5 +181,6 @@ ROWS = differences.documented()
 
 seeds = ARGUMENTS.seeds or range(ARGUMENTS.first_seed, ARGUMENTS.first_seed + ARGUMENTS.sequences)
 seeds = [seed for seed in seeds if ARGUMENTS.theme in (None, theme_of(seed))]
-with multiprocessing.get_context("fork").Pool(ARGUMENTS.jobs) as pool:
-    sys.exit(0 if report(list(pool.imap_unordered(compare, seeds))) else 1)
+with ProcessPoolExecutor(ARGUMENTS.jobs, multiprocessing.get_context("fork")) as pool:
+    all_outcomes = list(pool.map(compare, seeds))
+sys.exit(0 if report(all_outcomes) else 1)

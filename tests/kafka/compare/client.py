@@ -136,6 +136,9 @@ class Client:
             self.connections[key] = Connection(self.codec, self.addresses[place])
         return self.connections[key]
 
+    def disconnect(self, place):
+        self.connections.pop((self.addresses[place], None)).socket.close()
+
     def find(self, place):
         if place[0] == PARTITION:
             metadata = self.describe_topic()

@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 import offsets
 
 LEAVE, LEAVE_FOR_A_WHILE = -1, -2
+# The two clusters count epochs differently. With a smaller step, a wrong epoch could be right in one of them.
+NEVER_REACHED = 1_000
 
 
 @dataclass
@@ -41,7 +43,7 @@ def heartbeat(client, chance):
         # Its process has restarted.
         member.epoch, member.owned = 0, []
     fields = {"TopicPartitions": chance.choices([member.owned, None], [4, 1])[0]}
-    epoch = member.epoch + chance.choices([0, 5], [29, 1])[0]
+    epoch = member.epoch + chance.choices([0, NEVER_REACHED], [29, 1])[0]
     if member.epoch == 0 or member.has_missed_answer:
         assignor = chance.choices(["range", "other"], [29, 1])[0]
         fields = {"RebalanceTimeoutMs": 120_000, "SubscribedTopicNames": [client.name], "ServerAssignor": assignor}
