@@ -7,13 +7,13 @@
 //! ```text
 //!   found                                   ─▶ its first answer again
 //!   not found                               ─▶ proposed, with the log time of the search
-//!   the records are too many, or gone ─┬─ newer than all forgotten batches ─▶ proposed
-//!                                      └─ else                             ─▶ refused for good
+//!   the records are too many, or gone ─┬─ its time is unlike that of its user's forgotten batches ─▶ proposed
+//!                                      └─ else                                                    ─▶ refused for good
 //! ```
 //!
 //! The search reads only entries with a timestamp that is at least that of the batch. For a new batch, these are few.
 
-use quipu_protocol::batch::{BatchHeader, PlacedBatch};
+use quipu_protocol::batch::{BatchHeader, BatchKind, PlacedBatch};
 use quipu_protocol::{Offset, OffsetRange, ProducerId, Timestamp};
 
 use super::producers::{MAX_SKEW_MS, PRODUCER_EXPIRY_MS, allocated_at};
@@ -36,9 +36,9 @@ pub enum ForgottenBatch {
 }
 
 impl LogView {
-    /// Returns true if the log may have stored this batch of `user`, and then forgotten its producer before the expiry.
-    pub fn may_have_forgotten(&self, header: &BatchHeader, user: &str) -> bool {
-        self.state.view(|log| log.crowded_out_at(header, user).is_some())
+    /// Returns true if the log may have forgotten the producer of this batch before its expiry.
+    pub fn may_have_forgotten(&self, header: &BatchHeader) -> bool {
+        self.state.view(|log| log.crowded_out_at(header).is_some())
     }
 
     /// Searches the journal for a batch that the log [may have forgotten](Self::may_have_forgotten).
@@ -46,9 +46,9 @@ impl LogView {
     /// # Errors
     /// When the records cannot be read.
     pub async fn find_forgotten(&self, header: &BatchHeader, user: &str) -> Result<ForgottenBatch, ReadError> {
-        let (time, is_newer) = self.state.view(|log| (log.log_time(), log.is_newer_than_forgotten(header, user)));
+        let (time, is_unlike) = self.state.view(|log| (log.log_time(), log.is_unlike_forgotten(header, user)));
         let absent = ForgottenBatch::AbsentAt(time.now());
-        let Some(producer) = header.producer else { return Ok(absent) };
+        let Some(producer) = header.producer.filter(|_| may_repeat_forgotten(header)) else { return Ok(absent) };
         let end = self.range().end();
 
         let mut from = self.state.view(LogMachine::journal_start);
@@ -66,7 +66,7 @@ impl LogView {
         }
 
         let is_complete = from >= end && self.has_all_batches_of(producer.id)?;
-        Ok(if is_complete || is_newer { absent } else { ForgottenBatch::Unknown })
+        Ok(if is_complete || is_unlike { absent } else { ForgottenBatch::Unknown })
     }
 
     /// An offset in the first batch from `from` on that is not older than the one with `header`.
@@ -89,6 +89,11 @@ impl LogView {
         let oldest_retry = allocated_at(id).get().max(now.get().saturating_sub(PRODUCER_EXPIRY_MS));
         Ok(start_appended_at.get().saturating_add(MAX_SKEW_MS) < oldest_retry)
     }
+}
+
+/// A log forgets a transactional producer only between its transactions, when it has nothing to retry.
+pub(super) fn may_repeat_forgotten(header: &BatchHeader) -> bool {
+    header.kind == BatchKind::Plain
 }
 
 fn is_repeated_by(stored: &PlacedBatch, header: &BatchHeader) -> bool {

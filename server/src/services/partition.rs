@@ -37,8 +37,8 @@ const CUT_OFF_AFTER: Duration = Duration::from_secs(2);
 const INLINE_BYTES: usize = 4 << 20;
 
 /// Reason to refuse a batch for good. After UNKNOWN_PRODUCER_ID, a client would send it again under a new epoch.
-const MAY_BE_A_RETRY: &str = "it may be stored already: its timestamps are old, and the partition has so many producers \
-                              that it forgets those that are idle for 5 minutes. Continue with a new producer";
+const MAY_BE_A_RETRY: &str = "it may be stored already: the partition has so many producers that it forgets those that \
+                              are idle for 5 minutes, and its timestamps are like theirs. Continue with a new producer";
 
 /// A partition whose offsets the caller may see. Appends and reads check their own permissions.
 pub(crate) struct Partition {
@@ -144,7 +144,7 @@ impl Partition {
         let mut conditions = AppendConditions { newcomers, transaction, ..AppendConditions::default() };
         let header = &batch.inspected.header;
         let user = permit.caller().user().map_or("", UserName::as_str);
-        if position != Position::Later && log.replica()?.may_have_forgotten(header, user) {
+        if position != Position::Later && log.replica()?.may_have_forgotten(header) {
             // An earlier batch may be on its way to a former leader. A client repeats its batches in their order.
             let is_first = header.producer.is_some_and(|producer| producer.sequence.get() == 0);
             if position == Position::Oldest && !is_first {

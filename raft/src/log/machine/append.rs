@@ -22,6 +22,7 @@ use quipu_protocol::{OffsetRange, ProducerId, Timestamp, WriterEpoch};
 use quipu_storage::journal::EntryId;
 
 use super::{LogMachine, unknown};
+use crate::log::forgotten::may_repeat_forgotten;
 use crate::log::offsets::{MAX_OFFSET, OffsetRow};
 use crate::log::producers::{MAX_SKEW_MS, Newcomers, PRODUCER_EXPIRY_MS};
 use crate::machine::MachineError;
@@ -154,28 +155,27 @@ impl LogMachine {
         let ahead_ms = header.max_timestamp.get().saturating_sub(self.time.by_clock(now).get());
         let delay_ms = ahead_ms.saturating_sub(MAX_SKEW_MS).min(PRODUCER_EXPIRY_MS);
         if delay_ms > 0 {
-            self.producers.on_batch_ahead(producer.id, Timestamp::new(now.get().saturating_add(delay_ms)));
+            self.producers.on_batch_ahead(producer.id, now, Timestamp::new(now.get().saturating_add(delay_ms)));
         }
     }
 
     /// Returns true if a batch may repeat one that neither the log remembers nor its leader has searched for.
     fn needs_search(&self, header: &BatchHeader, conditions: &stored::AppendConditions) -> bool {
-        let Some(last_append) = self.crowded_out_at(header, &conditions.user) else { return false };
-        conditions.absent_at.is_none_or(|absent_at| absent_at <= last_append.get())
+        let Some(last_append) = self.crowded_out_at(header) else { return false };
+        may_repeat_forgotten(header) && conditions.absent_at.is_none_or(|absent_at| absent_at <= last_append.get())
     }
 
     /// If the producer of a batch may have been crowded out: the latest log time of its last append.
-    pub(in crate::log) fn crowded_out_at(&self, header: &BatchHeader, user: &str) -> Option<Timestamp> {
-        // A log forgets a transactional producer only between its transactions, when it has nothing to retry.
-        let producer = header.producer.filter(|_| header.kind == BatchKind::Plain)?;
-        self.producers.crowded_out_at(producer.id, user, self.time.now())
+    pub(in crate::log) fn crowded_out_at(&self, header: &BatchHeader) -> Option<Timestamp> {
+        self.producers.crowded_out_at(header.producer?.id, self.time.now())
     }
 
     /// Returns true if the timestamps of a batch prove that it repeats none that `user` has had crowded out.
-    pub(in crate::log) fn is_newer_than_forgotten(&self, header: &BatchHeader, user: &str) -> bool {
-        let Some(last_append) = self.crowded_out_at(header, user) else { return false };
-        let Some(newest) = self.producers.newest_forgotten(last_append, self.time.now()) else { return false };
-        header.max_timestamp.get() > self.time.by_clock(newest).get().saturating_add(MAX_SKEW_MS)
+    pub(in crate::log) fn is_unlike_forgotten(&self, header: &BatchHeader, user: &str) -> bool {
+        let now = self.time.now();
+        let ahead_ms = header.max_timestamp.get().saturating_sub(self.time.by_clock(now).get());
+        let in_log_time = Timestamp::new(now.get().saturating_add(ahead_ms));
+        self.producers.is_unlike_forgotten(user, in_log_time, now)
     }
 }
 

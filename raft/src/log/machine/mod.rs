@@ -402,7 +402,7 @@ impl Machine for LogMachine {
             writer: self.writer.snapshot(),
             forgotten_producer: self.producers.forgotten().get(),
             crowded_out: self.producers.crowded_out(),
-            ahead_until: self.producers.ahead_until().map(Timestamp::get),
+            ahead: self.producers.ahead(),
             bytes: self.bytes,
             times: Some(self.times.snapshot()),
             checkpoints: self.checkpoints.snapshot(),

@@ -23,6 +23,13 @@ pub(in crate::log) const PRODUCER_ACTIVE_MS: i64 = 5 * 60 * 1000;
 /// Time by which the clock of a client or a node may be wrong, in ms. A producer is crowded out only after twice that.
 pub(in crate::log) const MAX_SKEW_MS: i64 = PRODUCER_ACTIVE_MS / 2;
 
+/// The span of the timestamps of some batches from the future, in log time and less [`MAX_SKEW_MS`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct AheadBatches {
+    pub(super) from: Timestamp,
+    pub(super) until: Timestamp,
+}
+
 impl Producers {
     /// Forgets the producers that have expired by the log time `now`, and in a crowded log all that are not active.
     /// Those that `is_kept` accepts count as active instead. In a crowded log, so do those of small users.
@@ -52,42 +59,68 @@ impl Producers {
     fn note_crowded_out(&mut self, account: Account, last_append: Timestamp) {
         let is_new_account = self.crowded_out.insert(account, last_append).is_none();
         if is_new_account {
-            self.crowded_out.retain(|_, until| last_append.get().saturating_sub(until.get()) <= PRODUCER_EXPIRY_MS);
+            self.crowded_out.retain(|_, until| is_within_expiry(*until, last_append));
         }
     }
 
-    /// Records that the last batch of `id` has timestamps in the future, up to the log time `until`.
+    /// Records that the last batch of `id`, appended at `now`, has timestamps in the future, up to the log time `until`.
     ///
     /// Once its producer is forgotten, its retry would look newer than all forgotten batches. So the producer is kept
-    /// until then. If slots are short, timestamps [prove nothing](Self::newest_forgotten) until then instead.
-    pub(crate) fn on_batch_ahead(&mut self, id: ProducerId, until: Timestamp) {
-        if self.accounts.total() > CROWDED_SLOTS {
-            self.ahead_until = self.ahead_until.max(Some(until));
-            return;
-        }
+    /// until then. If slots are short, its account remembers the span of such timestamps instead.
+    pub(crate) fn on_batch_ahead(&mut self, id: ProducerId, now: Timestamp, until: Timestamp) {
+        let are_slots_short = self.accounts.total() > CROWDED_SLOTS;
         let mut known = self.remove(id);
-        known.last_append = known.last_append.max(until);
+        let newest = known.last_append.max(until);
+        if are_slots_short {
+            // An earlier batch may have kept it. Its timestamps are anywhere up to `newest`.
+            let from = if known.last_append > now { now } else { until };
+            self.note_ahead(known.account, AheadBatches { from, until: newest }, now);
+            known.last_append = now;
+        } else {
+            known.last_append = newest;
+        }
         self.insert(id, known);
     }
 
-    /// Log time of the newest timestamp that a batch may have if it was crowded out by `last_append`. `None` if that
-    /// may still be in the future.
-    pub(crate) fn newest_forgotten(&self, last_append: Timestamp, now: Timestamp) -> Option<Timestamp> {
-        let newest = self.ahead_until.map_or(last_append, |ahead| ahead.max(last_append));
-        (newest < now).then_some(newest)
+    fn note_ahead(&mut self, account: Account, mut batches: AheadBatches, now: Timestamp) {
+        match self.ahead.get(&account).filter(|earlier| is_within_expiry(earlier.until, now)) {
+            Some(earlier) => {
+                batches.from = batches.from.min(earlier.from);
+                batches.until = batches.until.max(earlier.until);
+            }
+            None => self.ahead.retain(|_, other| is_within_expiry(other.until, now)),
+        }
+        self.ahead.insert(account, batches);
+    }
+
+    /// Returns true if a batch of `user` with a timestamp at the log time `time` is none whose producer was crowded out.
+    pub(crate) fn is_unlike_forgotten(&self, user: &str, time: Timestamp, now: Timestamp) -> bool {
+        let account = Account::of(user);
+        let Some(last_append) = self.crowded_out.get(&account).filter(|until| is_within_expiry(**until, now)) else {
+            return true;
+        };
+        let is_after = |other: Timestamp| time.get() > other.get().saturating_add(MAX_SKEW_MS);
+        // A timestamp counts as at most a day ahead. So until the span has passed, its end may stand for any later one.
+        let is_outside = |ahead: &AheadBatches| time < ahead.from || (ahead.until < now && is_after(ahead.until));
+        is_after(*last_append) && self.ahead.get(&account).is_none_or(is_outside)
     }
 
     fn is_crowded(&self) -> bool {
         self.known.len() > CROWDED_PRODUCERS || self.accounts.total() > CROWDED_SLOTS
     }
 
-    /// If the log may have forgotten the producer `id` of `user` although it had not expired by `now`: the latest log
-    /// time of its last append.
-    pub(crate) fn crowded_out_at(&self, id: ProducerId, user: &str, now: Timestamp) -> Option<Timestamp> {
-        if self.crowded_out.is_empty() || id > self.forgotten || self.known.contains_key(&id) {
+    /// If the log may have forgotten the producer `id` although it had not expired by `now`: the latest log time of its
+    /// last append. This considers all users, since a producer may connect again under another login.
+    pub(crate) fn crowded_out_at(&self, id: ProducerId, now: Timestamp) -> Option<Timestamp> {
+        if id > self.forgotten || self.known.contains_key(&id) {
             return None;
         }
-        let until = *self.crowded_out.get(&Account::of(user))?;
-        (now.get().saturating_sub(until.get()) <= PRODUCER_EXPIRY_MS).then_some(until)
+        let latest = self.crowded_out.values().copied().max()?;
+        is_within_expiry(latest, now).then_some(latest)
     }
+}
+
+/// Returns true if a batch of the log time `time` may still be retried at `now`.
+fn is_within_expiry(time: Timestamp, now: Timestamp) -> bool {
+    now.get().saturating_sub(time.get()) <= PRODUCER_EXPIRY_MS
 }

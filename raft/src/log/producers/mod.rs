@@ -35,6 +35,7 @@ use quipu_protocol::{Offset, OffsetRange, ProducerEpoch, ProducerId, Resolution,
 
 use crate::types::{self, BatchOutcome};
 use accounts::{Account, Accounts, PRODUCER_SLOTS};
+use forgetting::AheadBatches;
 use known::{Known, Remembered};
 
 pub use accounts::MAX_PRODUCER_SLOTS;
@@ -107,8 +108,8 @@ pub(crate) struct Producers {
     accounts: Accounts,
     /// For each account, the log time of the last append of any producer that was forgotten before its expiry.
     crowded_out: BTreeMap<Account, Timestamp>,
-    /// Log time of the newest batch from the future whose producer is not kept until then.
-    ahead_until: Option<Timestamp>,
+    /// For each account, its batches from the future whose producers are not kept until then.
+    ahead: BTreeMap<Account, AheadBatches>,
     /// Newest id that was ever forgotten. Ids are allotted in order: refusing unknown ids up to
     /// this one refuses every id that may have appended before, whatever the clocks showed.
     forgotten: ProducerId,
@@ -121,9 +122,9 @@ pub(crate) struct Producers {
 
 impl PartialEq for Producers {
     fn eq(&self, other: &Self) -> bool {
-        let Self { known, by_time, accounts, crowded_out, ahead_until, forgotten, next, unissued: _ } = self;
+        let Self { known, by_time, accounts, crowded_out, ahead, forgotten, next, unissued: _ } = self;
         (known, by_time, forgotten, next) == (&other.known, &other.by_time, &other.forgotten, &other.next)
-            && (accounts, crowded_out, ahead_until) == (&other.accounts, &other.crowded_out, &other.ahead_until)
+            && (accounts, crowded_out, ahead) == (&other.accounts, &other.crowded_out, &other.ahead)
     }
 }
 

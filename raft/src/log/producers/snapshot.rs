@@ -6,6 +6,7 @@ use quipu_formats::stored;
 use quipu_protocol::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
 use super::accounts::{Account, MAX_PRODUCER_SLOTS};
+use super::forgetting::AheadBatches;
 use super::known::{EndedEpoch, Known, Remembered};
 use super::{Producers, REMEMBERED_APPENDS};
 use crate::log::offsets::MAX_OFFSET;
@@ -19,9 +20,14 @@ impl Producers {
         self.crowded_out.iter().map(encode).collect()
     }
 
-    /// Time until which timestamps prove nothing; part of a snapshot.
-    pub(crate) fn ahead_until(&self) -> Option<Timestamp> {
-        self.ahead_until
+    /// The accounts with batches from the future; part of a snapshot.
+    pub(crate) fn ahead(&self) -> Vec<stored::AheadBatches> {
+        let encode = |(account, batches): (&Account, &AheadBatches)| stored::AheadBatches {
+            account: account.0,
+            from: batches.from.get(),
+            until: batches.until.get(),
+        };
+        self.ahead.iter().map(encode).collect()
     }
 
     /// Newest id that was ever forgotten; part of a snapshot.
@@ -59,7 +65,7 @@ impl Producers {
         let mut producers = Self {
             forgotten: ProducerId::new(snapshot.forgotten_producer),
             crowded_out: snapshot.crowded_out.iter().map(decode).collect(),
-            ahead_until: snapshot.ahead_until.map(Timestamp::new),
+            ahead: snapshot.ahead.iter().map(ahead_of).collect(),
             ..Self::default()
         };
         for producer in &snapshot.producers {
@@ -93,6 +99,11 @@ fn appends_snapshot(appends: &VecDeque<Remembered>) -> Vec<stored::Remembered> {
         base_offset: append.base.get(),
     };
     appends.iter().map(remembered).collect()
+}
+
+fn ahead_of(stored: &stored::AheadBatches) -> (Account, AheadBatches) {
+    let batches = AheadBatches { from: Timestamp::new(stored.from), until: Timestamp::new(stored.until) };
+    (Account(stored.account), batches)
 }
 
 fn refuse(reason: String) -> MachineError {

@@ -178,9 +178,10 @@ fn crowd_of_one_user_makes_the_log_forget_no_producer_of_another() {
     add_crowd(&mut producers, 3..17_000, "function");
     let later = Timestamp::new(NOW.get() + PRODUCER_ACTIVE_MS + 1);
     producers.expire(later, |_| false);
-    assert_eq!(producers.crowded_out_at(id(3), "function", later), Some(NOW));
+    assert_eq!(producers.crowded_out_at(id(3), later), Some(NOW));
+    assert!(!producers.is_unlike_forgotten("function", NOW, later));
     assert!(producers.find_repeated(at(id(1), 0, 0), 1).is_some());
-    assert_eq!(producers.crowded_out_at(id(2), "mirror", later), None, "its first batch needs no search");
+    assert!(producers.is_unlike_forgotten("mirror", NOW, later), "its old records are never refused");
 }
 
 #[test]
@@ -189,14 +190,31 @@ fn timestamps_in_the_future_keep_only_a_part_of_the_slots_and_never_make_a_retry
     let mut producers = Producers::default();
     for number in 1..300_000 {
         add_crowd(&mut producers, number..number + 1, "");
-        producers.on_batch_ahead(id(number), tomorrow);
+        producers.on_batch_ahead(id(number), NOW, tomorrow);
     }
     let later = Timestamp::new(NOW.get() + PRODUCER_ACTIVE_MS + 1);
     producers.expire(later, |_| false);
     assert!(producers.slots() <= CROWDED_SLOTS);
     assert!(producers.find_repeated(at(id(1), 0, 0), 1).is_some());
-    assert_eq!(producers.newest_forgotten(NOW, later), None);
-    assert_eq!(producers.newest_forgotten(NOW, Timestamp::new(tomorrow.get() + 1)), Some(tomorrow));
+    assert!(producers.is_unlike_forgotten("", later, later), "a batch of the present");
+    for time in [tomorrow, Timestamp::new(i64::MAX)] {
+        assert!(!producers.is_unlike_forgotten("", time, later), "{time:?}");
+    }
+}
+
+#[test]
+fn further_batch_from_the_future_ends_the_keeping_of_its_producer_if_slots_are_short() {
+    let tomorrow = after(PRODUCER_EXPIRY_MS);
+    let mut producers = Producers::default();
+    add_crowd(&mut producers, 1..2, "");
+    producers.on_batch_ahead(id(1), NOW, tomorrow);
+    producers.accounts.resize(Account::ANONYMOUS, 0, CROWDED_SLOTS);
+    producers.on_batch_ahead(id(1), NOW, tomorrow);
+
+    let later = after(PRODUCER_ACTIVE_MS + 1);
+    producers.expire(later, |_| false);
+    assert!(producers.known.is_empty());
+    assert!(!producers.is_unlike_forgotten("", tomorrow, later));
 }
 
 #[test]

@@ -818,9 +818,9 @@ pub struct LogState {
     /// The accounts that have had a producer forgotten before its expiry, in their order.
     #[prost(message, repeated, tag = "19")]
     pub crowded_out: ::prost::alloc::vec::Vec<CrowdedOut>,
-    /// Log time of the newest batch from the future whose producer is not kept until then.
-    #[prost(int64, optional, tag = "20")]
-    pub ahead_until: ::core::option::Option<i64>,
+    /// The accounts with batches from the future whose producers are not kept until then, in their order.
+    #[prost(message, repeated, tag = "20")]
+    pub ahead: ::prost::alloc::vec::Vec<AheadBatches>,
     /// Bytes of all batches that have got offsets so far.
     #[prost(uint64, tag = "17")]
     pub bytes: u64,
@@ -956,6 +956,17 @@ pub struct CrowdedOut {
     pub account: u32,
     /// Log time of the last append of any of its producers that were forgotten.
     #[prost(int64, tag = "2")]
+    pub until: i64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AheadBatches {
+    /// See Producer.account.
+    #[prost(fixed32, tag = "1")]
+    pub account: u32,
+    /// Log times of the oldest and the newest of their timestamps.
+    #[prost(int64, tag = "2")]
+    pub from: i64,
+    #[prost(int64, tag = "3")]
     pub until: i64,
 }
 /// Epoch of a producer that was ended by a newer one.
