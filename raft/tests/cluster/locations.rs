@@ -126,6 +126,25 @@ async fn replica_that_gets_heartbeats_and_no_entries_is_not_in_sync() {
     is_in_sync_only_at(&cluster, follower, log, end).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn leader_whose_entries_reach_nobody_is_not_in_sync() {
+    let (cluster, log) = with_log().await;
+    let (leader, _) = cluster.leader(LOG).await;
+    for peer in (1..=3).filter(|peer| *peer != leader) {
+        cluster.wires.hold_large_chunks_between(&address(leader), &address(peer), 1_400);
+    }
+    let is_noticed = async {
+        cluster.environment.clock.sleep(Duration::from_secs(9)).await;
+        let in_sync = locate(&cluster, log).await.logs.remove(&log).expect("it exists").in_sync;
+        assert!(!in_sync.contains(&NodeId::new(leader)), "{in_sync:?}");
+        cluster.wires.release();
+    };
+    let large: String = (0..10_000).map(|number: u32| number.to_string()).collect();
+    tokio::join!(cluster.append(LOG, &large), is_noticed);
+    let is_back = async || (locate(&cluster, log).await.logs[&log].in_sync.len() == 3).then_some(());
+    cluster.eventually("the leader is in sync", is_back).await;
+}
+
 /// The follower is not node 1, which the tests ask.
 async fn leader_and_follower(cluster: &Cluster) -> (u64, u64) {
     let (leader, _) = cluster.leader(LOG).await;
@@ -185,6 +204,21 @@ async fn no_log_looks_fully_replicated_while_the_catalog_needs_all_remaining_nod
         let locations = cluster.node(replicas[0].get()).reports().locate(&BTreeSet::from([log])).await;
         assert_eq!(locations.logs[&log].in_sync.len(), in_sync, "{locations:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_log_looks_fully_replicated_while_a_needed_voter_depends_on_a_relay() {
+    let mut cluster = Cluster::on_paused_clock(5).found().await;
+    cluster.create(1, LOG, v1::LogConfig::default()).await;
+    cluster.append(LOG, "first").await;
+    let log = cluster.node(1).log_id(&log_name(LOG)).expect("it exists");
+    let replicas = locate(&cluster, log).await.logs.remove(&log).expect("it exists").replicas;
+    let others: Vec<u64> = (1..=5).filter(|node| !replicas.contains(&NodeId::new(*node))).collect();
+    cluster.kill(others[0]);
+    cluster.wires.hold_between(&address(others[1]), &address(replicas[1].get()));
+    cluster.environment.clock.sleep(Duration::from_secs(15)).await;
+    let locations = cluster.node(replicas[0].get()).reports().locate(&BTreeSet::from([log])).await;
+    assert_eq!(locations.logs[&log].in_sync.len(), 2, "{locations:?}");
 }
 
 #[tokio::test(start_paused = true)]

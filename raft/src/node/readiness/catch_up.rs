@@ -16,6 +16,7 @@ use quipu_protocol::{LogId, NodeId};
 use quipu_storage::journal::ReplicaKey;
 
 use super::Readiness;
+use super::falling_behind::last_proposed;
 use crate::group::GroupStatus;
 use crate::node::table::LogState;
 use crate::peers::convert;
@@ -97,7 +98,7 @@ impl Readiness {
         let mut reaches = |commit: u64, status: GroupStatus| {
             let target = targets.entry(key.group).or_insert(u64::MAX);
             // An uncommitted entry may have been replaced.
-            *target = commit.max(least).min(*target);
+            *target = commit.max(least).max(last_proposed(&status)).min(*target);
             status.applied.map_or(0, |id| id.index.get()) >= *target
         };
         let state = self.table.state(key);

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | the node has lost its cluster, or was frozen | all: it has missed as much as a node that was stopped |
 //! | a replica applies nothing, although it knows of further committed entries | that one |
+//! | a leader commits nothing, although a majority answers its heartbeats | that one |
 //!
 //! A replica that is only slow stays present.
 
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 use quipu_protocol::LogId;
 
 use super::Readiness;
-use crate::group::Group;
+use crate::group::{Group, GroupStatus, Role};
 use crate::machine::Machine;
 use crate::node::table::LogState;
 
@@ -43,31 +44,41 @@ impl Readiness {
         }
     }
 
-    /// Watches for replicas that receive heartbeats and no entries, until the node ends. A network that drops only large
+    /// Watches for replicas that exchange heartbeats and no entries, until the node ends. A network that drops only large
     /// packets has that effect.
+    ///
+    /// Such a leader stays one. Its entry may only be slow, and would then never arrive if each leader gave up.
     pub(crate) async fn watch_progress(&self) {
         let mut earlier = BTreeMap::new();
+        let mut was_stuck = false;
         loop {
             self.context.clock().sleep(self.context.election_limit()).await;
             let behind = self.replicas_behind();
-            for (group, applied) in &behind {
-                if earlier.get(group) == Some(applied) {
-                    self.table.lock().mark_returning(*group);
-                }
+            let stuck: Vec<LogId> = behind.keys().copied().filter(|id| earlier.get(id) == behind.get(id)).collect();
+            for group in &stuck {
+                self.table.lock().mark_returning(*group);
             }
+            if !stuck.is_empty() && !was_stuck {
+                tracing::warn!(
+                    replicas = stuck.len(),
+                    "replicas make no progress although their peers answer: check the disks, and whether the network \
+                     drops large packets"
+                );
+            }
+            was_stuck = !stuck.is_empty();
             earlier = behind;
         }
     }
 
-    /// The awake replicas that know of committed entries that they have not applied, each with its last applied index.
+    /// The awake replicas that know of entries that they should have applied, each with its last applied index.
     fn replicas_behind(&self) -> BTreeMap<LogId, u64> {
         let awake: Vec<LogId> = self.table.lock().active().keys().copied().collect();
         let mut behind = BTreeMap::new();
         for group in awake {
             let here = self.table.lock().get(group);
             let applied = match here.map(|here| here.state) {
-                Some(LogState::Running(replica)) => applied_if_behind(replica.group()),
-                Some(LogState::Coordinator(replica)) => applied_if_behind(replica.group()),
+                Some(LogState::Running(replica)) => self.applied_if_behind(replica.group()),
+                Some(LogState::Coordinator(replica)) => self.applied_if_behind(replica.group()),
                 _ => None,
             };
             if let Some(applied) = applied {
@@ -76,9 +87,17 @@ impl Readiness {
         }
         behind
     }
+
+    fn applied_if_behind<M: Machine>(&self, group: &Group<M>) -> Option<u64> {
+        let status = group.status();
+        let applied = status.applied.map_or(0, |id| id.index.get());
+        let has_majority = group.majority_age().is_some_and(|age| age <= self.context.config().group.election_max);
+        let proposed = if has_majority { last_proposed(&status) } else { 0 };
+        (applied < group.known_commit().max(proposed)).then_some(applied)
+    }
 }
 
-fn applied_if_behind<M: Machine>(group: &Group<M>) -> Option<u64> {
-    let applied = group.status().applied.map_or(0, |id| id.index.get());
-    (applied < group.known_commit()).then_some(applied)
+/// Index of the last entry of a leader; 0 for other replicas.
+pub(super) fn last_proposed(status: &GroupStatus) -> u64 {
+    status.last.filter(|_| status.role == Role::Leader).map_or(0, |id| id.index.get())
 }

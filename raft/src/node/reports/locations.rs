@@ -90,6 +90,9 @@ impl Reports {
             for (id, log) in groups.iter().filter_map(|id| catalog.logs().get_key_value(id)) {
                 log.wanted.iter().for_each(|place| questions.entry(place.node).or_default().groups.push(id.get()));
             }
+            for voter in catalog.voters().filter(|_| !groups.is_empty()) {
+                questions.entry(voter).or_default().groups.push(LogId::CATALOG.get());
+            }
             questions
         });
         let asked = questions
@@ -148,8 +151,12 @@ impl Reports {
         for group in request.groups.iter().copied().map(LogId::new) {
             tokio::task::consume_budget().await;
             if group == LogId::CATALOG {
-                let is_in_sync = !self.readiness.has_absent_replicas();
-                replicas.push(LocatedReplica { group: group.get(), is_in_sync, ..LocatedReplica::default() });
+                replicas.push(LocatedReplica {
+                    group: group.get(),
+                    is_in_sync: !self.readiness.has_absent_replicas(),
+                    is_unreliable_voter: !has_internal_groups || !self.context.peers().detours().is_empty(),
+                    ..LocatedReplica::default()
+                });
                 continue;
             }
             let Some(mut replica) = self.local_leader(group) else { continue };
@@ -201,8 +208,8 @@ fn combine(catalog: &Catalog, groups: &BTreeSet<LogId>, replies: &Replies) -> Lo
     let voters: BTreeSet<NodeId> = catalog.voters().filter(|node| !catalog.lacks_disk(*node)).collect();
     let is_present = |node: &NodeId| replies.get(node).is_some_and(|reply| reply.is_present);
     let may_be_cut_off = !is_majority(&voters, is_present);
-    let present_voters = voters.iter().filter(|node| is_present(node)).count();
-    let needs_all_voters = present_voters < voters.len() && 2 * present_voters <= voters.len() + 2;
+    let reliable_voters = voters.iter().filter_map(|node| replies.get(node)).filter(|reply| is_reliable(reply)).count();
+    let needs_all_voters = reliable_voters < voters.len() && 2 * reliable_voters <= voters.len() + 2;
     let locate = |id: &LogId| {
         let log = catalog.logs().get(id)?;
         let replicas = log.wanted.iter().map(|place| place.node).collect();
@@ -229,6 +236,12 @@ fn combine(catalog: &Catalog, groups: &BTreeSet<LogId>, replies: &Replies) -> Lo
     }
 
     Locations { brokers, logs, has_majority: is_majority(&voters, |node| replies.contains_key(node)) }
+}
+
+/// Returns true if a voter of the catalog can stand in for another one.
+fn is_reliable(reply: &NodeReplicas) -> bool {
+    let of_catalog = reply.replicas.get(&LogId::CATALOG.get());
+    reply.is_present && of_catalog.is_some_and(|replica| !replica.is_unreliable_voter)
 }
 
 /// The late peer that led `group` at its last answer. A node that hears no majority must not take it from its clients.

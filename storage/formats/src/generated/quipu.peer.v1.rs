@@ -1104,6 +1104,10 @@ pub struct LocatedReplica {
     /// Node of another replica that it reaches only through a relay; 0 if there is none.
     #[prost(uint64, tag = "8")]
     pub apart_from: u64,
+    /// Only for the catalog: true if the cluster cannot rely on this node's vote, because its
+    /// replica of the catalog or of a coordinator is behind, or because it needs a relay.
+    #[prost(bool, tag = "9")]
+    pub is_unreliable_voter: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TransactRequest {
