@@ -16,6 +16,7 @@ TIMEOUT_MS = 120_000
 LONGEST_EFFECT = 3
 # State of the group in which each request waits.
 WAITS_IN = {"JoinGroup": "PreparingRebalance", "SyncGroup": "CompletingRebalance"}
+OTHER_PROTOCOLS = "of a static member with other protocols"
 
 
 @dataclass
@@ -71,7 +72,7 @@ def join(client, chance):
     version = chance.randint(5, 9)
     if member.instance and not member.id:
         has_changed = names != client.state.get("static protocols", names)
-        client.situation = "of a static member with other protocols" if has_changed else "of a static member that restarts"
+        client.situation = OTHER_PROTOCOLS if has_changed else "of a static member that restarts"
     if not member.id and not member.instance:
         answer = client.call(offsets.place(client), "JoinGroup", version, MemberId="", **message)
         if answer["ErrorCode"] != "MEMBER_ID_REQUIRED":
@@ -158,6 +159,7 @@ def on_joined(client, member, answer):
     member.id, member.generation = answer["MemberId"], answer["GenerationId"]
     member.followers = tuple(follower["MemberId"] for follower in answer["Members"])
     client.comparable(member.id, "MemberId")
-    if client.state.get("leader", answer["Leader"]) != answer["Leader"]:
+    has_other_leader = client.state.get("leader", answer["Leader"]) != answer["Leader"]
+    if has_other_leader and client.situation != OTHER_PROTOCOLS:
         client.situation = "that changes the leading member"
     client.state["leader"] = answer["Leader"]
