@@ -13,10 +13,10 @@
 //!
 //! The search reads only entries with a timestamp that is at least that of the batch. For a new batch, these are few.
 
-use quipu_protocol::batch::{BatchHeader, BatchKind, PlacedBatch};
+use quipu_protocol::batch::{BatchHeader, PlacedBatch};
 use quipu_protocol::{Offset, OffsetRange, ProducerId, Timestamp};
 
-use super::producers::{MAX_SKEW_MS, PRODUCER_EXPIRY_MS, allocated_at};
+use super::producers::{MAX_SKEW_MS, PRODUCER_EXPIRY_MS, allocated_at, may_repeat_forgotten};
 use super::{Isolation, LogMachine, LogView, ReadError, seek};
 use crate::types;
 
@@ -89,11 +89,6 @@ impl LogView {
         let oldest_retry = allocated_at(id).get().max(now.get().saturating_sub(PRODUCER_EXPIRY_MS));
         Ok(start_appended_at.get().saturating_add(MAX_SKEW_MS) < oldest_retry)
     }
-}
-
-/// A log forgets a transactional producer only between its transactions, when it has nothing to retry.
-pub(super) fn may_repeat_forgotten(header: &BatchHeader) -> bool {
-    header.kind == BatchKind::Plain
 }
 
 fn is_repeated_by(stored: &PlacedBatch, header: &BatchHeader) -> bool {

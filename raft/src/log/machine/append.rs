@@ -22,9 +22,8 @@ use quipu_protocol::{OffsetRange, ProducerId, Timestamp, WriterEpoch};
 use quipu_storage::journal::EntryId;
 
 use super::{LogMachine, unknown};
-use crate::log::forgotten::may_repeat_forgotten;
 use crate::log::offsets::{MAX_OFFSET, OffsetRow};
-use crate::log::producers::{MAX_SKEW_MS, Newcomers, PRODUCER_EXPIRY_MS};
+use crate::log::producers::{MAX_SKEW_MS, Newcomers, PRODUCER_EXPIRY_MS, may_repeat_forgotten};
 use crate::machine::MachineError;
 use crate::types::{self, BatchOutcome};
 

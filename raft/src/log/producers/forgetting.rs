@@ -3,6 +3,7 @@
 //! A crowded log notes whose producers it has forgotten early, and until when they wrote. A leader needs that to find
 //! out whether a batch of an unknown producer is a retry.
 
+use quipu_protocol::batch::{BatchHeader, BatchKind};
 use quipu_protocol::{ProducerId, Timestamp};
 
 use super::Producers;
@@ -118,6 +119,11 @@ impl Producers {
         let latest = self.crowded_out.values().copied().max()?;
         is_within_expiry(latest, now).then_some(latest)
     }
+}
+
+/// A log forgets a transactional producer only between its transactions, when it has nothing to retry.
+pub(in crate::log) fn may_repeat_forgotten(header: &BatchHeader) -> bool {
+    header.kind == BatchKind::Plain
 }
 
 /// Returns true if a batch of the log time `time` may still be retried at `now`.

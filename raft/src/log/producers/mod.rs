@@ -40,7 +40,7 @@ use known::{Known, Remembered};
 
 pub use accounts::MAX_PRODUCER_SLOTS;
 pub use forgetting::PRODUCER_EXPIRY_MS;
-pub(in crate::log) use forgetting::{MAX_SKEW_MS, PRODUCER_ACTIVE_MS};
+pub(in crate::log) use forgetting::{MAX_SKEW_MS, PRODUCER_ACTIVE_MS, may_repeat_forgotten};
 
 /// Number of a producer's appends that are remembered. At most so many may be in flight under one
 /// producer id.
