@@ -168,6 +168,7 @@ pub fn reply(body: &[u8]) -> bool {
             reply::Kind::Refusal(_)
             | reply::Kind::TransferLeader(_)
             | reply::Kind::Agrees(_)
+            | reply::Kind::VotePending(_)
             | reply::Kind::NodeHeartbeat(_),
         ) => true,
         Some(reply::Kind::Appended(appended)) => {

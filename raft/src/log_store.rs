@@ -39,6 +39,7 @@ pub struct LogStore {
     durable: Arc<watch::Sender<Durable>>,
     traces: Option<Traces>,
     gate: Option<Arc<dyn FlushGate>>,
+    vote_watcher: Option<Arc<dyn VoteWatcher>>,
 }
 
 /// Tells openraft that entries are on stable storage.
@@ -50,6 +51,12 @@ pub(crate) trait FlushGate: Send + Sync {
     fn on_flushed(&self, index: u64, report: FlushReport);
 }
 
+/// Learns when a vote is being saved. At most one is at a time.
+pub(crate) trait VoteWatcher: Send + Sync {
+    fn on_saving(&self);
+    fn on_saved(&self);
+}
+
 /// Number of the replica's appends that have reached stable storage; an error once the journal has
 /// stopped.
 pub(crate) type Durable = Result<u64, JournalError>;
@@ -58,7 +65,8 @@ impl LogStore {
     /// Creates the log storage of replica `key`. One read returns at most `read_bytes` of entries,
     /// but at least one entry.
     pub fn new(key: ReplicaKey, journal: Journal, read_bytes: u64) -> Self {
-        Self { key, journal, read_bytes, durable: Arc::new(watch::channel(Ok(0)).0), traces: None, gate: None }
+        let durable = Arc::new(watch::channel(Ok(0)).0);
+        Self { key, journal, read_bytes, durable, traces: None, gate: None, vote_watcher: None }
     }
 
     /// Records spans of traced appends, if `traces` is set.
@@ -68,6 +76,10 @@ impl LogStore {
 
     pub(crate) fn gated(self, gate: Arc<dyn FlushGate>) -> Self {
         Self { gate: Some(gate), ..self }
+    }
+
+    pub(crate) fn with_vote_watcher(self, watcher: Arc<dyn VoteWatcher>) -> Self {
+        Self { vote_watcher: Some(watcher), ..self }
     }
 
     pub(crate) fn traces(&self) -> Option<&Traces> {
@@ -355,7 +367,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             voted_for: Some(ReplicaId::new(vote.leader_id.voted_for)),
             committed: vote.committed,
         };
+        if let Some(watcher) = &self.vote_watcher {
+            watcher.on_saving();
+        }
         done(|done| self.journal.save_vote(self.key, vote, done)).await?;
+        if let Some(watcher) = &self.vote_watcher {
+            watcher.on_saved();
+        }
         quipu_protocol::point!("vote-saved");
         if self.term_as_leader() == Some(vote.term) {
             quipu_protocol::point!("leader-elected");

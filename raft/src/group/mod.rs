@@ -34,6 +34,7 @@ mod peer_space;
 mod purges;
 mod quiet;
 mod readers;
+mod slow_votes;
 mod space_gate;
 mod spare;
 mod staleness;
@@ -67,6 +68,7 @@ use crate::traces::Traces;
 use crate::types::{self, Command, Outcome, TypeConfig};
 use confirmation::{AckNetwork, AckTracker};
 use purges::PendingPurge;
+use slow_votes::SlowVotes;
 
 pub(crate) use admission::MAX_TERM_STEP;
 pub use bootstrap::bootstrap;
@@ -110,6 +112,7 @@ struct Inner<M: Machine> {
     reported_commit: AtomicU64,
     beats_until_election: u64,
     timers: Mutex<pacing::Timers>,
+    slow_votes: Arc<SlowVotes>,
     /// Kept, because each heartbeat reads them.
     metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     admission: admission::Admission,
@@ -164,6 +167,8 @@ impl<M: Machine> Group<M> {
         let log_store = LogStore::new(key, journal.clone(), options.replication_bytes);
         let spare = Arc::<SpareFollower>::default();
         let log_store = log_store.traced(Traces::of(key, environment)).gated(Arc::clone(&spare) as _);
+        let slow_votes = Arc::new(SlowVotes::new(Arc::clone(&environment.clock), options.control_deadline()));
+        let log_store = log_store.with_vote_watcher(Arc::clone(&slow_votes) as _);
         let shared = Shared::open(&log_store, machine, kv, options.save_state_bytes).await?;
         let store = MachineStore::of(Arc::clone(&shared));
         let worker = store.dropped();
@@ -203,6 +208,7 @@ impl<M: Machine> Group<M> {
             reported_commit: AtomicU64::new(0),
             beats_until_election: options.beats_until_election(),
             timers: Mutex::default(),
+            slow_votes,
             acks,
             leader_wait: Mutex::default(),
             lease: lease::Lease::default(),

@@ -213,6 +213,7 @@ impl<M: Machine> Group<M> {
     /// Lets this replica start elections until the next beat, or keeps it from that.
     pub(crate) fn allow_campaign(&self, is_allowed: bool) {
         let raft = &self.inner.raft;
+        let is_allowed = is_allowed && !self.inner.slow_votes.are_awaited();
         self.set_timer(is_allowed && !self.has_turns_left());
         if is_allowed && self.is_its_turn(self.inner.missed_beats.counted()) {
             quipu_protocol::point!("silent-leader-challenged");

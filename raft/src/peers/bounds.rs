@@ -69,6 +69,10 @@ pub(crate) const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// it is refused.
 pub(crate) const UNKNOWN_GROUP_WAIT: Duration = Duration::from_millis(500);
 
+/// Longest time for which a candidate waits for a voter that is still saving its vote. The vote may wait for one commit
+/// before its own.
+pub(crate) const MAX_VOTE_WAIT: Duration = quipu_storage::journal::STALLED_AFTER.saturating_mul(2);
+
 /// Largest number of connections that are kept for unary calls.
 pub(crate) const MAX_CHANNELS: usize = 1024;
 

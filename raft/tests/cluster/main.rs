@@ -19,5 +19,6 @@ mod metadata;
 mod network;
 mod old_copies;
 mod sleep;
+mod slow_disks;
 mod space;
 mod staleness;

@@ -91,6 +91,8 @@ pub(crate) trait Endpoint: Send + Sync {
     fn hand_over(&self, to: ReplicaId) -> ReplyFuture<()>;
     /// Allows or forbids the replica to start elections.
     fn stand_for_elections(&self, stands: bool);
+    /// See [`Group::on_vote_pending`].
+    fn on_vote_pending(&self, term: Term) -> bool;
     /// Vote and last entry, after all requests that the replica has received.
     fn election_state(&self) -> ReplyFuture<ElectionState>;
     /// Records that the process of the leader of `term` has ended.
@@ -148,7 +150,7 @@ impl<M: Machine> Endpoint for Group<M> {
         if let Err(why) = self.admission().check_vote(&request.vote) {
             return refused_as_malformed(why);
         }
-        if let Some(refusal) = self.refuse_for_lease(&request) {
+        if let Some(refusal) = self.refuse_for_lease(&request).or_else(|| self.refuse_for_slow_votes()) {
             return Box::pin(std::future::ready(Ok(refusal)));
         }
         self.on_pre_vote(request.last_log_id.as_ref());
@@ -281,6 +283,10 @@ impl<M: Machine> Endpoint for Group<M> {
             };
             done.map(drop).map_err(|error| error.to_string())
         }))
+    }
+
+    fn on_vote_pending(&self, term: Term) -> bool {
+        Group::on_vote_pending(self, term)
     }
 
     fn stand_for_elections(&self, stands: bool) {

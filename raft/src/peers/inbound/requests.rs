@@ -76,13 +76,27 @@ impl Address {
                 agrees.map(reply::Kind::Agrees).ok_or_else(|| stopped("the replica does not take part".to_owned()))
             }
             request::Kind::Wake(_) => Ok(reply::Kind::Agrees(control()?.on_wake(key).await)),
+            request::Kind::Vote(vote) => {
+                let reply = answer_vote(peers, &*found?, vote).await?;
+                announce(key, vote.last.map(id), &reply);
+                Ok(reply)
+            }
             kind => {
-                let last = if let request::Kind::Vote(vote) = &kind { vote.last } else { None };
                 let reply = answer_one(&*found?, kind).await;
-                announce(key, last.map(id), &reply);
+                announce(key, None, &reply);
                 Ok(reply)
             }
         }
+    }
+}
+
+/// Answers a request for a vote before its deadline, even if the disk needs longer to save the vote.
+async fn answer_vote(peers: &Peers, endpoint: &dyn Endpoint, vote: peer::Vote) -> Result<reply::Kind, Refusal> {
+    let answer = answer_one(endpoint, request::Kind::Vote(vote));
+    match peers.environment().clock.timeout(peers.deadlines.control / 2, answer).await {
+        Ok(reply) => Ok(reply),
+        Err(_) if endpoint.is_stalled() => Err(refusal(refused::Reason::NotNow, "the disk completes no writes")),
+        Err(_) => Ok(reply::Kind::VotePending(peer::VotePending {})),
     }
 }
 

@@ -20,7 +20,7 @@ use openraft::raft::{
 use parking_lot::Mutex;
 use prost::Message;
 use quipu_formats::peer::{self, Reply, Request, reply, request};
-use quipu_protocol::{LogId, NodeId, ReplicaId};
+use quipu_protocol::{LogId, NodeId, ReplicaId, Term};
 use quipu_storage::journal::{EntryId, ReplicaKey};
 
 use super::commit_notices::{Combined, CommitNotices};
@@ -30,7 +30,7 @@ use super::vetoes::Veto;
 use crate::group::SpareFollower;
 use crate::peers::Peers;
 use crate::peers::bounds::{
-    FIRST_BACKOFF, MAX_APPEND_BYTES_IN_FLIGHT, MAX_APPENDS_IN_FLIGHT, MAX_BACKOFF, payload_bytes,
+    FIRST_BACKOFF, MAX_APPEND_BYTES_IN_FLIGHT, MAX_APPENDS_IN_FLIGHT, MAX_BACKOFF, MAX_VOTE_WAIT, payload_bytes,
 };
 use crate::peers::framing::StreamKind;
 use crate::peers::framing::buffers::Buffers;
@@ -294,16 +294,13 @@ impl ReplicaLink {
         &self,
         rpc: &VoteRequest<TypeConfig>,
         kind: fn(peer::Vote) -> request::Kind,
-        option: &RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let reply = self.send(StreamKind::Control, FlowKind::Ballot, kind(convert::send_vote(rpc)));
-        // openraft's deadline for a vote may be shorter than the link's.
-        let reply = self.peers.environment().clock.timeout(option.hard_ttl(), reply);
+        let reply = self.ask_until_saved(rpc, kind);
         // A candidate votes for itself.
         let network = GroupNetwork::new(Arc::clone(&self.peers), self.group, self.from);
         let own_vote = network.check_candidate(self.to, rpc.last_log_id.as_ref().map(crate::types::entry_id));
         let (reply, own_vote) = join(reply, own_vote).await;
-        match reply.unwrap_or(Err(CallError::Timeout(option.hard_ttl()))) {
+        match reply {
             Ok(reply::Kind::Vote(vote) | reply::Kind::PreVote(vote)) => {
                 let response = convert::receive_vote_reply(vote).map_err(|error| unreachable(&error))?;
                 convert::check_answer(&response.vote, rpc.vote.leader_id.term).map_err(|error| unreachable(&error))?;
@@ -312,6 +309,32 @@ impl ReplicaLink {
             Ok(_) => Err(unreachable(&WrongReply)),
             Err(error) => Err(self.failed(RPCTypes::Vote)(error)),
         }
+    }
+
+    /// Sends a ballot, and repeats it for as long as the voter is saving its vote and the candidate needs that vote.
+    async fn ask_until_saved(
+        &self,
+        rpc: &VoteRequest<TypeConfig>,
+        kind: fn(peer::Vote) -> request::Kind,
+    ) -> Result<reply::Kind, CallError> {
+        let clock = &self.peers.environment().clock;
+        let started = clock.monotonic();
+        loop {
+            let reply = self.send(StreamKind::Control, FlowKind::Ballot, kind(convert::send_vote(rpc))).await?;
+            if !matches!(reply, reply::Kind::VotePending(_)) {
+                return Ok(reply);
+            }
+            let waited = clock.monotonic().saturating_sub(started);
+            if waited >= MAX_VOTE_WAIT || !self.awaits_vote(Term::new(rpc.vote.leader_id.term)) {
+                return Err(CallError::Timeout(waited));
+            }
+        }
+    }
+
+    /// Tells the candidate that a vote in `term` is pending. Returns false if it does not need that vote any more.
+    fn awaits_vote(&self, term: Term) -> bool {
+        let candidate = self.peers.registry().get(self.group).filter(|local| local.replica == self.from);
+        candidate.is_some_and(|candidate| candidate.endpoint.on_vote_pending(term))
     }
 
     /// Converts a failed call for openraft. After all errors except a timeout, it pauses.
@@ -367,17 +390,17 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.ballot(&rpc, request::Kind::Vote, &option).await
+        self.ballot(&rpc, request::Kind::Vote).await
     }
 
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.ballot(&rpc, request::Kind::PreVote, &option).await
+        self.ballot(&rpc, request::Kind::PreVote).await
     }
 
     async fn full_snapshot(

@@ -780,7 +780,7 @@ pub mod request {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Reply {
-    #[prost(oneof = "reply::Kind", tags = "1, 10, 11, 12, 13, 14, 15, 17")]
+    #[prost(oneof = "reply::Kind", tags = "1, 10, 11, 12, 13, 14, 15, 17, 18")]
     pub kind: ::core::option::Option<reply::Kind>,
 }
 /// Nested message and enum types in `Reply`.
@@ -804,8 +804,13 @@ pub mod reply {
         Agrees(bool),
         #[prost(message, tag = "17")]
         NodeHeartbeat(super::NodeHeartbeatReply),
+        #[prost(message, tag = "18")]
+        VotePending(super::VotePending),
     }
 }
+/// The voter is still saving its vote. The candidate may ask again.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VotePending {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EntryId {
     #[prost(uint64, tag = "1")]
