@@ -9,6 +9,7 @@
 //! | a majority has followed a leader within the lease | it refuses votes, and renews openraft's lease for a command |
 //! | no majority has | it refuses commands |
 //! | it has asked in vain for two leases | it is silent to the followers that it reaches, and to the others half of the time |
+//! | a majority answers its heartbeats, but its entries do not arrive | it is silent to all, until they do |
 //!
 //! The silence lets its remaining followers vote. Otherwise a partition that cuts only some links could leave the
 //! group without a leader forever. The others may hear it too, while their answers are lost or late.
@@ -102,9 +103,16 @@ impl<M: Machine> Group<M> {
         let lease = self.inner.quorum_timeout;
         let waited = self.inner.lease.unanswered.lock().on_beat(now, followed, lease);
         self.inner.lease.is_in_doubt.store(waited >= lease / 2, Ordering::Relaxed);
-        let silence = silence(waited, lease, majority_as_of);
+        let silence =
+            if self.is_unable_to_replicate() { Some(Silence::ToAll) } else { silence(waited, lease, majority_as_of) };
         self.inner.acks.set_silence(silence.map(|it| (Term::new(term()), it)));
         silence
+    }
+
+    /// True if this leader's entries reach no majority although its heartbeats do. Another leader may have more luck.
+    fn is_unable_to_replicate(&self) -> bool {
+        let acks = &self.inner.acks;
+        acks.has_lost_entries() && acks.do_entries_miss_a_majority(quorum(&self.inner.metrics.borrow_watched()))
     }
 
     /// True if this replica's majority was overdue at its last beat as a leader.

@@ -184,3 +184,21 @@ async fn leader_fetches_a_late_marker_for_a_request_that_depends_on_it() {
     cluster.node(leader).transactions().fetch_markers(log.key().group).await;
     assert_eq!(log.log_range().stable_end, Offset::new(2));
 }
+
+#[tokio::test(start_paused = true)]
+async fn leader_whose_large_packets_get_lost_is_replaced() {
+    let cluster = Cluster::on_paused_clock(3).found().await;
+    cluster.create(1, "orders", v1::LogConfig::default()).await;
+    cluster.append("orders", "first").await;
+    let (leader, _) = cluster.leader("orders").await;
+    for peer in (1..=3).filter(|peer| *peer != leader) {
+        cluster.wires.hold_large_chunks_between(&address(leader), &address(peer), 1_400);
+    }
+    let began = cluster.environment.clock.monotonic();
+
+    let large: String = (0..10_000).map(|number: u32| number.to_string()).collect();
+    cluster.append("orders", &large).await;
+
+    let waited = cluster.environment.clock.monotonic() - began;
+    assert!(waited < Duration::from_secs(16), "{waited:?}");
+}

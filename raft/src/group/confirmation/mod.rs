@@ -35,6 +35,7 @@
 //! openraft send heartbeats anyway, and concurrent barriers share them, so their answers cost
 //! no extra message.
 
+mod deliveries;
 mod network;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,7 +49,11 @@ use quipu_protocol::{ReplicaId, Term};
 use smallvec::SmallVec;
 use tokio::sync::watch;
 
+use deliveries::Deliveries;
 pub(super) use network::AckNetwork;
+
+/// An append that fails after this long has timed out, and was not refused. Its deadline is at least as long.
+const MIN_APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Tracks the answers of a group's replicas to this one as their leader.
 pub(super) struct AckTracker {
@@ -58,6 +63,7 @@ pub(super) struct AckTracker {
     silence: Mutex<Option<(Term, Silence)>>,
     /// Replicas whose next heartbeat of that term needs no message.
     answered_ahead: Mutex<SmallVec<[(Term, u64); 2]>>,
+    deliveries: Mutex<Deliveries>,
 }
 
 /// The followers that get no heartbeats. See [`lease`](super::lease).
@@ -109,6 +115,7 @@ impl AckTracker {
             state: watch::channel(Acks::default()).0,
             silence: Mutex::default(),
             answered_ahead: Mutex::default(),
+            deliveries: Mutex::default(),
         }
     }
 
@@ -168,6 +175,30 @@ impl AckTracker {
         );
         // A notice is costly even without receivers. A new one reads the state before it waits.
         self.state.send_if_modified(|answers| answers.record(term, replica, request) && !self.state.is_closed());
+    }
+
+    /// Records that `replica` has accepted an append with entries.
+    fn on_entries_delivered(&self, replica: u64) {
+        self.deliveries.lock().on_delivered(replica);
+    }
+
+    /// Records that `request` of the leader of `term`, an append with entries, has failed.
+    fn on_entries_lost(&self, term: Term, replica: u64, request: Request) {
+        let waited = self.clock.monotonic().saturating_sub(request.sent);
+        let was_reachable = self.has_answered_since(request.sent + waited / 2, term, replica);
+        if waited >= MIN_APPEND_TIMEOUT && was_reachable {
+            self.deliveries.lock().on_timeout(term, replica);
+        }
+    }
+
+    /// True if entries have timed out on their way to a follower that answers heartbeats.
+    pub(super) fn has_lost_entries(&self) -> bool {
+        self.deliveries.lock().has_timeouts()
+    }
+
+    /// True if that has happened so often that the leader's entries reach no majority.
+    pub(super) fn do_entries_miss_a_majority(&self, quorum: Quorum<'_>) -> bool {
+        self.deliveries.lock().miss_a_majority(quorum)
     }
 
     /// Returns a mark that comes before all later requests.

@@ -18,7 +18,7 @@ use openraft::type_config::alias::SnapshotOf;
 use parking_lot::Mutex;
 use quipu_protocol::Term;
 
-use super::AckTracker;
+use super::{AckTracker, Request};
 use crate::group::purges::PendingPurge;
 use crate::types::{Member, TypeConfig, Vote};
 
@@ -97,6 +97,14 @@ impl<T: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for AckClient<T
     }
 }
 
+/// An append that is not answered yet.
+#[derive(Clone, Copy)]
+struct InFlight {
+    term: Term,
+    request: Request,
+    has_entries: bool,
+}
+
 type Answers<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 impl<T: NetStreamAppend<TypeConfig>> AckClient<T> {
@@ -114,7 +122,8 @@ impl<T: NetStreamAppend<TypeConfig>> AckClient<T> {
         let (sent, acks) = (Arc::clone(&under_way), Arc::clone(&self.acks));
         let input = input.inspect(move |request| {
             let term = Term::new(request.vote.leader_id.term);
-            sent.lock().push_back((term, acks.on_send()));
+            let has_entries = !request.entries.is_empty();
+            sent.lock().push_back(InFlight { term, request: acks.on_send(), has_entries });
         });
         let (replica, acks) = (self.replica, Arc::clone(&self.acks));
         let purges = self.purges.clone();
@@ -122,8 +131,17 @@ impl<T: NetStreamAppend<TypeConfig>> AckClient<T> {
         Box::pin(async move {
             let answers = answers.await?.inspect(move |answer| {
                 let answered = under_way.lock().pop_front();
-                if let (Some((term, request)), Ok(Ok(_))) = (answered, answer) {
-                    acks.on_answer(term, replica, request);
+                let Some(InFlight { term, request, has_entries }) = answered else { return };
+                match answer {
+                    Ok(Ok(_)) => {
+                        acks.on_answer(term, replica, request);
+                        if has_entries {
+                            acks.on_entries_delivered(replica);
+                        }
+                    }
+                    // A timeout means that the link delivers other data, and is only slow.
+                    Err(RPCError::Unreachable(_)) if has_entries => acks.on_entries_lost(term, replica, request),
+                    Ok(Err(_)) | Err(_) => {}
                 }
             });
             let answers = answers.map(move |answer| match &purges {

@@ -46,8 +46,6 @@ impl Readiness {
 
     /// Watches for replicas that exchange heartbeats and no entries, until the node ends. A network that drops only large
     /// packets has that effect.
-    ///
-    /// Such a leader stays one. Its entry may only be slow, and would then never arrive if each leader gave up.
     pub(crate) async fn watch_progress(&self) {
         let mut earlier = BTreeMap::new();
         let mut was_stuck = false;

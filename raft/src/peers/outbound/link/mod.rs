@@ -36,7 +36,7 @@ use crate::peers::framing::pieces::Flow;
 /// sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CallError {
-    /// There is no stream to the peer, or it broke.
+    /// There is no stream to the peer, or it broke, or a data stream delivers nothing.
     #[error("{0}")]
     Unreachable(String),
     /// The peer has answered with a refusal.
@@ -64,6 +64,7 @@ pub(crate) struct Link {
     deadline: Duration,
     queued: Arc<QueueUsage>,
     progress: Arc<Moment>,
+    last_received: Arc<Moment>,
     resume: Arc<Notify>,
     _task: Arc<Task>,
 }
@@ -94,6 +95,8 @@ struct LinkTask {
     deadline: Duration,
     calls: mpsc::Receiver<Call>,
     progress: Arc<Moment>,
+    /// Time of the peer's last message.
+    last_received: Arc<Moment>,
     /// Ends a pause.
     resume: Arc<Notify>,
     journal: LastCommit,
@@ -158,6 +161,7 @@ impl Link {
             StreamKind::Data => peers.deadlines.data,
         };
         let progress = Arc::new(Moment::default());
+        let last_received = Arc::new(Moment::default());
         let resume = Arc::new(Notify::new());
         let state = LinkTask {
             peers: Arc::downgrade(peers),
@@ -168,11 +172,12 @@ impl Link {
             deadline,
             calls: receiver,
             progress: Arc::clone(&progress),
+            last_received: Arc::clone(&last_received),
             resume: Arc::clone(&resume),
             journal: peers.journal.clone(),
         };
         let task = peers.environment.tasks.spawn("peer-link", Box::pin(state.run()));
-        Self { calls, clock, deadline, queued: Arc::default(), progress, resume, _task: Arc::new(task) }
+        Self { calls, clock, deadline, queued: Arc::default(), progress, last_received, resume, _task: Arc::new(task) }
     }
 
     /// Ends the pause after a failure, because the peer is known to answer again.
@@ -199,6 +204,7 @@ impl Link {
         let (reply, answer) = oneshot::channel();
         let queued = self.enqueue(flow, body, reply, Arc::clone(&state));
         let (clock, deadline, link) = (Arc::clone(&self.clock), self.deadline, Arc::clone(&self.progress));
+        let last_received = Arc::clone(&self.last_received);
         async move {
             queued?;
             let mut answer = answer;
@@ -211,7 +217,11 @@ impl Link {
                 };
                 let left = (since + deadline).saturating_sub(clock.monotonic());
                 if left.is_zero() {
-                    return Err(CallError::Timeout(deadline));
+                    let is_silent = clock.monotonic() >= last_received.get() + deadline / 2;
+                    return Err(match stream_kind {
+                        StreamKind::Data if is_silent => CallError::Unreachable("the link delivers nothing".to_owned()),
+                        StreamKind::Data | StreamKind::Control => CallError::Timeout(deadline),
+                    });
                 }
                 match future::select(&mut answer, clock.sleep(left)).await {
                     Either::Left((Ok(reply), _)) => return reply,

@@ -160,6 +160,7 @@ impl<'a> Stream<'a> {
         let now = self.link.clock.monotonic();
         self.asked = None;
         self.link.progress.set(now);
+        self.link.last_received.set(now);
         let piece = match frame.kind {
             Some(frame::Kind::Piece(piece)) => piece,
             Some(frame::Kind::Refusal(refusal)) => return Err(refusal.message),
