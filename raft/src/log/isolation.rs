@@ -32,14 +32,14 @@ impl LogRange {
     }
 }
 
-/// What a reader waits for.
+/// The condition that ends the wait of a reader.
 #[derive(Clone, Copy, Debug)]
 pub struct Awaited {
     /// Offset of the next record that it wants.
     pub offset: Offset,
     /// Decides when that record can be read.
     pub isolation: Isolation,
-    /// For a reader that reports the log's range, the one that it knows. Any other one also ends its wait.
+    /// The log's range as the reader last saw it. If this is set, a change of the range also ends the wait.
     pub known_range: Option<LogRange>,
 }
 

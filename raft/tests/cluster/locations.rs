@@ -23,6 +23,16 @@ async fn with_log() -> (Cluster, LogId) {
     (cluster, log)
 }
 
+/// Five nodes, a log, and the three nodes that have its replicas.
+async fn five_nodes_with_log() -> (Cluster, LogId, Vec<NodeId>) {
+    let cluster = Cluster::on_paused_clock(5).found().await;
+    cluster.create(1, LOG, v1::LogConfig::default()).await;
+    cluster.append(LOG, "first").await;
+    let log = cluster.node(1).log_id(&log_name(LOG)).expect("it exists");
+    let replicas = locate(&cluster, log).await.logs.remove(&log).expect("it exists").replicas;
+    (cluster, log, replicas)
+}
+
 /// Asks node 1.
 async fn locate(cluster: &Cluster, log: LogId) -> Locations {
     cluster.node(1).reports().locate(&BTreeSet::from([log])).await
@@ -192,11 +202,7 @@ async fn log_without_a_majority_has_no_leader() {
 
 #[tokio::test(start_paused = true)]
 async fn no_log_looks_fully_replicated_while_the_catalog_needs_all_remaining_nodes() {
-    let mut cluster = Cluster::on_paused_clock(5).found().await;
-    cluster.create(1, LOG, v1::LogConfig::default()).await;
-    cluster.append(LOG, "first").await;
-    let log = cluster.node(1).log_id(&log_name(LOG)).expect("it exists");
-    let replicas = locate(&cluster, log).await.logs.remove(&log).expect("it exists").replicas;
+    let (mut cluster, log, replicas) = five_nodes_with_log().await;
     let others = (1..=5).filter(|node| !replicas.contains(&NodeId::new(*node)));
     for (stopped, in_sync) in others.zip([3, 2]) {
         cluster.kill(stopped);
@@ -208,11 +214,7 @@ async fn no_log_looks_fully_replicated_while_the_catalog_needs_all_remaining_nod
 
 #[tokio::test(start_paused = true)]
 async fn no_log_looks_fully_replicated_while_a_needed_voter_depends_on_a_relay() {
-    let mut cluster = Cluster::on_paused_clock(5).found().await;
-    cluster.create(1, LOG, v1::LogConfig::default()).await;
-    cluster.append(LOG, "first").await;
-    let log = cluster.node(1).log_id(&log_name(LOG)).expect("it exists");
-    let replicas = locate(&cluster, log).await.logs.remove(&log).expect("it exists").replicas;
+    let (mut cluster, log, replicas) = five_nodes_with_log().await;
     let others: Vec<u64> = (1..=5).filter(|node| !replicas.contains(&NodeId::new(*node))).collect();
     cluster.kill(others[0]);
     cluster.wires.hold_between(&address(others[1]), &address(replicas[1].get()));
