@@ -13,10 +13,10 @@
 //!
 //! The search reads only entries with a timestamp that is at least that of the batch. For a new batch, these are few.
 
-use quipu_protocol::batch::{BatchHeader, PlacedBatch};
+use quipu_protocol::batch::{BatchHeader, PlacedBatch, Producer};
 use quipu_protocol::{Offset, OffsetRange, ProducerId, Timestamp};
 
-use super::producers::{MAX_SKEW_MS, PRODUCER_EXPIRY_MS, allocated_at, may_repeat_forgotten};
+use super::producers::{MAX_SKEW_MS, Newcomers, PRODUCER_EXPIRY_MS, allocated_at, may_repeat_forgotten};
 use super::{Isolation, LogMachine, LogView, ReadError, seek};
 use crate::types;
 
@@ -36,6 +36,13 @@ pub enum ForgottenBatch {
 }
 
 impl LogView {
+    /// Returns true if the log knows nothing of the batches that `producer` has sent before this one, and would accept
+    /// it under `rule` all the same.
+    pub fn would_resume(&self, producer: Producer, rule: Newcomers) -> bool {
+        let is_first = producer.sequence.get() == 0;
+        !is_first && self.state.view(|log| log.would_resume(producer.id, rule))
+    }
+
     /// Returns true if the log may have forgotten the producer of this batch before its expiry.
     pub fn may_have_forgotten(&self, header: &BatchHeader) -> bool {
         self.state.view(|log| log.crowded_out_at(header).is_some())

@@ -144,12 +144,16 @@ impl Partition {
         let mut conditions = AppendConditions { newcomers, transaction, ..AppendConditions::default() };
         let header = &batch.inspected.header;
         let user = permit.caller().user().map_or("", UserName::as_str);
-        if position != Position::Later && log.replica()?.may_have_forgotten(header) {
+        if let Some(producer) = header.producer
+            && position == Position::Oldest
+            && log.replica()?.would_resume(producer, newcomers)
+        {
             // An earlier batch may be on its way to a former leader. A client repeats its batches in their order.
-            let is_first = header.producer.is_some_and(|producer| producer.sequence.get() == 0);
-            if position == Position::Oldest && !is_first {
-                return Err(v1::Error::outcome_unknown("this producer was idle: send its oldest batch again"));
-            }
+            return Err(v1::Error::outcome_unknown(
+                "the partition does not know this producer: send its oldest batch again",
+            ));
+        }
+        if position != Position::Later && log.replica()?.may_have_forgotten(header) {
             let _turn = self.turn().await;
             if permit.shared().environment.clock.monotonic() >= deadline {
                 return Err(v1::Error::outcome_unknown("the request has no time left to search for this batch"));

@@ -164,6 +164,11 @@ impl LogMachine {
         may_repeat_forgotten(header) && conditions.absent_at.is_none_or(|absent_at| absent_at <= last_append.get())
     }
 
+    /// Returns true if the producer `id` is unknown, and `rule` lets it begin at any sequence.
+    pub(in crate::log) fn would_resume(&self, id: ProducerId, rule: Newcomers) -> bool {
+        self.producers.would_resume(id, rule)
+    }
+
     /// If the producer of a batch may have been crowded out: the latest log time of its last append.
     pub(in crate::log) fn crowded_out_at(&self, header: &BatchHeader) -> Option<Timestamp> {
         self.producers.crowded_out_at(header.producer?.id, self.time.now())

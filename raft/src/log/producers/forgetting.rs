@@ -71,14 +71,20 @@ impl Producers {
     pub(crate) fn on_batch_ahead(&mut self, id: ProducerId, now: Timestamp, until: Timestamp) {
         let are_slots_short = self.accounts.total() > CROWDED_SLOTS;
         let mut known = self.remove(id);
-        let newest = known.last_append.max(until);
+        let mut batches = AheadBatches { from: until, until };
+        if known.last_append > now {
+            // Earlier batches have kept it.
+            let oldest = Timestamp::new(known.last_append.get().saturating_sub(known.ahead_span_ms.into()));
+            batches.from = oldest.max(now).min(until);
+            batches.until = known.last_append.max(until);
+        }
         if are_slots_short {
-            // An earlier batch may have kept it. Its timestamps are anywhere up to `newest`.
-            let from = if known.last_append > now { now } else { until };
-            self.note_ahead(known.account, AheadBatches { from, until: newest }, now);
+            self.note_ahead(known.account, batches, now);
             known.last_append = now;
         } else {
-            known.last_append = newest;
+            known.last_append = batches.until;
+            let span_ms = batches.until.get().saturating_sub(batches.from.get());
+            known.ahead_span_ms = u32::try_from(span_ms).unwrap_or(u32::MAX);
         }
         self.insert(id, known);
     }

@@ -1,4 +1,4 @@
-//! What a log remembers of one producer: its last appends in its present epoch, and in the one before.
+//! The state of one producer in a log: its last appends in the present epoch and in the previous epoch.
 
 use std::collections::VecDeque;
 
@@ -11,7 +11,10 @@ use crate::types;
 pub(super) struct Known {
     pub(super) account: Account,
     pub(super) epoch: ProducerEpoch,
+    /// Log time of its last append, or of its newest timestamp if that is in the future.
     pub(super) last_append: Timestamp,
+    /// While `last_append` is in the future: the time by which its oldest timestamp in the future is before that.
+    pub(super) ahead_span_ms: u32,
     /// Last appends of this epoch, oldest first. Empty only if the epoch was raised without an
     /// append.
     pub(super) appends: VecDeque<Remembered>,
@@ -36,6 +39,11 @@ pub(super) struct Remembered {
 }
 
 impl Known {
+    /// A producer that the log first sees at `now`.
+    pub(super) fn new(account: Account, epoch: ProducerEpoch, now: Timestamp, appends: VecDeque<Remembered>) -> Self {
+        Self { account, epoch, last_append: now, ahead_span_ms: 0, appends, ended: None }
+    }
+
     pub(super) fn slots(&self) -> usize {
         PRODUCER_SLOTS + self.appends.len() + self.ended.as_ref().map_or(0, |ended| ended.appends.len())
     }

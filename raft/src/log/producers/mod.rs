@@ -196,6 +196,11 @@ impl Producers {
         matches!(rule, Newcomers::Resuming { below } if id <= self.forgotten || id < below)
     }
 
+    /// Returns true if the producer `id` is unknown, and `rule` lets it begin at any sequence.
+    pub(crate) fn would_resume(&self, id: ProducerId, rule: Newcomers) -> bool {
+        self.may_resume(id, rule) && !self.known.contains_key(&id)
+    }
+
     /// Accepts `count` records from `producer` at offset `base`. A new producer counts for `user`. A refused append
     /// changes nothing.
     pub(crate) fn append(
@@ -273,7 +278,7 @@ impl Producers {
             return NO_ROOM;
         }
         let appends = VecDeque::from([append]);
-        self.insert(producer.id, Known { account, epoch: producer.epoch, last_append: now, appends, ended: None });
+        self.insert(producer.id, Known::new(account, producer.epoch, now, appends));
         BatchOutcome::Appended(append.range())
     }
 
@@ -300,7 +305,7 @@ impl Producers {
         }
         let account = Account::of(user);
         if self.accounts.has_reserve(account, PRODUCER_SLOTS) {
-            let mut known = Known { account, epoch, last_append: now, appends: VecDeque::new(), ended: None };
+            let mut known = Known::new(account, epoch, now, VecDeque::new());
             known.raise_epoch();
             self.insert(id, known);
         } else {

@@ -49,6 +49,7 @@ impl Producers {
                 account: known.account.0,
                 epoch: known.epoch.get().into(),
                 last_append: known.last_append.get(),
+                ahead_span_ms: known.ahead_span_ms,
                 appends: appends_snapshot(&known.appends),
                 ended: known.ended.as_ref().map(|ended| stored::EndedEpoch {
                     epoch: ended.epoch.get().into(),
@@ -83,7 +84,9 @@ impl Producers {
             if producers.known.contains_key(&id) {
                 return Err(refuse(format!("producer {id} twice")));
             }
-            producers.insert(id, Known { account: Account(producer.account), epoch, last_append, appends, ended });
+            let account = Account(producer.account);
+            let ahead_span_ms = producer.ahead_span_ms;
+            producers.insert(id, Known { account, epoch, last_append, ahead_span_ms, appends, ended });
         }
         if producers.slots() > MAX_PRODUCER_SLOTS {
             return Err(refuse(format!("{} slots", producers.slots())));

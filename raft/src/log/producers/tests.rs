@@ -207,6 +207,8 @@ fn further_batch_from_the_future_ends_the_keeping_of_its_producer_if_slots_are_s
     let tomorrow = after(PRODUCER_EXPIRY_MS);
     let mut producers = Producers::default();
     add_crowd(&mut producers, 1..2, "");
+    let in_an_hour = after(3_600_000);
+    producers.on_batch_ahead(id(1), NOW, in_an_hour);
     producers.on_batch_ahead(id(1), NOW, tomorrow);
     producers.accounts.resize(Account::ANONYMOUS, 0, CROWDED_SLOTS);
     producers.on_batch_ahead(id(1), NOW, tomorrow);
@@ -214,7 +216,9 @@ fn further_batch_from_the_future_ends_the_keeping_of_its_producer_if_slots_are_s
     let later = after(PRODUCER_ACTIVE_MS + 1);
     producers.expire(later, |_| false);
     assert!(producers.known.is_empty());
+    assert!(!producers.is_unlike_forgotten("", in_an_hour, later));
     assert!(!producers.is_unlike_forgotten("", tomorrow, later));
+    assert!(producers.is_unlike_forgotten("", later, later), "a batch of the present");
 }
 
 #[test]
@@ -263,8 +267,15 @@ fn all_producers_fit_into_a_snapshot() {
     for count in [0, 1, REMEMBERED_APPENDS] {
         let appends = vec![append; count];
         let ended = Some(stored::EndedEpoch { epoch, next_sequence: i32::MAX, appends: appends.clone() });
-        let largest =
-            stored::Producer { id: i64::MAX, epoch, last_append: i64::MAX, appends, ended, account: u32::MAX };
+        let largest = stored::Producer {
+            id: i64::MAX,
+            epoch,
+            last_append: i64::MAX,
+            appends,
+            ended,
+            account: u32::MAX,
+            ahead_span_ms: u32::MAX,
+        };
         let state = stored::LogState { producers: vec![largest], ..stored::LogState::default() };
         let bytes = state.encoded_len() * MAX_PRODUCER_SLOTS / (PRODUCER_SLOTS + 2 * count);
         // Cursors and the index of times are part of it as well.
@@ -400,6 +411,7 @@ fn appends_around_a_sequence_wrap_are_resolved() {
     let known = Known {
         account: Account::ANONYMOUS,
         epoch: ProducerEpoch::new(0),
+        ahead_span_ms: 0,
         last_append: NOW,
         appends: VecDeque::from([Remembered {
             first: Sequence::new(i32::MAX),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quipu_kafka::*;
-use quipu_protocol::batch::{BatchBuilder, Compression, Header, Producer, Record};
+use quipu_protocol::batch::{BatchBuilder, Compression, Header, Producer, Record, in_transaction};
 use quipu_protocol::environment::Connection;
 use quipu_protocol::{ProducerEpoch, ProducerId, Sequence, Timestamp};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -125,6 +125,26 @@ impl Kafka {
         let groups = vec![offset_fetch::RequestGroup { group_id: GROUP.into(), topics, ..Default::default() }];
         let group = self.call(offset_fetch::Request { groups, ..Default::default() }).await.groups.remove(0);
         checked(group.error_code, group.topics[0].partitions[0].committed_offset)
+    }
+
+    /// Appends `batch` to partition 0 in a transaction, which stays open.
+    pub(crate) async fn produce_in_a_transaction(&mut self, batch: Bytes) {
+        let transactional_id = Some("transfers".to_owned());
+        let init = init_producer_id::Request {
+            transactional_id: transactional_id.clone(),
+            transaction_timeout_ms: 60_000,
+            ..Default::default()
+        };
+        let initialized = self.call(init).await;
+        assert_eq!(initialized.error_code, ErrorCode::NONE);
+        let producer = Producer {
+            id: ProducerId::new(initialized.producer_id),
+            epoch: ProducerEpoch::new(initialized.producer_epoch),
+            sequence: Sequence::new(0),
+        };
+        let request = produce::Request { transactional_id, ..producing(0, in_transaction(batch, producer)) };
+        let produced = self.call(request).await;
+        assert_eq!(produced.responses[0].partition_responses[0].error_code, ErrorCode::NONE);
     }
 
     pub(crate) async fn new_producer(&mut self) -> impl Fn(i32) -> Option<Producer> + use<> {

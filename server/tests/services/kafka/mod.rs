@@ -160,6 +160,7 @@ async fn topic_that_is_created_again_accepts_its_producers_and_has_no_committed_
     assert_eq!(metrics(&node.environment).await[r#"quipu_group_lag_records{group="a group",topic="events"}"#], 1.0);
 
     assert_eq!([kafka.delete().await, kafka.create(1, &[]).await], [ErrorCode::NONE; 2]);
+    assert_eq!(kafka.produce(0, numbered(1)).await, Err(ErrorCode::REQUEST_TIMED_OUT), "it resumes with a retry");
     assert_eq!(kafka.produce(0, numbered(1)).await, Ok(0));
     assert_eq!(kafka.committed().await, Ok(-1));
 }
@@ -174,6 +175,31 @@ async fn forgotten_producer_does_not_resume_past_a_refused_batch() {
     assert_eq!(kafka.create(1, &[]).await, ErrorCode::NONE);
     assert_eq!(kafka.produce(0, numbered(7)).await, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
     assert_eq!([kafka.produce(0, numbered(6)).await, kafka.produce(0, numbered(7)).await], [Ok(0), Ok(1)]);
+}
+
+#[tokio::test]
+async fn batch_does_not_overtake_one_that_is_at_a_former_leader_of_a_topic_created_again() {
+    let (_node, mut kafka) = with_topic(1).await;
+    let producer = kafka.new_producer().await;
+    let numbered = |sequence| batch_with(&[(1, None)], producer(sequence));
+    assert_eq!(kafka.delete().await, ErrorCode::NONE);
+    assert_eq!(kafka.create(1, &[]).await, ErrorCode::NONE);
+    assert_eq!(kafka.produce(0, numbered(7)).await, Err(ErrorCode::REQUEST_TIMED_OUT));
+    assert_eq!(kafka.produce(0, numbered(6)).await, Ok(0));
+    assert_eq!(kafka.produce(0, numbered(7)).await, Ok(1));
+}
+
+#[tokio::test]
+async fn fetch_behind_an_open_transaction_reports_the_present_high_watermark() {
+    let (_node, mut kafka) = with_topic(1).await;
+    let committed_only = fetch::Request { max_wait_ms: 0, isolation_level: 1, ..fetching(&[(0, 0)]) };
+    let before = kafka.call(committed_only.clone()).await;
+    assert_eq!(before.responses[0].partitions[0].high_watermark, 0);
+
+    kafka.produce_in_a_transaction(batch(&["a", "b"])).await;
+    let after = kafka.call(committed_only).await;
+    let partition = &after.responses[0].partitions[0];
+    assert_eq!((partition.last_stable_offset, partition.high_watermark), (0, 2));
 }
 
 #[tokio::test]

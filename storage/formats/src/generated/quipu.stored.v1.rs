@@ -948,6 +948,9 @@ pub struct Producer {
     /// Hash of the user that has sent its first batch; 0 without access control.
     #[prost(fixed32, tag = "6")]
     pub account: u32,
+    /// While timestamps in the future keep `last_append` ahead: time by which the oldest of them is before it, ms.
+    #[prost(uint32, tag = "7")]
+    pub ahead_span_ms: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CrowdedOut {
