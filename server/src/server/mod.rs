@@ -238,6 +238,7 @@ impl Server {
             read_buffers: ReadBuffers::new(Arc::clone(&environment.clock), settings.read_buffer_bytes),
             resync_sessions: ResyncSessions::default(),
             catalog_refreshes: Default::default(),
+            resumptions: Default::default(),
             log_filter,
             metrics,
             connections: ConnectionLimit::new("server.max_connections", max_connections),

@@ -38,6 +38,7 @@ mod read;
 pub(crate) mod read_ahead;
 pub(crate) mod read_buffers;
 mod reader_groups;
+mod resumptions;
 pub(crate) mod resync;
 mod staleness;
 pub(crate) mod topic_properties;
@@ -144,6 +145,7 @@ pub(crate) struct Shared {
     pub(crate) warnings: parking_lot::Mutex<Warnings>,
     pub(crate) resync_sessions: resync::ResyncSessions,
     pub(crate) catalog_refreshes: directory::CatalogRefreshes,
+    pub(crate) resumptions: resumptions::Resumptions,
     /// `None` if another part of the program decides what is logged.
     pub(crate) log_filter: Option<LogFilter>,
     /// Counters of the services.

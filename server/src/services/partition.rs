@@ -13,8 +13,8 @@ use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{LogId, LogName, Offset, OffsetRange, ProducerId, Timestamp, UserName, v1};
 use quipu_raft::{
-    AppendConditions, Appended, Awaited, ForgottenBatch, Isolation, LogHandle, LogRange, Newcomers, ProducerState,
-    ReadResult,
+    AppendConditions, Appended, Awaited, ForgottenBatch, Isolation, LogHandle, LogRange, LogReplica, Newcomers,
+    ProducerState, ReadResult,
 };
 
 use super::log::{Log, PendingAppend, in_memory, open_local};
@@ -28,6 +28,9 @@ const ELECTION_WAIT: Duration = Duration::from_secs(2);
 
 /// Time after which an unanswered append checks that its node still leads.
 const LEADER_CHECK_AFTER: Duration = Duration::from_secs(1);
+
+/// Further time for which a batch without a producer id waits for a late majority. Its retry would be stored twice.
+const PATIENCE_WITHOUT_IDEMPOTENCE: Duration = Duration::from_secs(5);
 
 /// Time without a majority after which a leader refuses batches. After a mere timeout, librdkafka would send them to
 /// the same node again.
@@ -61,6 +64,14 @@ pub(crate) enum Position {
     Later,
 }
 
+/// A batch that a replica has accepted.
+struct Proposed {
+    /// Start of the log.
+    start: Offset,
+    replica: LogReplica,
+    outcome: PendingAppend,
+}
+
 impl Partition {
     pub(super) fn new(permit: Permit, id: LogId, resumes_below: ProducerId, turn: Arc<tokio::sync::Mutex<()>>) -> Self {
         Self { permit, id, resumes_below, turn, isolation: Isolation::Committed, ahead: Mutex::default() }
@@ -90,16 +101,29 @@ impl Partition {
     ) -> Result<(Offset, PendingAppend), v1::Error> {
         let (shared, id, bytes) = (Arc::clone(self.permit.shared()), self.id, batch.len());
         let began = shared.environment.clock.monotonic();
+        let is_idempotent = BatchHeader::parse(&batch).is_ok_and(|header| header.producer.is_some());
         let proposed = self.propose(batch, position, transaction, deadline).await;
-        let (start, outcome) = proposed.inspect_err(|error| shared.metrics.append_errors.add(error))?;
+        let Proposed { start, replica, outcome } =
+            proposed.inspect_err(|error| shared.metrics.append_errors.add(error))?;
         let busy = shared.active_requests.token();
         let outcome = async move {
             let clock = &shared.environment.clock;
             let is_hopeless = async {
                 // This future runs only once the earlier requests of its connection are answered.
                 clock.sleep((began + LEADER_CHECK_AFTER).saturating_sub(clock.monotonic())).await;
-                let is_cut_off = Box::pin(shared.node.wait_for(id, Awaited::NOTHING));
-                clock.timeout(deadline.saturating_sub(clock.monotonic()), is_cut_off).await
+                let is_cut_off = async {
+                    loop {
+                        shared.node.wait_for(id, Awaited::NOTHING).await;
+                        if is_idempotent {
+                            return;
+                        }
+                        clock.sleep(PATIENCE_WITHOUT_IDEMPOTENCE).await;
+                        if replica.group().is_cut_off_for(PATIENCE_WITHOUT_IDEMPOTENCE) {
+                            return;
+                        }
+                    }
+                };
+                clock.timeout(deadline.saturating_sub(clock.monotonic()), Box::pin(is_cut_off)).await
             };
             let outcome = tokio::select! {
                 biased;
@@ -119,7 +143,7 @@ impl Partition {
         position: Position,
         transaction: Option<v1::TransactionKey>,
         deadline: Duration,
-    ) -> Result<(Offset, PendingAppend), v1::Error> {
+    ) -> Result<Proposed, v1::Error> {
         let permit = self.permit.for_need(Need::Log(&[Action::Append], self.name().clone())).await?;
         permit.caller().store(self.name(), batch.len() as u64)?;
         let batch = self.inspect(batch).await?;
@@ -135,7 +159,8 @@ impl Partition {
         if log.replica()?.group().is_cut_off_for(CUT_OFF_AFTER) {
             return Err(v1::Error::unavailable("this node reaches no majority of the partition's replicas"));
         }
-        let start = log.replica()?.range().start();
+        let replica = log.replica()?.clone();
+        let start = replica.range().start();
         let newcomers = match position {
             Position::Oldest | Position::Repeated => Newcomers::Resuming { below: self.resumes_below },
             Position::Later => Newcomers::Strict,
@@ -146,7 +171,8 @@ impl Partition {
         let user = permit.caller().user().map_or("", UserName::as_str);
         if let Some(producer) = header.producer
             && position == Position::Oldest
-            && log.replica()?.would_resume(producer, newcomers)
+            && replica.would_resume(producer, newcomers)
+            && !permit.shared().resumptions.is_retry(self.id, producer)
         {
             // An earlier batch may be on its way to a former leader. A client repeats its batches in their order.
             return Err(v1::Error::outcome_unknown(
@@ -161,13 +187,14 @@ impl Partition {
             let found = Box::pin(log.replica()?.find_forgotten(header, user)).await;
             match found.map_err(v1::Error::unavailable)? {
                 ForgottenBatch::Stored(range) => {
-                    return Ok((start, ready(Ok(Appended { range, duplicate: true })).boxed()));
+                    let outcome = ready(Ok(Appended { range, duplicate: true })).boxed();
+                    return Ok(Proposed { start, replica, outcome });
                 }
                 ForgottenBatch::AbsentAt(time) => conditions.absent_at = Some(time),
                 ForgottenBatch::Unknown => return Err(v1::Error::invalid_argument("batch", MAY_BE_A_RETRY)),
             }
         }
-        Ok((start, log.append_for_kafka(batch, conditions)?))
+        Ok(Proposed { start, replica, outcome: log.append_for_kafka(batch, conditions)? })
     }
 
     /// Checks a batch. Its log checks its size.

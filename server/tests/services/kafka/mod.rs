@@ -179,12 +179,14 @@ async fn forgotten_producer_does_not_resume_past_a_refused_batch() {
 
 #[tokio::test]
 async fn batch_does_not_overtake_one_that_is_at_a_former_leader_of_a_topic_created_again() {
-    let (_node, mut kafka) = with_topic(1).await;
+    let (node, mut kafka) = with_topic(1).await;
     let producer = kafka.new_producer().await;
     let numbered = |sequence| batch_with(&[(1, None)], producer(sequence));
     assert_eq!(kafka.delete().await, ErrorCode::NONE);
     assert_eq!(kafka.create(1, &[]).await, ErrorCode::NONE);
     assert_eq!(kafka.produce(0, numbered(7)).await, Err(ErrorCode::REQUEST_TIMED_OUT));
+    // Some clients retry on a new connection.
+    let mut kafka = connect(&node).await;
     assert_eq!(kafka.produce(0, numbered(6)).await, Ok(0));
     assert_eq!(kafka.produce(0, numbered(7)).await, Ok(1));
 }
