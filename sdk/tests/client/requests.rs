@@ -106,7 +106,7 @@ async fn client_learns_all_nodes_from_one() {
 #[tokio::test]
 async fn error_without_an_answer_lists_the_addresses_and_excludes_side_effects() {
     let address = nobody().await;
-    let config = ClientConfig { retry_timeout: Duration::from_millis(30), ..ClientConfig::new([address.clone()]) };
+    let config = ClientConfig { retry_timeout: Duration::from_secs(1), ..ClientConfig::new([address.clone()]) };
     let client = Client::new(config, system::environment()).expect("a good configuration");
     let error = client.create_log(&log(), LogConfig::default()).await.expect_err("nobody is there");
     assert!(error.is_retryable() && error.has_no_side_effects());
