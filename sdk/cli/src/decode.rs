@@ -28,6 +28,8 @@ pub(crate) struct LineDecoder {
     pub(crate) format: LineFormat,
     /// Separator between the key and the value of a raw line.
     pub(crate) key_separator: Option<KeySeparator>,
+    /// Value of a raw line that stands for no value.
+    pub(crate) tombstone: Option<String>,
 }
 
 /// Separator between key and value: at least one byte.
@@ -88,7 +90,9 @@ impl LineDecoder {
                 let at = line.windows(length).position(|bytes| bytes == separator.0.as_bytes());
                 let at = at.ok_or_else(|| DecodeError::NoSeparator { separator: separator.clone() })?;
                 let (key, value) = (line.slice(..at), line.slice(at + length..));
-                Ok(Record { key: Some(key), ..Record::new(now, value) })
+                let is_tombstone = self.tombstone.as_ref().is_some_and(|text| value == text.as_bytes());
+                let value = (!is_tombstone).then_some(value);
+                Ok(Record { timestamp: now, key: Some(key), value, headers: Vec::new() })
             }
         }
     }
@@ -140,7 +144,7 @@ mod tests {
     const NOW: Timestamp = Timestamp::new(1_790_000_000_000);
 
     fn json(line: &str) -> Result<Record, String> {
-        let decoder = LineDecoder { format: LineFormat::Json, key_separator: None };
+        let decoder = LineDecoder { format: LineFormat::Json, ..LineDecoder::default() };
         decoder.decode(Bytes::copy_from_slice(line.as_bytes()), NOW).map_err(|error| error.to_string())
     }
 
@@ -193,8 +197,11 @@ mod tests {
     #[test]
     fn key_ends_at_the_first_separator() {
         let decode = |separator: &str, line: &'static str| {
-            let decoder =
-                LineDecoder { format: LineFormat::Raw, key_separator: Some(separator.parse().expect("good")) };
+            let decoder = LineDecoder {
+                format: LineFormat::Raw,
+                key_separator: Some(separator.parse().expect("good")),
+                tombstone: None,
+            };
             let record = decoder.decode(Bytes::from_static(line.as_bytes()), NOW).map_err(|error| error.to_string())?;
             Ok((record.key.expect("a key"), record.value.expect("a value")))
         };

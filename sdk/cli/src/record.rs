@@ -11,7 +11,7 @@ use serde::Serialize;
 /// Output formats of records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// The value and a line feed. A record without a value prints an empty line.
+    /// The value and a line feed. A record without a value prints as (tombstone).
     #[default]
     Raw,
     /// One JSON object per line: offset, timestamp (ms since 1970), key, value, headers. Keys and
@@ -22,7 +22,7 @@ pub(crate) enum Format {
 impl Format {
     pub(crate) fn write(self, output: &mut impl Write, record: &ReadRecord) -> io::Result<()> {
         match self {
-            Self::Raw => output.write_all(record.value.as_deref().unwrap_or_default())?,
+            Self::Raw => output.write_all(record.value.as_deref().unwrap_or(b"(tombstone)"))?,
             Self::Json => serde_json::to_writer(&mut *output, &JsonRecord::from(record))?,
         }
         output.write_all(b"\n")
@@ -127,7 +127,7 @@ mod tests {
         let of_log = String::from_utf8(of_log).expect("text");
         assert!(of_log.starts_with("orders\tone\n{\"log\":\"orders\",\"offset\":7,"), "{of_log}");
         (record.key, record.value) = (None, None);
-        assert_eq!(printed(Format::Raw, &record), "\n");
+        assert_eq!(printed(Format::Raw, &record), "(tombstone)\n");
         assert!(printed(Format::Json, &record).contains("\"key\":null,\"value\":null"));
     }
 }

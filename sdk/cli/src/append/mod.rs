@@ -71,6 +71,7 @@ Examples:
   quipu append orders --file orders.jsonl --compression zstd
   tail -F /var/log/syslog | quipu append syslog
   echo 'customer-7=paid' | quipu append payments --key-separator =
+  echo 'customer-7=' | quipu append addresses --key-separator = --tombstone ''
   quipu read orders --format json | quipu append copy --format json
   echo 'state 7' | quipu append accounts --epoch 3 --expect-end 6
   quipu append accounts --expect-end 7 -- ./transfers.sh")]
@@ -90,6 +91,10 @@ pub(crate) struct AppendArguments {
     /// SEPARATOR is an error. Default: records have no key.
     #[arg(long, value_name = "SEPARATOR", allow_hyphen_values = true)]
     key_separator: Option<KeySeparator>,
+    /// Append a line whose value is TEXT without a value. In a compacted log, that deletes its key.
+    /// TEXT may be empty.
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true, requires = "key_separator")]
+    tombstone: Option<String>,
     /// Maximum number of records in a batch, at least 1. A batch is stored as a whole or not at
     /// all.
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
@@ -111,7 +116,11 @@ pub(crate) struct AppendArguments {
 /// Appends the input. Fails if a record is not acknowledged within `timeout`.
 pub(crate) async fn run(arguments: AppendArguments, timeout: Option<Duration>, client: &Client) -> Result<(), Failure> {
     let log: LogArgument = arguments.name.parse()?;
-    let decoder = LineDecoder { format: arguments.format, key_separator: arguments.key_separator };
+    let decoder = LineDecoder {
+        format: arguments.format,
+        key_separator: arguments.key_separator,
+        tombstone: arguments.tombstone,
+    };
     if decoder.format == LineFormat::Json && decoder.key_separator.is_some() {
         let message = "--key-separator cannot be used with --format json: a JSON record contains its key";
         return Err(Failure::Usage(message.to_owned()));
