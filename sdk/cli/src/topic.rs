@@ -207,7 +207,7 @@ async fn delete(arguments: DeleteArguments, client: &Client) -> Result<(), Failu
     }
     let described = client.describe_topic(&name).await?;
     if !arguments.yes {
-        log::delete::ask(name.as_str(), &records(&described))?;
+        log::delete::ask(name.as_str(), &records(&described), "delete")?;
     }
     client.delete_topic(&name, described.topic.id).await?;
     if arguments.json {

@@ -51,7 +51,7 @@ async fn command_continues_at_its_position_and_takes_a_checkpoint_if_that_is_nee
     assert!(offsets(resync(&cluster).await).is_empty() && !directory.join("checkpoint").exists());
 
     append(&cluster, "f\ng\nh\n").await;
-    cluster.quipu(["log", "trim", "orders", "--to", "6", "--force"]).succeeds().await;
+    cluster.quipu(["log", "trim", "orders", "--to", "6", "--force", "--yes"]).succeeds().await;
     resync(&cluster).await.exits_with(1).complains_of("cannot catch up: offset 5 is needed, the log starts at 6");
     put("7").await;
     assert_eq!(offsets(resync(&cluster).await), [7]);

@@ -55,14 +55,14 @@ pub(super) async fn run(arguments: DeleteArguments, client: &Client) -> Result<(
 async fn confirm(name: &LogArgument, client: &Client) -> Result<LogId, Failure> {
     let described = client.describe_log(name).await?;
     let records = counted(described.range.count(), "record", "records");
-    ask(name.name.as_str(), &records)?;
+    ask(name.name.as_str(), &records, "delete")?;
     Ok(described.log.id)
 }
 
-/// Shows the `contents` that would be lost, and fails unless the user types `name`.
-pub(crate) fn ask(name: &str, contents: &str) -> Result<(), Failure> {
+/// Shows the `contents` that would be lost if `verb` were done, and fails unless the user types `name`.
+pub(crate) fn ask(name: &str, contents: &str, verb: &str) -> Result<(), Failure> {
     let mut screen = std::io::stderr().lock();
-    write!(screen, "{name} has {contents}. This cannot be undone. Type its name to delete it: ")?;
+    write!(screen, "{name} has {contents}. This cannot be undone. Type its name to {verb} it: ")?;
     screen.flush()?;
     drop(screen);
     let mut typed = String::new();

@@ -1,0 +1,99 @@
+//! `quipu log trim`: deletes the oldest records of a log.
+
+use std::io::{IsTerminal as _, Write as _};
+
+use clap::Args;
+use quipu_output::{self as output, counted};
+use quipu_sdk::{ByteCount, Checkpoint, Client, Hold, Offset};
+
+use super::delete::ask;
+use crate::failure::Failure;
+use crate::log_argument::{self, LogArgument};
+
+/// Delete the records of a log before an offset.
+///
+/// The offset becomes the log's start. A start never moves backward or beyond the log's end; a
+/// repeated trim succeeds. A trim of records that cursors hold is rejected, and the error names
+/// these cursors. Disk space is freed later, in whole journal segments.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quipu log trim orders --to 1000000
+  quipu log trim orders --to 1000000 --force      ends holds on these records, and asks before it deletes checkpoints")]
+pub(crate) struct TrimArguments {
+    #[arg(help = log_argument::HELP)]
+    name: String,
+    /// First offset that stays readable.
+    #[arg(long, value_name = "OFFSET")]
+    to: u64,
+    /// Trim even records that cursors hold or checkpoints need. These holds end, and these
+    /// checkpoints are deleted. The base backups of PostgreSQL are checkpoints.
+    #[arg(long)]
+    force: bool,
+    /// Do not ask before checkpoints are deleted. Required for that if standard input is not a terminal.
+    #[arg(long, requires = "force")]
+    yes: bool,
+    /// Print one line of JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) async fn run(arguments: TrimArguments, client: &Client) -> Result<(), Failure> {
+    let (log, to) = (arguments.name.parse::<LogArgument>()?, Offset::new(arguments.to));
+    let (range, ended_holds) = if arguments.force {
+        if !arguments.yes {
+            confirm_lost_checkpoints(&log, to, client).await?;
+        }
+        let trimmed = client.trim_past_holds(&log, to).await?;
+        (trimmed.range, trimmed.ended_holds)
+    } else {
+        (client.trim(&log, to).await?, Vec::new())
+    };
+    for Hold { cursor, offset, .. } in &ended_holds {
+        crate::report(&format!("the hold of {cursor} has ended: records from offset {offset} on were trimmed"));
+    }
+    if range.start() < to.min(range.end()) {
+        crate::report(
+            "the trim has stopped at an open transaction: see `quipu transaction list`, and trim again later",
+        );
+    }
+    if arguments.json {
+        let (start, end) = (range.start().get(), range.end().get());
+        let ended_holds = ended_holds.iter().map(|hold| hold.cursor.as_str()).collect();
+        let ended_holds: Option<Vec<&str>> = Some(ended_holds).filter(|holds: &Vec<_>| !holds.is_empty());
+        let json =
+            serde_json::json!({ "name": log.name.as_str(), "start": start, "end": end, "ended_holds": ended_holds });
+        output::print_json(&output::without_nulls(json, &["ended_holds"]))?;
+        return Ok(());
+    }
+    let records = counted(range.count(), "record", "records");
+    writeln!(std::io::stdout(), "{} has {range} ({records})", arguments.name)?;
+    Ok(())
+}
+
+/// Names the checkpoints that a forced trim to `to` would delete, and fails unless the user agrees.
+async fn confirm_lost_checkpoints(log: &LogArgument, to: Offset, client: &Client) -> Result<(), Failure> {
+    let end = client.describe_log(log).await?.range.end();
+    let mut lost = client.checkpoints(log).list().await?;
+    lost.retain(|checkpoint| checkpoint.offset < to.min(end));
+    if lost.is_empty() {
+        return Ok(());
+    }
+    let count = counted(lost.len() as u64, "checkpoint", "checkpoints");
+    let list: Vec<String> = lost.iter().map(describe).collect();
+    let loss = format!(
+        "the trim would delete {count} of {log}. If it is the log of a PostgreSQL server, these are base backups:\n  {}",
+        list.join("\n  ")
+    );
+    if !std::io::stdin().is_terminal() {
+        return Err(Failure::Refused(format!("{loss}\nThis cannot be undone: confirm it with --yes")));
+    }
+    crate::report(&loss);
+    ask(log.name.as_str(), &format!("{count} before offset {to}"), "trim")
+}
+
+fn describe(checkpoint: &Checkpoint) -> String {
+    let Checkpoint { id, offset, bytes, created_at, .. } = checkpoint;
+    let time = crate::hold::utc(*created_at).unwrap_or_default();
+    format!("checkpoint {id} at offset {offset}: {} of {time}", ByteCount(*bytes))
+}
