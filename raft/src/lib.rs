@@ -20,6 +20,7 @@ pub mod catalog;
 mod clocks;
 mod command;
 pub mod coordinator;
+mod cut;
 #[doc(hidden)]
 pub mod fuzzing;
 mod gauge;
@@ -34,6 +35,7 @@ mod points;
 mod rate_limiter;
 mod rounds;
 pub mod runtime;
+mod shard;
 mod share;
 mod traces;
 pub mod types;

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use quipu_formats::stored::{self, EndedTransaction, OpenTransaction};
-use quipu_protocol::point;
 use quipu_protocol::v1::TransactionKey;
+use quipu_protocol::{Timestamp, point};
 
 use crate::share;
 
@@ -20,6 +20,16 @@ use crate::share;
 pub(crate) const MAX_OPEN_TRANSACTIONS: usize = 4_096;
 /// Number of producers whose last marker is remembered.
 const REMEMBERED_MARKERS: usize = 1_024;
+
+/// The outcome of a transaction, as its markers carry it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Decision {
+    /// The time is that of the coordinator's clock.
+    Commit {
+        at: Timestamp,
+    },
+    Abort,
+}
 
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,6 +42,11 @@ pub(crate) struct Participant {
 impl Participant {
     pub(crate) fn open(&self) -> &BTreeMap<i64, OpenTransaction> {
         &self.open
+    }
+
+    /// Returns true if it has ever taken part in a transaction.
+    pub(crate) fn is_used(&self) -> bool {
+        !self.open.is_empty() || !self.ended.is_empty()
     }
 
     pub(crate) fn keys(&self) -> Vec<TransactionKey> {
@@ -69,6 +84,7 @@ impl Participant {
             first_offset,
             groups: Vec::new(),
             user,
+            checksum_before: 0,
         })
     }
 

@@ -1,5 +1,6 @@
 //! The calls on which the crate `quipu-backup` is built. `backups.proto` describes them.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,9 @@ use crate::{Barrier, Client, Consistency, LogRef, ReadError, ReadFrom, Reader, R
 
 /// Longest wait for one import, which may include a write to the nodes' object store.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Longest wait for a cut, which a node may have to repeat.
+const CUT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// See [`Client::backup_calls`].
 pub struct BackupCalls {
@@ -54,11 +58,47 @@ impl BackupCalls {
     }
 
     /// Calls `ExportLog`.
-    pub async fn export_log(&self, log: LogRef<'_>) -> Result<v1::ExportLogResponse, ReadError> {
-        let request = v1::ExportLogRequest { log: log.name().to_string(), log_id: log.id_on_wire() };
+    pub async fn export_log(
+        &self,
+        log: LogRef<'_>,
+        request: v1::ExportLogRequest,
+    ) -> Result<v1::ExportLogResponse, ReadError> {
+        let request = v1::ExportLogRequest { log: log.name().to_string(), log_id: log.id_on_wire(), ..request };
         let call = |channel| async { client(channel).export_log(request.clone()).await };
         let answer = self.cluster.call(Target::Leader(log.name().clone()), call).await;
         Ok(answer.map_err(|error| read_error(log.name(), error, None))?.value)
+    }
+
+    /// Calls `CutTransactions`.
+    pub async fn cut_transactions(&self) -> Result<v1::CutTransactionsResponse, RequestError> {
+        let call = |channel| async { client(channel).cut_transactions(v1::CutTransactionsRequest {}).await };
+        let answer = self.cluster.call_within(CUT_TIMEOUT, Target::Any, call).await;
+        Ok(answer.map_err(CallError::into_request_error)?.value)
+    }
+
+    /// Calls `ExportRecords`.
+    pub async fn export_records(
+        &self,
+        log: LogRef<'_>,
+        request: v1::ExportRecordsRequest,
+    ) -> Result<v1::ExportRecordsResponse, ReadError> {
+        let request = v1::ExportRecordsRequest { log: log.name().to_string(), log_id: log.id_on_wire(), ..request };
+        let call = |channel| async { client(channel).export_records(request.clone()).await };
+        let answer = self.cluster.call(Target::Leader(log.name().clone()), call).await;
+        Ok(answer.map_err(|error| read_error(log.name(), error, Some(Offset::new(request.from))))?.value)
+    }
+
+    /// Calls `ExportTimes`.
+    pub async fn export_times(&self, log: LogRef<'_>, offsets: Range<u64>) -> Result<Vec<v1::AppendTimes>, ReadError> {
+        let request = v1::ExportTimesRequest {
+            log: log.name().to_string(),
+            log_id: log.id_on_wire(),
+            from: offsets.start,
+            end: offsets.end,
+        };
+        let call = |channel| async { client(channel).export_times(request.clone()).await };
+        let answer = self.cluster.call(Target::Leader(log.name().clone()), call).await;
+        Ok(answer.map_err(|error| read_error(log.name(), error, None))?.value.spans)
     }
 
     /// Calls `ImportRecords`.

@@ -25,6 +25,13 @@ pub const ALL: &[(&str, &str)] = &[
     ("archive-committed", "a pass replaced the archive of a log"),
     ("archive-written", "a pass stored all chunks and objects of an archive"),
     ("backup-restored", "a backup was restored under another name"),
+    ("batch-hidden-by-a-cut", "a backup left out a batch whose transaction was not committed at its cut"),
+    (
+        "cut-overtaken-by-a-pass",
+        "a backup needed a new cut, because transactions were archived before it had read them",
+    ),
+    ("cut-repeated", "a cut was repeated, because a coordinator had committed a transaction meanwhile"),
+    ("transactions-restored", "a backup that was made beside transactions was restored and checked"),
     ("key-map-full", "a key compaction ended early, because it had too many keys"),
     ("object-deleted", "an unused object was deleted from the store"),
     ("object-read", "records were read from the object store"),

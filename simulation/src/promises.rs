@@ -62,6 +62,10 @@ pub const ALL: &[(&str, &str)] = &[
     ("archives-lose-nothing", "No read finds archived records lost, damaged or trimmed without a request."),
     ("deleted-logs-leave-no-objects", "The objects of a deleted log disappear from the store."),
     ("backups-keep-their-objects", "No object is deleted while a backup names it."),
+    (
+        "backups-have-whole-transactions",
+        "A backup has each transaction with all its records and its offset, or not at all, and all that committed before.",
+    ),
     ("restores-are-complete", "A repeated restore ends, with all records that were acknowledged before the backup."),
     // At every moment, on every node.
     ("new-voters-have-the-chunks", "A learner gets its vote only after it has the chunks of all checkpoints."),

@@ -48,8 +48,8 @@ pub use assignment::{LogAssignment, SharedLog, plan};
 pub use commands::{Matched, NewMember, encode};
 pub use consumers::{ASSIGNORS, ConsumerGroup};
 pub use owner::Owner;
-pub(crate) use replica::CoordinatorFootprint;
 pub use replica::{CoordinatorError, CoordinatorReplica, ExpectedProtocol, JoinedGeneration, MemberAssignment};
+pub(crate) use replica::{CoordinatorFootprint, REST_PER_PAUSE};
 pub use state::{GroupCoordinator, Member, ReaderGroup};
 pub use writer_sessions::WriterSession;
 
@@ -93,8 +93,3 @@ pub(crate) const COMPACTION_POINT: CompactionPoint = CompactionPoint::Applied;
 
 #[cfg(test)]
 mod tests;
-
-/// Position of the coordinator that `shard` selects.
-pub(crate) fn number_of(shard: u64, coordinators: &[quipu_protocol::LogId]) -> usize {
-    usize::try_from(shard % (coordinators.len() as u64).max(1)).unwrap_or_default()
-}

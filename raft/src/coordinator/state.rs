@@ -142,6 +142,7 @@ impl GroupCoordinator {
             offset_transactions: self.consumers.transactions.snapshot(),
             transactional_ids: self.transactions.all().values().cloned().collect(),
             last_transaction: self.transactions.last_number,
+            commits: self.transactions.commits,
         };
         snapshot.encode_to_vec().into()
     }
@@ -172,6 +173,8 @@ impl GroupCoordinator {
             }
             groups.insert(parsed, group);
         }
+        let mut transactions = TransactionalIds::from_stored(snapshot.transactional_ids, snapshot.last_transaction);
+        transactions.commits = snapshot.commits;
         Ok(Self {
             time: GroupTime::from_snapshot(snapshot.time, snapshot.last_stamp),
             next_member: snapshot.next_member,
@@ -182,7 +185,7 @@ impl GroupCoordinator {
                 snapshot.consumer_groups,
                 Participant::from_snapshot(snapshot.offset_transactions),
             ),
-            transactions: TransactionalIds::from_stored(snapshot.transactional_ids, snapshot.last_transaction),
+            transactions,
         })
     }
 }

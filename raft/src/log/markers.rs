@@ -5,13 +5,20 @@ use quipu_protocol::batch::Marker;
 use quipu_protocol::v1::TransactionKey;
 
 use super::{AppendConditions, AppendError, CommandError, Inner, LogReplica};
+use crate::participant::Decision;
 
 impl LogReplica {
     /// Ends a transaction here, even if the disk is nearly full. May be repeated.
-    pub(crate) async fn write_marker(&self, key: &TransactionKey, commits: bool) -> Result<(), AppendError> {
+    ///
+    /// The markers of a commit have its time in all logs, so that a restore to any point in time has all of it or nothing.
+    pub(crate) async fn write_marker(&self, key: &TransactionKey, decision: Decision) -> Result<(), AppendError> {
         let Inner { group, commands, environment, .. } = &*self.inner;
         let producer = (key.producer_id(), key.producer.unwrap_or_default().epoch);
-        let marker = Marker { producer, commits, timestamp: environment.clock.wall() }.encode();
+        let marker = match decision {
+            Decision::Commit { at } => Marker { producer, commits: true, timestamp: at },
+            Decision::Abort => Marker { producer, commits: false, timestamp: environment.clock.wall() },
+        };
+        let marker = marker.encode();
         let conditions = AppendConditions { transaction: Some(Box::new(key.clone())), ..AppendConditions::default() };
         match self.append_for(marker.clone(), conditions, None).await {
             Ok(_) | Err(AppendError::TransactionNotOpen) => Ok(()),

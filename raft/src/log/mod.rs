@@ -17,6 +17,7 @@ mod checkpoints;
 mod commands;
 mod cursors;
 mod errors;
+mod export;
 mod forgotten;
 mod isolation;
 mod machine;

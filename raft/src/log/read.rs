@@ -14,7 +14,7 @@ use bytes::Bytes;
 use prost::Message;
 use quipu_formats::stored;
 use quipu_protocol::batch::{BatchHeader, BatchKind, Marker, PlacedBatch};
-use quipu_protocol::v1::KeyCompaction;
+use quipu_protocol::v1::{KeyCompaction, TransactionKey};
 use quipu_protocol::{Offset, Term};
 use quipu_storage::journal::{Journal, ReplicaKey};
 use quipu_storage::{Kv, KvError};
@@ -52,10 +52,23 @@ pub(super) async fn read(
     isolation: Isolation,
 ) -> Result<ReadResult, ReadError> {
     let mut read = read_stored(state, journal, kv, from, max_bytes, isolation).await?;
+    if isolation == Isolation::Committed {
+        hide_aborted(state, kv, from, &mut read)?;
+    }
+    Ok(read)
+}
+
+/// Replaces each aborted batch of a read from the journal, which began at `from`, with a marker.
+pub(super) fn hide_aborted(
+    state: &Shared<LogMachine>,
+    kv: &dyn Kv,
+    from: Offset,
+    read: &mut ReadResult,
+) -> Result<(), ReadError> {
     let mut transactional =
         read.batches.iter_mut().filter(|it| BatchKind::of(it.shared()) == BatchKind::Transactional).peekable();
-    if isolation == Isolation::Uncommitted || transactional.peek().is_none() {
-        return Ok(read);
+    if transactional.peek().is_none() {
+        return Ok(());
     }
     let aborted = match state.view(|log| log.aborted().search(from..read.next)).finish(kv, state.key()) {
         Ok(aborted) => aborted,
@@ -71,7 +84,7 @@ pub(super) async fn read(
             *batch = Marker::in_place_of(&header).into();
         }
     }
-    Ok(read)
+    Ok(())
 }
 
 async fn read_stored(
@@ -172,20 +185,48 @@ pub(super) async fn batches_of(
     key: ReplicaKey,
     row: &OffsetRow,
 ) -> Result<Vec<(Offset, u64, Bytes)>, ReadError> {
+    place(row, command_of(journal, key, row).await?).map_err(ReadError::storage)
+}
+
+/// The transaction of each appended batch of `row`'s entry that has one, with the batch's base offset.
+pub(super) async fn transactions_of(
+    journal: &Journal,
+    key: ReplicaKey,
+    row: &OffsetRow,
+) -> Result<Vec<(Offset, TransactionKey)>, ReadError> {
+    let command = command_of(journal, key, row).await?;
+    let conditions = append_in(command.clone()).map_err(ReadError::storage)?.conditions;
+    let mut by_ordinal: BTreeMap<u32, Option<TransactionKey>> =
+        conditions.into_iter().map(|conditions| (conditions.ordinal, conditions.transaction)).collect();
+    let appended_ordinals = (0_u32..).filter(|ordinal| row.skipped.binary_search(ordinal).is_err());
+    let mut transactions = Vec::new();
+    for ((base, ..), ordinal) in place(row, command).map_err(ReadError::storage)?.into_iter().zip(appended_ordinals) {
+        if let Some(transaction) = by_ordinal.remove(&ordinal).flatten() {
+            transactions.push((base, transaction));
+        }
+    }
+    Ok(transactions)
+}
+
+async fn command_of(journal: &Journal, key: ReplicaKey, row: &OffsetRow) -> Result<Bytes, ReadError> {
     let index = row.entry.index.get();
     let entries = log_store::read_for_client(journal, key, index..index + 1, u64::MAX).await?;
     let entry = entries.into_iter().find(|entry| entry.id == row.entry).ok_or_else(|| missing(row.base))?;
-    let command = entry::command_of(entry).map_err(ReadError::storage)?.unwrap_or_default();
-    place(row, command).map_err(ReadError::storage)
+    Ok(entry::command_of(entry).map_err(ReadError::storage)?.unwrap_or_default())
+}
+
+fn append_in(command: Bytes) -> Result<stored::AppendBatches, MachineError> {
+    let refuse = |reason: String| MachineError::new("an entry of the log", reason);
+    match stored::LogCommand::decode(command).map_err(|error| refuse(error.to_string()))?.command {
+        Some(stored::log_command::Command::Append(append)) => Ok(append),
+        _ => Err(refuse("it holds no append".to_owned())),
+    }
 }
 
 /// Appended batches in the `command` of a row's entry: base offset, number of records, bytes.
 fn place(row: &OffsetRow, command: Bytes) -> Result<Vec<(Offset, u64, Bytes)>, MachineError> {
     let refuse = |reason: String| MachineError::new("an entry of the log", reason);
-    let command = stored::LogCommand::decode(command).map_err(|error| refuse(error.to_string()))?;
-    let Some(stored::log_command::Command::Append(append)) = command.command else {
-        return Err(refuse("it holds no append".to_owned()));
-    };
+    let append = append_in(command)?;
     let mut base = row.base;
     let mut placed = Vec::with_capacity(append.batches.len());
     for (ordinal, batch) in (0_u32..).zip(append.batches) {

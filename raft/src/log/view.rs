@@ -132,14 +132,6 @@ impl LogView {
         })
     }
 
-    /// The state that a backup keeps beside the records.
-    ///
-    /// # Errors
-    /// When the rows cannot be read.
-    pub fn export(&self) -> Result<v1::ExportLogResponse, ReadError> {
-        self.view_rows(|log| Ok(log.export(log.bytes_from(log.local_range().start(), &*self.kv, self.key())?)))
-    }
-
     /// The running uploads, and the time until each expires. Only an entry ends one that has expired.
     pub(crate) fn uploads(&self) -> Vec<(CheckpointId, Duration)> {
         self.state.view(|log| {
@@ -311,7 +303,10 @@ impl LogView {
 
     /// Reads the log's offset rows. Fails with [`KvError::Lost`] if the metadata store has lost
     /// them: they are rewritten soon.
-    fn view_rows<T>(&self, look: impl FnOnce(&LogMachine) -> Result<T, MachineError>) -> Result<T, ReadError> {
+    pub(super) fn view_rows<T>(
+        &self,
+        look: impl FnOnce(&LogMachine) -> Result<T, MachineError>,
+    ) -> Result<T, ReadError> {
         let state = &self.state;
         state.view(look).map_err(|error| match state.lacks_rows() {
             true => RowsError::Kv(KvError::Lost).into(),

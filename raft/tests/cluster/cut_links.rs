@@ -148,6 +148,7 @@ async fn commit_across_a_cut(cluster: &Cluster) -> (u64, LogReplica) {
     let command = |producer, action| TransactionCommand {
         transactional_id: transactional_id.clone(),
         producer,
+        proposed_at: 0,
         spare_producer: id.get(),
         connection: 0,
         action: Some(action),

@@ -38,7 +38,10 @@ pub enum BackupError {
     /// The request does not fit the store or the backup. Nothing was changed.
     #[error("{0}")]
     Invalid(String),
-    /// Trims, key compaction or a prune were faster than the backup.
+    /// The backup does not say what some logs, cursors or groups had at the point of a restore. Nothing was changed.
+    #[error("the backup does not have everything as of that point:\n  {}", .0.join("\n  "))]
+    NotOfThatPoint(Vec<String>),
+    /// Trims, key compaction, a prune or a change of the key were faster than the command.
     #[error("{0}: repeat the command")]
     Overtaken(String),
 }
@@ -52,6 +55,19 @@ impl BackupError {
             source: causes.fold(log.to_string(), |text, cause| format!("{text}: {cause}")).into(),
             is_retryable,
         }
+    }
+
+    /// Returns true if one object cannot be used, although the store answers.
+    pub(crate) const fn is_unreadable(&self) -> bool {
+        match self {
+            Self::Store(error) => !matches!(error, StoreError::Unavailable(_) | StoreError::Config(_)),
+            other => matches!(other, Self::Format { .. }),
+        }
+    }
+
+    /// Returns true if the key file does not fit an object.
+    pub(crate) const fn is_about_keys(&self) -> bool {
+        matches!(self, Self::Store(StoreError::NoKey(_) | StoreError::WrongKey(_) | StoreError::NotEncrypted(_)))
     }
 
     /// Returns true if the same call may succeed later.

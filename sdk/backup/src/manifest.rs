@@ -1,28 +1,19 @@
 //! The description of a backup.
-//!
-//! ```text
-//!   BLAKE3 hash of the rest (32)   format (1)   Manifest, in Protocol Buffers
-//! ```
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
-use quipu_objects::StoreError;
-use quipu_protocol::{ClusterId, Digest, LogConfig, Timestamp, v1};
-
-use crate::error::BackupError;
-
-const FORMAT: u8 = 1;
+use quipu_protocol::{ClusterId, LogConfig, Timestamp, v1};
 
 /// A complete backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backup {
-    /// Its id. Ids sort by time.
+    /// Its id. It begins with a number that is higher for each later backup in the store.
     pub id: String,
     /// The original cluster.
     pub cluster: ClusterId,
-    /// It has everything that was acknowledged before this time.
+    /// It has all records and transactions that were acknowledged before this time. By the clock of a node.
     pub created_at: Timestamp,
     /// Pattern of its logs; `None` for the whole cluster.
     pub pattern: Option<String>,
@@ -39,6 +30,7 @@ pub(crate) struct Manifest {
     pub(crate) cluster: u64,
     #[prost(int64, tag = "2")]
     pub(crate) created_at: i64,
+    /// Time at which it was written, by the clock of the run.
     #[prost(int64, tag = "3")]
     pub(crate) updated_at: i64,
     /// Empty for the whole cluster.
@@ -47,12 +39,19 @@ pub(crate) struct Manifest {
     /// See `ExportCluster`.
     #[prost(bytes = "bytes", tag = "5")]
     pub(crate) state: Bytes,
+    /// Sorted by name.
     #[prost(message, repeated, tag = "6")]
     pub(crate) topics: Vec<SavedTopic>,
     #[prost(message, repeated, tag = "7")]
-    pub(crate) groups: Vec<v1::SeekConsumerGroupRequest>,
+    pub(crate) groups: Vec<v1::GroupOffsets>,
     #[prost(message, repeated, tag = "8")]
     pub(crate) logs: Vec<SavedLog>,
+    /// Id of the key with which the run writes.
+    #[prost(fixed64, tag = "9")]
+    pub(crate) key: u64,
+    /// The transactions that it has.
+    #[prost(message, required, tag = "10")]
+    pub(crate) cut: v1::TransactionCut,
 }
 
 /// A topic. All its partitions are among the logs.
@@ -69,6 +68,11 @@ pub(crate) struct SavedTopic {
 }
 
 /// A log as of one moment.
+///
+/// ```text
+///   start                       a last stable offset before the cut         an end after the cut
+///     │ parts: the next backup continues them │ tail: of this backup only │
+/// ```
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct SavedLog {
     #[prost(string, tag = "1")]
@@ -87,6 +91,25 @@ pub(crate) struct SavedLog {
     pub(crate) parts: Vec<Part>,
     #[prost(message, repeated, tag = "7")]
     pub(crate) checkpoints: Vec<SavedCheckpoint>,
+    /// Follows the parts. It lacks transactions that may be committed later.
+    #[prost(message, repeated, tag = "8")]
+    pub(crate) tail: Vec<Part>,
+    /// Identifies the history to which the parts belong. Unset if key compaction has made that impossible.
+    #[prost(message, optional, tag = "9")]
+    pub(crate) history: Option<History>,
+    /// Extent of the key compaction when the first part was copied.
+    #[prost(message, required, tag = "10")]
+    pub(crate) compaction: v1::KeyCompaction,
+}
+
+/// The checksum that a log had at an offset.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct History {
+    /// Not before the end of the parts.
+    #[prost(uint64, tag = "1")]
+    pub(crate) offset: u64,
+    #[prost(fixed64, tag = "2")]
+    pub(crate) checksum: u64,
 }
 
 /// A checkpoint, with a part for each chunk.
@@ -96,11 +119,13 @@ pub(crate) struct SavedCheckpoint {
     pub(crate) offset: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub(crate) root: Bytes,
+    #[prost(int64, tag = "4")]
+    pub(crate) created_at: i64,
     #[prost(message, repeated, tag = "3")]
     pub(crate) parts: Vec<Part>,
 }
 
-/// An object below `data/`.
+/// An object below `data/`. The fields after its size are set only if it has records.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Part {
     #[prost(string, tag = "1")]
@@ -112,25 +137,18 @@ pub(crate) struct Part {
     /// Offset after its last record.
     #[prost(uint64, tag = "4")]
     pub(crate) end: u64,
-    /// Newest timestamp of its records.
-    #[prost(int64, tag = "5")]
-    pub(crate) newest: i64,
+    /// First offset that it covers. Its first batch may begin earlier.
+    #[prost(uint64, tag = "5")]
+    pub(crate) start: u64,
+    /// Time by which all its records were appended.
+    #[prost(int64, tag = "6")]
+    pub(crate) appended_until: i64,
+    /// True if it has batches of transactions, or markers.
+    #[prost(bool, tag = "7")]
+    pub(crate) has_transactions: bool,
 }
 
 impl Manifest {
-    pub(crate) fn to_object(&self) -> Bytes {
-        let content = [&[FORMAT], &self.encode_to_vec()[..]].concat();
-        [Digest::of(&content).as_bytes(), &content[..]].concat().into()
-    }
-
-    pub(crate) fn from_object(name: String, object: &[u8]) -> Result<Self, BackupError> {
-        match object.split_first_chunk().filter(|(hash, content)| Digest::of(content).as_bytes() == *hash) {
-            Some((_, [FORMAT, message @ ..])) => Self::decode(message).map_err(|_| StoreError::Damaged(name).into()),
-            Some((_, [found, ..])) => Err(BackupError::Format { name, found: *found, expected: FORMAT }),
-            _ => Err(StoreError::Damaged(name).into()),
-        }
-    }
-
     pub(crate) fn parts(&self) -> impl Iterator<Item = &Part> {
         self.logs.iter().flat_map(SavedLog::all_parts)
     }
@@ -140,7 +158,7 @@ impl Manifest {
             id,
             cluster: ClusterId::new(self.cluster),
             created_at: Timestamp::new(self.created_at),
-            pattern: Some(self.pattern.clone()).filter(|it| !it.is_empty()),
+            pattern: Some(self.pattern.clone()).filter(|pattern| !pattern.is_empty()),
             logs: self.logs.len() as u64,
             bytes: size(self.parts()),
         }
@@ -149,7 +167,19 @@ impl Manifest {
 
 impl SavedLog {
     pub(crate) fn all_parts(&self) -> impl Iterator<Item = &Part> {
-        self.parts.iter().chain(self.checkpoints.iter().flat_map(|it| &it.parts))
+        self.parts.iter().chain(&self.tail).chain(self.checkpoints.iter().flat_map(|checkpoint| &checkpoint.parts))
+    }
+
+    /// The topic of which it is a partition, with its number, if that topic is among `topics`.
+    pub(crate) fn partition_of<'a>(&self, topics: &'a [SavedTopic]) -> Option<(&'a SavedTopic, u32)> {
+        let (name, number) = self.name.rsplit_once('/')?;
+        let position = topics.binary_search_by(|topic| topic.name.as_str().cmp(name)).ok()?;
+        Some((&topics[position], number.parse().ok()?))
+    }
+
+    /// Offset of the first record that both the parts and the tail lack.
+    pub(crate) fn tail_end(&self) -> u64 {
+        self.tail.last().map_or(self.next(), |last| last.end)
     }
 
     /// Offset of the first record that the parts lack.
@@ -160,24 +190,4 @@ impl SavedLog {
 
 pub(crate) fn size<'a>(parts: impl IntoIterator<Item = &'a Part>) -> u64 {
     parts.into_iter().fold(0, |sum, part| sum.saturating_add(part.bytes))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn newer_format_is_told_from_damage() {
-        let newer = [Digest::of(&[2]).as_bytes(), &[2][..]].concat();
-        assert!(matches!(Manifest::from_object(String::new(), &newer), Err(BackupError::Format { found: 2, .. })));
-        let object = Manifest { cluster: 7, ..Manifest::default() }.to_object();
-        for at in 0..object.len() {
-            let mut changed = object.to_vec();
-            changed[at] ^= 2;
-            assert!(matches!(
-                Manifest::from_object(String::new(), &changed),
-                Err(BackupError::Store(StoreError::Damaged(_)))
-            ));
-        }
-    }
 }

@@ -128,6 +128,9 @@ calls! {
         export_cluster(v1::ExportClusterRequest) -> v1::ExportClusterResponse;
         import_cluster(v1::ImportClusterRequest) -> v1::ImportClusterResponse;
         export_log(v1::ExportLogRequest) -> v1::ExportLogResponse;
+        cut_transactions(v1::CutTransactionsRequest) -> v1::CutTransactionsResponse;
+        export_records(v1::ExportRecordsRequest) -> v1::ExportRecordsResponse;
+        export_times(v1::ExportTimesRequest) -> v1::ExportTimesResponse;
         import_records(v1::ImportRecordsRequest) -> v1::ImportRecordsResponse;
         import_log(v1::ImportLogRequest) -> v1::ImportLogResponse;
     }

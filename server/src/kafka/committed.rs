@@ -16,10 +16,7 @@ use quipu_raft::ConsumerGroup;
 
 use super::call::{ByPartition, Call, TopicKey, check_count, int, respond, successes};
 use super::failure::{Close, Failure};
-use crate::services::GroupHandle;
-
-/// Maximum size of the metadata of an offset, in bytes: that of Kafka.
-const MAX_METADATA_BYTES: usize = 4_096;
+use crate::services::{GroupHandle, MAX_OFFSET_METADATA_BYTES};
 
 pub(super) async fn offset_commit(call: &Call, request: commit::Request) -> Result<commit::Response, Close> {
     let offset = |it: commit::RequestPartition| (it.partition_index, (it.committed_offset, it.committed_metadata));
@@ -79,7 +76,7 @@ async fn commit_with<F: Future<Output = Result<usize, Failure>>>(
 ) -> Vec<commit::ResponseTopic> {
     let outcomes = call.for_partitions(&[Action::Read], asked, |partition, (offset, metadata)| {
         let metadata = metadata.unwrap_or_default();
-        let fits = metadata.len() <= MAX_METADATA_BYTES;
+        let fits = metadata.len() <= MAX_OFFSET_METADATA_BYTES;
         let offset = CommittedOffset { log: partition.id().get(), offset, metadata, ..Default::default() };
         Box::pin(ready(Ok(fits.then_some(offset))))
     });

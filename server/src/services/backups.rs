@@ -1,13 +1,15 @@
 //! Exports for backups, and imports for restores.
 
+use bytes::Bytes;
 use prost::Message as _;
 use quipu_formats::stored;
-use quipu_protocol::{Offset, Timestamp, v1};
-use quipu_raft::{ArchiveError, ImportedRecords};
+use quipu_protocol::{LogId, Offset, Timestamp, UserName, v1};
+use quipu_raft::{ArchiveError, ImportedRecords, LogHandle};
 
-use super::error_mapping;
+use super::directory::Directory;
 use super::log::Log;
 use super::permit::{LogRef, Permit};
+use super::{consumer_groups, error_mapping};
 
 /// Maximum size of an imported state, which becomes one entry.
 const MAX_STATE_BYTES: usize = 3 << 20;
@@ -39,12 +41,69 @@ pub(super) async fn export_log(
     permit: &Permit,
     request: v1::ExportLogRequest,
 ) -> Result<v1::ExportLogResponse, v1::Error> {
-    let (node, LogRef { name, id, .. }) = (permit.node(), permit.log(request.log_id));
-    let open =
-        async || node.local_log(name, id).await.map_err(|error| error_mapping::of_lookup_for_leader(name, error));
-    Box::pin(open().await?.confirm_newest()).await.map_err(|error| error_mapping::of_range(node, name, error))?;
+    let node = permit.node();
+    let earlier = request.earlier_state.map(decode_state).transpose()?;
+    let mut log = open_local(permit, request.log_id).await?;
+    let id = log.view().key().group;
+    if request.delays_passes && log.view().has_transactions() {
+        node.archives().delay_passes(id);
+    }
+    let name = permit.log(request.log_id).name;
+    Box::pin(log.confirm_newest()).await.map_err(|error| error_mapping::of_range(node, name, error))?;
     // Opened again: the replica may have run and slept meanwhile.
-    open().await?.view().export().map_err(|error| error_mapping::of_read(node.id(), Offset::ZERO, error))
+    let log = open_local(permit, request.log_id).await?;
+    let state = log.view().export(earlier.as_ref());
+    let state = state.map_err(|error| error_mapping::of_read(node.id(), Offset::ZERO, error))?;
+    let owner = node.owner_of(id).map(|owner| owner.to_string()).unwrap_or_default();
+    Ok(v1::ExportLogResponse { owner, ..state })
+}
+
+fn decode_state(state: Bytes) -> Result<stored::LogState, v1::Error> {
+    super::check_length("earlier_state", state.len(), 0..=MAX_STATE_BYTES)?;
+    stored::LogState::decode(state).map_err(|error| v1::Error::invalid_argument("earlier_state", error))
+}
+
+pub(super) async fn cut_transactions(
+    permit: &Permit,
+    _: v1::CutTransactionsRequest,
+) -> Result<v1::CutTransactionsResponse, v1::Error> {
+    let mut cut = Box::pin(permit.node().transactions().cut()).await?;
+    let directory = Directory::of(permit).await?;
+    // An offset may belong to a topic that this node does not know yet.
+    directory.refresh().await?;
+    cut.groups.retain(|group| consumer_groups::sees(permit, &group.group));
+    for group in &mut cut.groups {
+        group.offsets.retain(|offset| directory.name_of(LogId::new(offset.log_id)).is_some());
+    }
+    Ok(cut)
+}
+
+pub(super) async fn export_records(
+    permit: &Permit,
+    request: v1::ExportRecordsRequest,
+) -> Result<v1::ExportRecordsResponse, v1::Error> {
+    let log = open_local(permit, request.log_id).await?;
+    let from = Offset::new(request.from);
+    let cut = request.cut.unwrap_or_default();
+    let records = Box::pin(log.view().export_records(from..Offset::new(request.end), &cut)).await;
+    records.map_err(|error| error_mapping::of_read(permit.node().id(), from, error))
+}
+
+pub(super) async fn export_times(
+    permit: &Permit,
+    request: v1::ExportTimesRequest,
+) -> Result<v1::ExportTimesResponse, v1::Error> {
+    let log = open_local(permit, request.log_id).await?;
+    let from = Offset::new(request.from);
+    let spans = log.view().export_times(from..Offset::new(request.end));
+    let spans = spans.map_err(|error| error_mapping::of_read(permit.node().id(), from, error))?;
+    Ok(v1::ExportTimesResponse { spans })
+}
+
+/// Opens this node's replica, without waking it.
+async fn open_local(permit: &Permit, id: u64) -> Result<LogHandle, v1::Error> {
+    let LogRef { name, id, .. } = permit.log(id);
+    permit.node().local_log(name, id).await.map_err(|error| error_mapping::of_lookup_for_leader(name, error))
 }
 
 pub(super) async fn import_records(
@@ -68,8 +127,11 @@ pub(super) async fn import_log(
 ) -> Result<v1::ImportLogResponse, v1::Error> {
     super::check_length("state", request.encoded_len(), 0..=MAX_STATE_BYTES)?;
     let (log, (restored_by, numbered_after)) = open(permit, request.log_id).await?;
-    let import =
-        stored::ImportLog { restored_by, numbered_after, state: request.state, cursor_logs: request.cursor_logs };
+    let v1::ImportLogRequest { state, cursor_logs, omitted_cursors, owner, .. } = request;
+    if let Some(owner) = super::parse_optional::<UserName>("owner", &owner)? {
+        permit.node().set_owner(log.id(), &owner).await.map_err(error_mapping::of_catalog)?;
+    }
+    let import = stored::ImportLog { restored_by, numbered_after, state, cursor_logs, omitted_cursors };
     let outcome = log.replica()?.import(import).await.map_err(|error| log.refused(error))?;
     outcome.map(|()| v1::ImportLogResponse {}).map_err(|reason| v1::Error::invalid_argument("state", reason))
 }

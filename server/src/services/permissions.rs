@@ -186,6 +186,10 @@ permissions! {
     backups::import_cluster(v1::ImportClusterRequest) -> v1::ImportClusterResponse = |it|
         administer().audited(format!("backup of the time {}", it.created_at));
     backups::export_log(v1::ExportLogRequest) -> v1::ExportLogResponse = |it| log(&[Read], &it.log)?.costs(Cost::Answer);
+    // Returns only the groups and the offsets that the caller may see.
+    backups::cut_transactions(v1::CutTransactionsRequest) -> v1::CutTransactionsResponse = |_| any_log(&[Read]).costs(Cost::Answer);
+    backups::export_records(v1::ExportRecordsRequest) -> v1::ExportRecordsResponse = |it| log(&[Read], &it.log)?.costs(Cost::Answer);
+    backups::export_times(v1::ExportTimesRequest) -> v1::ExportTimesResponse = |it| log(&[Read], &it.log)?.costs(Cost::Answer);
     backups::import_records(v1::ImportRecordsRequest) -> v1::ImportRecordsResponse = |it|
         log(&[Action::Administer], &it.log)?.costs(Cost::Data);
     backups::import_log(v1::ImportLogRequest) -> v1::ImportLogResponse = |it| log(&[Action::Administer], &it.log)?.audited(it.log.clone());

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use quipu_protocol::batch::{Producer, with_producer};
+use quipu_protocol::v1::backups_client::BackupsClient;
 use quipu_protocol::v1::cursor_commit::{Expected, NoPosition};
 use quipu_protocol::v1::cursor_refused::Reason;
 use quipu_protocol::v1::cursors_client::CursorsClient;
@@ -316,4 +317,29 @@ async fn cursor_without_commits_expires() {
     clock.pass(Duration::from_millis(300));
     node.append(LOG, batch(&["a"])).await.expect("is appended");
     assert_eq!(node.position("old").await, Some(0));
+}
+
+#[tokio::test]
+async fn export_after_a_cut_has_the_earlier_cursors_except_carried_ones() {
+    let (clock, environment) = MovedClock::environment();
+    let node = Node::start_in(environment, config_with(1, &[("log.cursor_commit_interval_ms", 0)])).await;
+    node.create(LOG, v1::LogConfig::default()).await.expect("is created");
+    let export = async |earlier_state| {
+        let request = v1::ExportLogRequest { log: LOG.to_owned(), earlier_state, ..Default::default() };
+        BackupsClient::new(node.channel()).export_log(request).await.expect("is exported").into_inner()
+    };
+    node.append(LOG, batch(&["a", "b"])).await.expect("is appended");
+    node.commits(to("plain", 1)).await.expect("is committed");
+    node.commits(to("carried", 1)).await.expect("is committed");
+    let before = export(None).await;
+
+    clock.pass(Duration::from_secs(1));
+    node.commits(to("plain", 2)).await.expect("is committed");
+    node.commits(to("new", 2)).await.expect("is committed");
+    node.append_as(carrying(batch(&["c"]), vec![to("carried", 2)])).await.expect("is appended");
+    let after = export(Some(before.state)).await;
+
+    let [carried, plain] = &after.cursors[..] else { panic!("{:?}", after.cursors) };
+    assert!(carried.name == "carried" && carried.committed_at > before.cursors[0].committed_at);
+    assert_eq!(*plain, before.cursors[1]);
 }

@@ -295,7 +295,7 @@ fn archive_commands(now: i64) -> Vec<Bytes> {
     let commands = [
         run(Action::BeginPass(true)),
         commit(1, Some(2)),
-        Command::Import(stored::ImportLog { restored_by: 7, numbered_after: 50, state, cursor_logs: Vec::new() }),
+        Command::Import(stored::ImportLog { restored_by: 7, numbered_after: 50, state, ..Default::default() }),
         run(Action::BeginPass(false)),
         commit(2, None),
         run(Action::Swept(2)),
@@ -374,8 +374,9 @@ fn consumer_commands(now: i64) -> Vec<Bytes> {
         let member = stored::Consumer { id: id.to_owned(), instance, protocols: named("range"), ..Default::default() };
         Action::Join(Join { member: Some(member), is_new: true, protocol_type: "consumer".to_owned(), delay_ms: 5 })
     };
-    let offsets =
-        [1, 2].map(|log| stored::CommittedOffset { log, offset: 7, metadata: "note".to_owned(), arrival: 0 }).into();
+    let offsets = [1, 2]
+        .map(|log| stored::CommittedOffset { log, offset: 7, metadata: "note".to_owned(), ..Default::default() })
+        .into();
     let command = |action| {
         let sender = Some(stored::ConsumerId { member: "a".to_owned(), instance: None, generation: 1 });
         let group = "consumers".to_owned();

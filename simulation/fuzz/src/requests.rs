@@ -36,7 +36,7 @@ const APPEND_ONE: usize = 0;
 const APPEND: &str = "/quipu.v1.Records/Append";
 const READ: &str = "/quipu.v1.Records/Read";
 /// Later calls, so that the ones above keep their numbers.
-const MORE: [&str; 68] = [
+const MORE: [&str; 71] = [
     "/quipu.v1.Records/OffsetAt",
     "/quipu.v1.Cluster/AlterLog",
     "/quipu.v1.Cluster/DeleteLog",
@@ -105,6 +105,9 @@ const MORE: [&str; 68] = [
     "/quipu.v1.Transactions/ListTransactions",
     "/quipu.v1.Transactions/DescribeTransaction",
     "/quipu.v1.Transactions/AbortTransaction",
+    "/quipu.v1.Backups/CutTransactions",
+    "/quipu.v1.Backups/ExportRecords",
+    "/quipu.v1.Backups/ExportTimes",
 ];
 const IMPORT_RECORDS: &str = "/quipu.v1.Backups/ImportRecords";
 const CREATE_TOPIC: &str = "/quipu.v1.Topics/CreateTopic";
@@ -426,7 +429,7 @@ fn topic_seeds() -> [Vec<u8>; 11] {
     let (name, group) = (|| "events".to_owned(), || "consumers".to_owned());
     let properties = vec![v1::TopicProperty { name: "segment.bytes".to_owned(), value: Some("1024".to_owned()) }];
     let placement = vec![v1::PartitionNodes { nodes: vec![1] }];
-    let offsets = vec![v1::PartitionOffset { topic: LOG.to_owned(), partition: 0, offset: 3 }];
+    let offsets = vec![v1::PartitionOffset { topic: LOG.to_owned(), partition: 0, offset: 3, metadata: String::new() }];
     let replicas = vec![peer::LastEntry { group: 1, last: Some(peer::EntryId { term: 1, index: 2 }) }];
     [
         v1::CreateTopicRequest { name: name(), partitions: 2, properties, ..Default::default() }.encode_to_vec(),
@@ -479,13 +482,13 @@ fn backup_seeds() -> [(u8, Vec<u8>); 9] {
     [
         (63, Vec::new()),
         (64, v1::ImportClusterRequest { state: cluster, created_at: 7 }.encode_to_vec()),
-        (65, v1::ExportLogRequest { log: LOG.to_owned(), log_id }.encode_to_vec()),
+        (65, v1::ExportLogRequest { log: LOG.to_owned(), log_id, ..Default::default() }.encode_to_vec()),
         (2, v1::CreateLogRequest { name: log(), config }.encode_to_vec()),
         (
             SEALED | 0x42,
             v1::ImportRecordsRequest { log: log(), gaps_end: 1, batches, ..Default::default() }.encode_to_vec(),
         ),
-        (67, v1::ImportLogRequest { log: log(), log_id, state, cursor_logs }.encode_to_vec()),
+        (67, v1::ImportLogRequest { log: log(), log_id, state, cursor_logs, ..Default::default() }.encode_to_vec()),
         (68, v1::InspectLogsRequest { selection: 1, limit: 9, ..Default::default() }.encode_to_vec()),
         (69, Vec::new()),
         (70, v1::BackupReport { store: log(), ..Default::default() }.encode_to_vec()),

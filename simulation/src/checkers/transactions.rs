@@ -25,6 +25,8 @@ pub(crate) struct Ledger {
     records: Vec<(usize, Option<Place>)>,
     /// Transactions of which a reader has got a record or an offset.
     seen: BTreeSet<usize>,
+    /// Transactions that have sent their number as the offset of a group.
+    with_offset: BTreeSet<usize>,
     /// Places that a reader has passed without a record.
     skipped: Vec<Range<Place>>,
 }
@@ -38,6 +40,10 @@ impl Ledger {
     pub(crate) fn add_record(&mut self, transaction: usize) -> usize {
         self.records.push((transaction, None));
         self.records.len() - 1
+    }
+
+    pub(crate) fn add_offset(&mut self, transaction: usize) {
+        self.with_offset.insert(transaction);
     }
 
     pub(crate) fn transaction_of(&self, record: usize) -> usize {
@@ -73,6 +79,40 @@ impl Ledger {
     pub(crate) fn on_read(&mut self, from: u64, record: usize, place: Place) -> Result<(), Violation> {
         self.skipped.extend((from < place.1).then_some((place.0, from)..place));
         self.on_stored(record, place).and(self.on_seen(self.transaction_of(record)))
+    }
+
+    /// The transactions that are known to be committed.
+    pub(crate) fn committed(&self) -> BTreeSet<usize> {
+        (0..self.transactions.len()).filter(|transaction| self.transactions[*transaction] == Known::Committed).collect()
+    }
+
+    /// Checks the records of a restored backup, after a last reader has read the original. The backup has to have the
+    /// transactions that were `committed_before` it, and the one whose `offset` it has.
+    pub(crate) fn judge_backup(
+        &self,
+        restored: &BTreeMap<Place, usize>,
+        committed_before: &BTreeSet<usize>,
+        offset: Option<usize>,
+    ) -> Result<(), Violation> {
+        let broken = |details| Err(Violation::new("backups-have-whole-transactions", details));
+        let mut included = committed_before.clone();
+        included.extend(offset);
+        for (place, record) in restored {
+            let (transaction, original_place) = self.records[*record];
+            if original_place != Some(*place) || !self.seen.contains(&transaction) {
+                return broken(format!("record {record} at {place:?} is none that the original has committed there"));
+            }
+            included.insert(transaction);
+        }
+        if let Some(last) = included.intersection(&self.with_offset).last().filter(|last| Some(**last) > offset) {
+            return broken(format!("transaction {last} lacks its offset: the group has {offset:?}"));
+        }
+        for (record, (transaction, place)) in self.records.iter().enumerate() {
+            if included.contains(transaction) && place.and_then(|place| restored.get(&place)) != Some(&record) {
+                return broken(format!("transaction {transaction} lacks record {record} at {place:?}"));
+            }
+        }
+        Ok(())
     }
 
     /// Checks the records that a last reader has got.

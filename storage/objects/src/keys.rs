@@ -32,6 +32,15 @@ pub struct Keys(Vec<Key>);
 #[derive(Clone)]
 struct Key([u8; 32]);
 
+/// Identifies a key, and reveals nothing about it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KeyId(pub u64);
+
+impl KeyId {
+    /// Stands for objects that are not encrypted.
+    pub const PLAIN: Self = Self(0);
+}
+
 /// Parses a key file: one key a line, as 32 bytes in Base64. `#` begins a comment line.
 impl FromStr for Keys {
     type Err = String;
@@ -50,6 +59,22 @@ impl FromStr for Keys {
 }
 
 impl Keys {
+    /// The key that encrypts.
+    pub(crate) fn first(&self) -> KeyId {
+        self.0.first().map_or(KeyId::PLAIN, Key::id)
+    }
+
+    pub(crate) fn has(&self, id: KeyId) -> bool {
+        id == KeyId::PLAIN || self.0.iter().any(|key| key.id() == id)
+    }
+
+    /// The same keys, with `id` as the first one if it is among them.
+    pub(crate) fn with_first(&self, id: KeyId) -> Self {
+        let mut keys = self.0.clone();
+        keys.sort_by_key(|key| key.id() != id);
+        Self(keys)
+    }
+
     pub(crate) fn seal(&self, name: &str, data: &[u8]) -> Result<Bytes, StoreError> {
         let Some(key) = self.0.first() else { return Ok([PLAIN, data].concat().into()) };
         let failed = |_| StoreError::Unavailable(format!("encrypt {name}"));
@@ -90,9 +115,13 @@ impl Keys {
 }
 
 impl Key {
+    fn id(&self) -> KeyId {
+        let hash = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), b"quipu key id");
+        KeyId(u64::from_be_bytes(*hash.as_ref().first_chunk().expect("the hash has 32 bytes")))
+    }
+
     fn header(&self) -> Vec<u8> {
-        let id = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), b"quipu key id");
-        [ENCRYPTED, &id.as_ref()[..SALT_AT - ENCRYPTED.len()]].concat()
+        [ENCRYPTED, &self.id().0.to_be_bytes()].concat()
     }
 
     fn derive(&self, salt: &[u8]) -> LessSafeKey {

@@ -14,6 +14,6 @@ mod store;
 
 pub use bucket::{Bucket, MAX_OBJECT_BYTES, MemoryBucket, Pending};
 pub use error::StoreError;
-pub use keys::Keys;
+pub use keys::{KeyId, Keys};
 pub use location::{Cloud, Location, no_cloud};
 pub use store::Store;

@@ -11,7 +11,7 @@ use quipu_protocol::environment::Environment;
 
 use crate::bucket::{Bucket, Pending};
 use crate::error::StoreError;
-use crate::keys::Keys;
+use crate::keys::{KeyId, Keys};
 
 /// Longest wait for one object.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,6 +32,22 @@ impl Store {
     /// Uses `bucket`.
     pub fn new(bucket: Arc<dyn Bucket>, keys: Keys, environment: Environment) -> Self {
         Self { bucket, keys: Arc::new(keys), environment }
+    }
+
+    /// The key with which it encrypts.
+    pub fn key(&self) -> KeyId {
+        self.keys.first()
+    }
+
+    /// Returns true if it can decrypt objects of that key.
+    pub fn has_key(&self, id: KeyId) -> bool {
+        self.keys.has(id)
+    }
+
+    /// The same store, which encrypts with the key `id` if it has that one.
+    #[must_use]
+    pub fn encrypting_with(&self, id: KeyId) -> Self {
+        Self { keys: Arc::new(self.keys.with_first(id)), ..self.clone() }
     }
 
     /// Writes an object, and returns the hash of `data` once the store has confirmed it.
@@ -102,7 +118,13 @@ impl Store {
     ) -> Result<T, StoreError> {
         let answer =
             self.environment.clock.timeout(limit, request).await.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()));
-        answer.map_err(|error| StoreError::Unavailable(format!("{verb} {name}: {error}")))
+        answer.map_err(|error| match error.kind() {
+            // No repetition helps.
+            ErrorKind::FileTooLarge | ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
+                StoreError::Config(format!("the object store cannot {verb} {name}: {error}"))
+            }
+            _ => StoreError::Unavailable(format!("{verb} {name}: {error}")),
+        })
     }
 
     async fn compute<T: Send + 'static>(

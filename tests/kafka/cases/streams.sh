@@ -12,12 +12,17 @@ start_streams() {
     org.apache.kafka.streams.examples.wordcount.WordCountDemo "$run/streams.properties"
 }
 
-main() {
+# Creates the topics and the settings of the program.
+prepare_streams() {
   create_topic $input 2
   create_topic $output 2
   printf '%s\n' "bootstrap.servers=$brokers" application.id=wordcount "state.dir=$run/state" \
     processing.guarantee=exactly_once_v2 group.instance.id=only "replication.factor=$replicas" \
     session.timeout.ms=10000 commit.interval.ms=100 repartition.purge.interval.ms=500 >"$run/streams.properties"
+}
+
+main() {
+  prepare_streams
   start_streams
   start producer feed_topic $input
   kill_often streams $output

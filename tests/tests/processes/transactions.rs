@@ -10,7 +10,6 @@ use quipu_sdk::{
     TransactionalProducer, system,
 };
 use quipu_tests::{Cluster, eventually, http_get, within};
-use serde_json::json;
 use tokio::sync::watch;
 
 const LONG: Duration = Duration::from_secs(600);
@@ -248,9 +247,7 @@ async fn no_aborted_record_appears_after_compaction_tiering_a_backup_or_a_recove
         cluster.client().alter_log(log, change).await.expect("is altered");
         crate::archive::archive(cluster, log.as_str(), |it| it.end == 12).await;
     }
-    let created = cluster.quipu(["backup", "create", "--store", store, "--json"]).succeeds().await;
-    let unstable = ["ann", "bob"].map(|log| json!({ "log": log, "start": 12, "end": 14 }));
-    assert_eq!(created.mentions("wait for an open transaction").json()["unstable"], json!(unstable));
+    cluster.quipu(["backup", "create", "--store", store]).succeeds().await;
     cluster.quipu(["restore", "--store", store, "--prefix", "all-"]).succeeds().await;
     cluster.quipu(["restore", "bob", "--store", store, "--prefix", "cut-", "--until-offset", "4"]).succeeds().await;
     reads(cluster, "cut-bob", "0\n1\n").await;

@@ -56,6 +56,7 @@ impl Machine for Catalog {
             Some(Command::ImportCluster(import)) => {
                 self.import(import).map_or_else(Outcome::Error, |()| Outcome::Done(true))
             }
+            Some(Command::SetOwner(change)) => Outcome::Done(self.set_owner(&change)),
             Some(Command::ReportBackup(report)) => Outcome::Done(self.add_backup(report)),
             Some(Command::AllocateProducers(request)) => self.allocate_producers(request),
             Some(Command::ReplaceReplica(damaged)) => self.replace_replica(&damaged),

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use quipu_formats::stored;
-use quipu_protocol::ApiError;
 use quipu_protocol::v1::BackupReport;
+use quipu_protocol::{ApiError, LogId, UserName};
 
 use super::Catalog;
 use crate::catalog::AccessRules;
@@ -28,6 +28,21 @@ impl Catalog {
         self.backups.retain(|it| (&it.store, &it.pattern) != (&report.store, &report.pattern));
         self.backups.push(report);
         self.backups.drain(..self.backups.len().saturating_sub(MAX_BACKUP_REPORTS));
+        self.changed(Affected::NoLog);
+        true
+    }
+
+    pub(crate) fn owner_of(&self, log: LogId) -> Option<UserName> {
+        self.owners.of(log).cloned()
+    }
+
+    /// Returns false if the log does not exist. The quota is not checked: the log has existed before.
+    pub(super) fn set_owner(&mut self, change: &stored::SetOwner) -> bool {
+        let log = LogId::new(change.log);
+        if !self.logs.contains_key(&log) {
+            return false;
+        }
+        self.owners.add(log, change.owner.parse().ok());
         self.changed(Affected::NoLog);
         true
     }

@@ -222,7 +222,11 @@ impl ConsumerGroup {
         self.retention_ms = commit.retention_ms;
         self.last_arrival = self.last_arrival.saturating_add(1);
         for (log, offset) in offsets {
-            let offset = CommittedOffset { arrival: self.last_arrival, ..offset };
+            let mut offset = CommittedOffset { arrival: self.last_arrival, ..offset };
+            // Consumers repeat their commits while they are idle.
+            if let Some(same) = self.offsets.get(&log).filter(|before| before.offset == offset.offset) {
+                offset.committed_at = same.committed_at;
+            }
             match producer {
                 Some(producer) => self.pending.insert((producer, log), offset),
                 None => self.offsets.insert(log, offset),
@@ -242,6 +246,28 @@ impl ConsumerGroup {
         } else {
             Ok(())
         }
+    }
+
+    /// Gives the pending offsets of a producer the time at which its transaction was committed.
+    pub(super) fn date_pending(&mut self, producer: i64, decided_at: i64) {
+        for ((of, _), offset) in &mut self.pending {
+            if *of == producer {
+                offset.committed_at = decided_at;
+            }
+        }
+    }
+
+    /// The offsets that the group has once some transactions have their markers. `decided_at` returns the time of the
+    /// commit for the producer of each of these.
+    pub(super) fn offsets_after(&self, decided_at: impl Fn(i64) -> Option<i64>) -> Vec<CommittedOffset> {
+        let mut offsets = self.offsets.clone();
+        for ((producer, log), pending) in &self.pending {
+            let Some(committed_at) = decided_at(*producer) else { continue };
+            if offsets.get(log).is_none_or(|other| other.arrival < pending.arrival) {
+                offsets.insert(*log, CommittedOffset { committed_at, ..pending.clone() });
+            }
+        }
+        offsets.into_values().collect()
     }
 
     /// Commits or drops the pending offsets of a producer.

@@ -26,9 +26,10 @@ mod usage;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_formats::stored::{self, consumer_group_command::Action};
-use quipu_protocol::{LogId, Offset, Timestamp};
+use quipu_protocol::{LogId, Offset, Timestamp, v1};
 
 use super::{ConsumerRefusal, CoordinatorAnswer, Owner, Refused};
+use crate::cut::{self, AtCut};
 use crate::participant::Participant;
 use usage::Accounts;
 
@@ -119,11 +120,32 @@ impl ConsumerGroups {
         let groups = self.transactions.end(&key).unwrap_or_default().groups;
         for id in &groups {
             let Some(mut group) = self.take(id) else { continue };
+            group.date_pending(key.producer_id(), marker.decided_at);
             group.settle(key.producer_id(), marker.commits);
             group.used_at = now;
             self.put(id.clone(), group);
         }
         CoordinatorAnswer::Done(groups.len())
+    }
+
+    /// The offsets of all groups, including those of the transactions that were committed at `cut` and lack their markers.
+    pub(super) fn offsets_at(&self, cut: &v1::TransactionCut) -> Vec<v1::GroupOffsets> {
+        let decided_at = |producer: i64| {
+            let key = self.transactions.open().get(&producer)?.key.as_ref()?;
+            match cut::state_at(cut, key) {
+                AtCut::Committing { decided_at } => Some(decided_at),
+                AtCut::Ended | AtCut::Uncommitted => None,
+            }
+        };
+        let export = |committed: stored::CommittedOffset| {
+            let stored::CommittedOffset { log, offset, metadata, committed_at, .. } = committed;
+            Some(v1::GroupOffset { log_id: log, offset: offset.try_into().ok()?, metadata, committed_at })
+        };
+        let offsets_of = |(id, group): (&String, &ConsumerGroup)| v1::GroupOffsets {
+            group: id.clone(),
+            offsets: group.offsets_after(decided_at).into_iter().filter_map(export).collect(),
+        };
+        self.groups.iter().map(offsets_of).collect()
     }
 
     /// Removes the groups that have expired by `now`, and the offsets of deleted logs.

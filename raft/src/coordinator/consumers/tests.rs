@@ -49,8 +49,9 @@ impl Story {
     }
 
     fn commit(&mut self, sender: Option<(&str, i32)>, logs: u64) -> Answer {
-        let offsets =
-            (0..logs).map(|log| CommittedOffset { log, offset: 9, metadata: "m".into(), arrival: 0 }).collect();
+        let offsets = (0..logs)
+            .map(|log| CommittedOffset { log, offset: 9, metadata: "m".into(), ..Default::default() })
+            .collect();
         self.run(sender, Action::Commit(Commit { transaction: None, offsets, retention_ms: 1_000 }))
     }
 
@@ -238,12 +239,12 @@ fn a_member_commits_under_an_old_epoch_only_until_it_has_released_a_partition() 
 fn pending_offsets_outlast_the_retention_and_count_only_after_their_commit() {
     for commits in [true, false] {
         let (mut story, transaction) = (Story::default(), Some(TransactionKey { number: 1, ..Default::default() }));
-        let offsets = vec![CommittedOffset { log: 1, offset: 7, metadata: "note".into(), arrival: 0 }];
+        let offsets = vec![CommittedOffset { log: 1, offset: 7, metadata: "note".into(), ..Default::default() }];
         let commit = Action::Commit(Commit { offsets, retention_ms: 1, transaction: transaction.clone() });
         story.run(None, commit.clone()).unwrap();
         story.0.sweep(&[], Timestamp::new(i64::MAX));
         assert!(story.group().offsets.is_empty());
-        story.0.end_transaction(stored::Marker { transaction, commits }, Timestamp::new(0));
+        story.0.end_transaction(stored::Marker { transaction, commits, decided_at: 0 }, Timestamp::new(0));
         assert_eq!((story.group().offsets.len(), story.group().pending.len()), (commits.into(), 0));
         assert_eq!(story.run(None, commit), Err(Refused::TransactionEnding));
     }
@@ -252,13 +253,13 @@ fn pending_offsets_outlast_the_retention_and_count_only_after_their_commit() {
 impl Story {
     /// Sends an offset of log 1, in the first transaction of `producer` if there is one.
     fn send_offset(&mut self, producer: Option<i64>, offset: i64) {
-        let offsets = vec![CommittedOffset { log: 1, offset, metadata: offset.to_string(), arrival: 0 }];
+        let offsets = vec![CommittedOffset { log: 1, offset, metadata: offset.to_string(), ..Default::default() }];
         let commit = Commit { offsets, retention_ms: 1_000, transaction: producer.map(first_transaction_of) };
         self.run(None, Action::Commit(commit)).unwrap();
     }
 
     fn receive_marker(&mut self, producer: i64, commits: bool) {
-        let marker = stored::Marker { transaction: Some(first_transaction_of(producer)), commits };
+        let marker = stored::Marker { transaction: Some(first_transaction_of(producer)), commits, decided_at: 0 };
         self.0.end_transaction(marker, Timestamp::new(0));
         assert_eq!(ConsumerGroups::from_stored(self.0.to_stored(), self.0.transactions.clone()), self.0);
     }

@@ -1,7 +1,9 @@
 //! Replica of a coordinator, and the members' requests to its leader.
 
+mod commit_pause;
 mod consumer_timers;
 mod consumers;
+mod cuts;
 mod maintenance;
 mod sessions;
 mod transactions;
@@ -26,6 +28,7 @@ use crate::clocks::NodeClock;
 use crate::group::{BarrierError, Group, ProposeError, Resources, Role, StartError, StopReason, Transport};
 use crate::types::Outcome;
 
+pub(crate) use commit_pause::REST_PER_PAUSE;
 pub use consumers::{ExpectedProtocol, JoinedGeneration};
 
 /// Maximum time to wait until this node's copy of the catalog has the logs that the coordinator
@@ -55,6 +58,7 @@ pub(super) struct Shared {
     heartbeats: Arc<Mutex<HeartbeatTracker>>,
     timers: Arc<Mutex<SessionTimers>>,
     consumer_timers: Arc<consumer_timers::ConsumerTimers>,
+    commit_pause: Arc<commit_pause::CommitPause>,
 }
 
 /// Logs that are assigned to a member.
@@ -107,6 +111,7 @@ impl CoordinatorReplica {
         let environment = resources.environment.clone();
         let group = Group::start(resources, GroupCoordinator::default()).await?;
         let shared = Shared {
+            commit_pause: Arc::new(commit_pause::CommitPause::new(Arc::clone(&environment.clock))),
             group,
             catalog,
             environment,

@@ -13,6 +13,7 @@ use quipu_protocol::v1::{TransactionDescription, TransactionKey, TransactionStat
 use super::{CoordinatorError, CoordinatorReplica};
 use crate::coordinator::transactions::user_of;
 use crate::coordinator::{GroupCoordinator, Refused, TransactionAnswer};
+use crate::participant::Decision;
 
 /// Longest wait of a request for the markers of a decided transaction.
 const MARKER_WAIT: Duration = Duration::from_secs(1);
@@ -21,6 +22,9 @@ impl CoordinatorReplica {
     /// Applies a command to a transactional id.
     pub async fn change_transaction(&self, command: TransactionCommand) -> Result<TransactionAnswer, CoordinatorError> {
         let shared = &self.inner.shared;
+        let commits = matches!(&command.action, Some(Action::End(end)) if end.commit);
+        let _admission = if commits { Some(shared.commit_pause.admit().await) } else { None };
+        let command = TransactionCommand { proposed_at: shared.environment.clock.wall().get(), ..command };
         shared.in_time(shared.propose(Command::Transaction(command))).await
     }
 
@@ -47,8 +51,13 @@ impl CoordinatorReplica {
     }
 
     /// Ends a transaction in the consumer groups of this coordinator.
-    pub(crate) async fn write_marker(&self, key: &TransactionKey, commits: bool) -> Result<(), CoordinatorError> {
-        self.inner.shared.done(Command::Marker(Marker { transaction: Some(key.clone()), commits })).await.map(drop)
+    pub(crate) async fn write_marker(&self, key: &TransactionKey, decision: Decision) -> Result<(), CoordinatorError> {
+        let transaction = Some(key.clone());
+        let marker = match decision {
+            Decision::Commit { at } => Marker { transaction, commits: true, decided_at: at.get() },
+            Decision::Abort => Marker { transaction, ..Marker::default() },
+        };
+        self.inner.shared.done(Command::Marker(marker)).await.map(drop)
     }
 
     /// Waits briefly while the transaction of `id` is decided, but not complete. Returns false if it stays so.
@@ -77,14 +86,17 @@ impl CoordinatorReplica {
         Ok(verified.await?.map_err(Refused::from)?)
     }
 
-    /// State of a transaction that is open in a participant. An unknown one counts as aborted: a committed one
-    /// is replaced only after all its markers.
-    pub(crate) async fn resolve_transaction(&self, key: &TransactionKey) -> Result<TransactionState, CoordinatorError> {
+    /// State of a transaction that is open in a participant, and the time of its commit if it has one. An unknown one
+    /// counts as aborted: a committed one is replaced only after all its markers.
+    pub(crate) async fn resolve_transaction(
+        &self,
+        key: &TransactionKey,
+    ) -> Result<(TransactionState, i64), CoordinatorError> {
         let is_meant = |row: &&TransactionalId| (row.number, row.begun_by) == (key.number, key.producer);
         let state = self.confirmed(|it| {
-            it.transactions.all().get(&key.transactional_id).filter(is_meant).map(TransactionalId::state)
+            it.transactions.all().get(&key.transactional_id).filter(is_meant).map(|row| (row.state(), row.decided_at))
         });
-        Ok(state.await?.unwrap_or(TransactionState::Aborted))
+        Ok(state.await?.unwrap_or((TransactionState::Aborted, 0)))
     }
 
     /// The last transaction of `id`, with the names of all its logs.

@@ -19,6 +19,7 @@ use quipu_formats::stored::transaction_command::Action;
 use quipu_formats::stored::{TransactionCommand, TransactionalId};
 use quipu_protocol::access::Quota;
 use quipu_protocol::v1::transaction_refused::Reason;
+use quipu_protocol::v1::{CommittingTransaction, CoordinatorCut, TransactionState};
 use quipu_protocol::{Term, Timestamp};
 
 use super::{MAX_PARTICIPANTS, MAX_TRANSACTIONAL_IDS, Owner, Refused, TransactionAnswer};
@@ -34,6 +35,8 @@ const IDLE_MS: i64 = 60_000;
 pub(super) struct TransactionalIds {
     rows: BTreeMap<String, TransactionalId>,
     pub(super) last_number: u64,
+    /// Number of transactions that were ever committed.
+    pub(super) commits: u64,
     /// Derived from `rows`.
     unfinished: BTreeSet<String>,
 }
@@ -47,6 +50,26 @@ impl TransactionalIds {
         self.unfinished.iter().map(|id| &self.rows[id])
     }
 
+    /// This coordinator's part of a [cut](crate::cut) at this moment.
+    pub(super) fn cut(&self) -> CoordinatorCut {
+        let mut cut = CoordinatorCut { last_number: self.last_number, ..CoordinatorCut::default() };
+        for row in self.unfinished() {
+            if row.state().commits() {
+                let producer_id = row.begun_by.unwrap_or_default().id;
+                cut.committing.push(CommittingTransaction {
+                    number: row.number,
+                    producer_id,
+                    decided_at: row.decided_at,
+                });
+            } else {
+                cut.uncommitted.push(row.number);
+            }
+        }
+        cut.committing.sort_unstable_by_key(|committing| committing.number);
+        cut.uncommitted.sort_unstable();
+        cut
+    }
+
     /// Applies a command of the leader of `term`. A refused one changes nothing.
     pub(super) fn apply(
         &mut self,
@@ -54,13 +77,21 @@ impl TransactionalIds {
         term: Term,
         now: Timestamp,
     ) -> Result<TransactionAnswer, Refused> {
-        let TransactionCommand { transactional_id: id, producer: sender, spare_producer, connection, action } = command;
+        let TransactionCommand {
+            transactional_id: id,
+            producer: sender,
+            spare_producer,
+            connection,
+            action,
+            proposed_at,
+        } = command;
         let (mut row, sender) = match (self.rows.get(&id), &action) {
             (Some(row), _) => (Row(row.clone()), sender),
             (None, Some(Action::Init(_))) => (Row::new(id), None),
             (None, _) => return Err(Reason::UnknownId.into()),
         };
         let mut answer = TransactionAnswer::default();
+        let mut commits = self.commits;
         match action.ok_or(Reason::NotOpen)? {
             Action::Init(init) => {
                 row.init(sender, init)?;
@@ -74,7 +105,12 @@ impl TransactionalIds {
             }
             Action::End(end) => {
                 row.check_connection(term, connection)?;
+                let was_open = row.state() == TransactionState::Open;
                 answer.is_committed = row.end(sender, end)?;
+                if was_open && row.state().commits() {
+                    row.decided_at = proposed_at;
+                    commits = self.commits.wrapping_add(1);
+                }
                 answer.next = row.may_continue(sender).then(|| row.issue(spare_producer)).transpose()?;
             }
             Action::Abort(number) => row.abort(number),
@@ -82,6 +118,7 @@ impl TransactionalIds {
         }
         (answer.number, row.used_at) = (row.number, now.get());
         self.last_number = self.last_number.max(row.number);
+        self.commits = commits;
         self.put(row.0);
         Ok(answer)
     }

@@ -23,16 +23,17 @@ impl Story {
             transactional_id: self.id.into(),
             producer,
             spare_producer: self.now,
+            proposed_at: self.now,
             connection: self.connection,
             action: Some(action),
         };
         let before = self.ids.clone();
         let answer = self.ids.apply(command, Term::new(1), Timestamp::new(self.now));
         assert!(answer.is_ok() || self.ids == before);
-        assert_eq!(
-            TransactionalIds::from_stored(self.ids.rows.values().cloned().collect(), self.ids.last_number),
-            self.ids
-        );
+        let mut restored =
+            TransactionalIds::from_stored(self.ids.rows.values().cloned().collect(), self.ids.last_number);
+        restored.commits = self.ids.commits;
+        assert_eq!(restored, self.ids);
         answer
     }
 

@@ -87,6 +87,8 @@ struct Known {
     cursor: Cursor,
     /// Request ids of the last commits, oldest first.
     recent: VecDeque<u64>,
+    /// True if an append has ever carried a commit of it.
+    is_carried: bool,
 }
 
 /// Number and size of a log's cursors.
@@ -201,7 +203,10 @@ impl Cursors {
             self.count(one.encoded_len());
             if let Some(commit) = one.commit {
                 quipu_protocol::point!("cursor-carried");
-                self.set(one.cursor, commit, user, now);
+                self.set(one.cursor.clone(), commit, user, now);
+                if let Some(known) = self.known.get_mut(&one.cursor) {
+                    known.is_carried = true;
+                }
             }
         }
     }
@@ -318,7 +323,7 @@ impl Cursors {
 
     /// Writes the cursors into a snapshot, by name.
     pub(crate) fn snapshot(&self, snapshot: &mut stored::LogState) {
-        let cursor = |(name, Known { cursor, recent }): (&String, &Known)| stored::Cursor {
+        let cursor = |(name, Known { cursor, recent, is_carried }): (&String, &Known)| stored::Cursor {
             name: name.clone(),
             position: cursor.position.map(Offset::get),
             of: cursor.of.map_or(0, LogId::get),
@@ -327,6 +332,7 @@ impl Cursors {
             committed_at: cursor.committed_at.get(),
             recent: recent.iter().copied().collect(),
             owner: cursor.owner.clone(),
+            is_carried: *is_carried,
             hold: cursor.hold.map(|CursorHold { number, ms, state, is_shared }| stored::CursorHold {
                 number,
                 ms,
@@ -371,6 +377,7 @@ impl Cursors {
                     owner: cursor.owner,
                 },
                 recent: cursor.recent.into(),
+                is_carried: cursor.is_carried,
             };
             cursors.insert(cursor.name, known);
         }

@@ -56,6 +56,7 @@ impl LogMachine {
             if let (BatchOutcome::Appended(range), Ok(header)) = (&outcome, header) {
                 assert_eq!(range.start(), self.end, "a batch starts at the end");
                 assert_eq!(range.count(), u64::from(header.count), "each record gets one offset");
+                self.history.checksum.add(self.end, &header, batch);
                 self.end = range.end();
                 self.bytes += batch.len() as u64;
                 newest = newest.max(header.max_timestamp);
@@ -67,6 +68,7 @@ impl LogMachine {
         if self.end > base {
             let (records, time) = (self.end.since(base), self.time.now());
             let clock = self.time.by_clock(time);
+            self.history.appended_at = clock;
             self.times.push(base, newest);
             self.rows.push(OffsetRow { entry: id, base, records, skipped, time, clock, position, newest });
         }
@@ -107,7 +109,10 @@ impl LogMachine {
             self.note_timestamps(header);
             self.cursors.commit_carried(conditions.cursors, &conditions.user, self.time.now());
             if let Some(key) = conditions.transaction {
-                self.transactions.on_write(key, self.end.get(), conditions.user);
+                let open = self.transactions.on_write(key, self.end.get(), conditions.user);
+                if open.first_offset == self.end.get() {
+                    open.checksum_before = self.history.checksum.0;
+                }
             }
         }
         outcome

@@ -21,7 +21,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use prost::Message;
 use quipu_formats::{peer, stored};
-use quipu_protocol::batch::{BatchKind, Producer};
+use quipu_protocol::batch::{BatchKind, LogChecksum, Producer};
 use quipu_protocol::{Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use quipu_storage::Kv;
 use quipu_storage::journal::{EntryId, ReplicaKey};
@@ -60,6 +60,7 @@ pub struct LogMachine {
     exclusive: bool,
     /// Size of all appended batches in bytes.
     bytes: u64,
+    history: History,
     times: TimeIndex,
     rows: RecentRows,
     /// Start of this replica's copy of the log. Not part of the state.
@@ -86,6 +87,7 @@ impl PartialEq for LogMachine {
             restored_by,
             exclusive,
             bytes,
+            history,
             times,
             rows: _,
             local_start: _,
@@ -93,10 +95,20 @@ impl PartialEq for LogMachine {
         } = self;
         (start, end, time, bytes, times) == (&other.start, &other.end, &other.time, &other.bytes, &other.times)
             && *restored_by == other.restored_by
+            && *history == other.history
             && (transactions, aborted.last) == (&other.transactions, other.aborted.last)
             && (producers, writer, cursors) == (&other.producers, &other.writer, &other.cursors)
             && (checkpoints, numbered_after, exclusive) == (&other.checkpoints, &other.numbered_after, &other.exclusive)
     }
+}
+
+/// Facts about the log's past that a backup needs. The times are by the leader's clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct History {
+    /// Of all batches that were ever appended.
+    checksum: LogChecksum,
+    appended_at: Timestamp,
+    trimmed_at: Timestamp,
 }
 
 /// Start of a replica's copy of the log.
@@ -192,6 +204,9 @@ impl LogMachine {
         assert!(!passes_hold || trim.on_holds() == stored::OnHolds::End, "only a forced trim passes a hold");
         let passes_checkpoint = holds.iter().any(|hold| hold.is_checkpoint && hold.offset < to);
         assert!(!passes_checkpoint || trim.on_holds() == stored::OnHolds::End, "only a forced trim ends a checkpoint");
+        if to > self.start {
+            self.history.trimmed_at = self.time.by_clock(self.time.now());
+        }
         self.start = self.start.max(to);
         assert!(self.start <= self.end, "the start {} has passed the end {}", self.start, self.end);
         self.times.trim(self.start, self.end);
@@ -408,6 +423,9 @@ impl Machine for LogMachine {
             checkpoints: self.checkpoints.snapshot(),
             numbered_after: self.numbered_after,
             restored_by: self.restored_by,
+            checksum: self.history.checksum.0,
+            appended_at: self.history.appended_at.get(),
+            trimmed_at: self.history.trimmed_at.get(),
             transactions: self.transactions.snapshot(),
             last_abort: self.aborted.last,
             ..stored::LogState::default()
@@ -451,6 +469,11 @@ impl Machine for LogMachine {
             aborted: Aborted::ending_at(state.last_abort),
             exclusive: self.exclusive,
             bytes: state.bytes,
+            history: History {
+                checksum: LogChecksum(state.checksum),
+                appended_at: Timestamp::new(state.appended_at),
+                trimmed_at: Timestamp::new(state.trimmed_at),
+            },
             times: TimeIndex::from_snapshot(state.times, Offset::new(state.end))?,
             rows: RecentRows::default(),
             local_start: LocalStart::default(),

@@ -93,6 +93,7 @@ impl LogMachine {
         if let (Some(start), Ok(_)) = (imported_start, answer) {
             (self.start, self.end) = (self.start.max(Offset::new(start)), Offset::new(end));
             self.bytes = self.bytes.max(self.archive().bytes_from(Offset::ZERO));
+            self.history.appended_at = self.time.by_clock(self.time.now());
             self.rows = Default::default();
         }
         Ok(answer)

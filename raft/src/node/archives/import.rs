@@ -66,10 +66,9 @@ fn check(records: ImportedRecords) -> Result<Vec<Bytes>, ArchiveError> {
         let (base, next) = (header.base_offset.get(), end.max(records.start));
         let mut expected = next;
         let mut follows = base >= end && header.end().get() > next && base <= next.max(records.gaps_end);
-        batch::retain(&batch, |record| {
+        batch::visit(&batch, |record| {
             follows &= record.offset.get() <= expected.max(records.gaps_end);
             expected = expected.max(record.offset.next().get());
-            false
         })?;
         if !follows {
             return Err(ArchiveError::Invalid(format!("the batch at offset {base} does not continue at {next}")));

@@ -26,6 +26,8 @@ pub(super) struct KeyMap {
     /// First new record that stays because its key is unknown.
     first_without_key: Option<Offset>,
     expired: Offset,
+    /// True once a batch has stayed whole. Its old values would come back without their tombstones.
+    keeps_tombstones: bool,
     /// Offsets after the last tombstone that was removed, and after the last one that has to wait.
     removed_end: Offset,
     waiting_end: Offset,
@@ -40,6 +42,7 @@ impl KeyMap {
             new,
             first_without_key: None,
             expired,
+            keeps_tombstones: false,
             removed_end: Offset::ZERO,
             waiting_end: Offset::ZERO,
         }
@@ -52,12 +55,7 @@ impl KeyMap {
     /// Notes the keys of the next batch.
     pub(super) fn add(&mut self, batch: &Bytes) {
         // Possible without `log.check_records`.
-        if batch::retain(batch, |record| {
-            self.add_record(record);
-            false
-        })
-        .is_err()
-        {
+        if batch::visit(batch, |record| self.add_record(record)).is_err() {
             self.first_without_key = Some(self.new.start);
         }
     }
@@ -85,12 +83,16 @@ impl KeyMap {
         self.newest.values().copied().chain(self.first_without_key).min().unwrap_or(self.new.start)
     }
 
-    /// The records of `batch` that stay. A batch that cannot be read stays whole.
-    pub(super) fn filter(&mut self, batch: &Bytes) -> Option<Bytes> {
+    /// The records of `batch` that stay, as batches of at most `max_bytes`. A batch that cannot be rewritten stays whole.
+    pub(super) fn filter(&mut self, batch: &Bytes, max_bytes: usize) -> Vec<Bytes> {
         if BatchHeader::parse_sparse(batch).is_ok_and(|it| it.kind == BatchKind::Control && it.end() < self.new.end) {
-            return None;
+            return Vec::new();
         }
-        batch::retain(batch, |record| self.keeps(record)).unwrap_or_else(|_| Some(batch.clone()))
+        let kept = batch::retain(batch, max_bytes, |record| self.keeps(record));
+        kept.unwrap_or_else(|_| {
+            self.keeps_tombstones = true;
+            vec![batch.clone()]
+        })
     }
 
     fn keeps(&mut self, RecordSummary { offset, key, is_tombstone, .. }: RecordSummary<'_>) -> bool {
@@ -98,7 +100,7 @@ impl KeyMap {
         if self.newest.get(&self.hash(key)).is_some_and(|newest| *newest > offset) {
             return false;
         }
-        if is_tombstone && offset < self.expired {
+        if is_tombstone && offset < self.expired && !self.keeps_tombstones {
             point!("tombstone-removed");
             self.removed_end = offset.next();
             return false;

@@ -51,6 +51,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest pause after a failed pass. The first one is [`CHECK_INTERVAL`], and each is twice as long as the last.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(8);
 
+/// Time for which the passes of a log wait for a backup, and the time after it in which no backup delays them.
+const BACKUP_DELAY: Duration = Duration::from_secs(10);
+const UNDELAYED: Duration = Duration::from_secs(5);
+
 /// Writes and reads the archives of logs.
 #[derive(derive_new::new)]
 #[new(visibility = "pub(crate)")]
@@ -63,6 +67,9 @@ pub struct Archives {
     checkpoints: Arc<Checkpoints>,
     #[new(default)]
     failures: Mutex<BTreeMap<LogId, Failure>>,
+    /// Time until which the passes of each log wait for a backup.
+    #[new(default)]
+    delayed: Mutex<BTreeMap<LogId, Duration>>,
     #[new(default)]
     pace: Mutex<crate::RateLimiter>,
 }
@@ -93,6 +100,11 @@ impl Archives {
     /// Returns true if the node has an object store.
     pub fn has_store(&self) -> bool {
         self.options().store.is_some()
+    }
+
+    /// Begins no pass of `log` for some seconds, unless that has just been done.
+    pub fn delay_passes(&self, log: LogId) {
+        self.delayed.lock().entry(log).or_insert(self.context.clock().monotonic() + BACKUP_DELAY);
     }
 
     /// Backlog and failures of the logs that this node leads.
@@ -127,6 +139,8 @@ impl Archives {
             self.context.clock().sleep(CHECK_INTERVAL).await;
             let (mut due, now) = (self.due(), self.context.clock().monotonic());
             self.failures.lock().retain(|id, _| due.contains_key(id));
+            self.delayed.lock().retain(|_, until| now < *until + UNDELAYED);
+            due.retain(|id, _| self.delayed.lock().get(id).is_none_or(|until| *until <= now));
             due.retain(|id, (_, work)| {
                 is_ours(work) && self.failures.lock().get(id).is_none_or(|it| it.retry_at <= now)
             });

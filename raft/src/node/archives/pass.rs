@@ -106,8 +106,9 @@ impl<'a> Pass<'a, '_> {
             }
             let Some(Portion { batches, span, extent }) = self.read(&mut rest).await? else { break };
             let keys = Arc::clone(&keys);
+            let max_bytes = self.writer.config.max_batch_bytes.unwrap_or_default() as usize;
             let filter = move || {
-                let kept: Vec<Bytes> = batches.iter().filter_map(|batch| keys.lock().filter(batch)).collect();
+                let kept: Vec<Bytes> = batches.iter().flat_map(|batch| keys.lock().filter(batch, max_bytes)).collect();
                 (kept == batches, kept)
             };
             let (is_unchanged, kept) = self.owner.compute(filter).await?;

@@ -2,7 +2,7 @@
 
 use quipu_formats::peer::catalog_reply::Outcome;
 use quipu_formats::stored::{self, catalog_command::Command};
-use quipu_protocol::{LogId, Timestamp, v1};
+use quipu_protocol::{LogId, Timestamp, UserName, v1};
 
 use super::RaftNode;
 use crate::catalog::Catalog;
@@ -40,6 +40,20 @@ impl RaftNode {
             Outcome::Error(error) => Err(CreateLogError::Refused(error)),
             other => Err(catalog_client::unexpected(&other).into()),
         }
+    }
+
+    /// The user against whose quota `log` counts, by the local copy of the catalog.
+    pub fn owner_of(&self, log: LogId) -> Option<UserName> {
+        self.parts.catalog.view(|catalog| catalog.owner_of(log))?
+    }
+
+    /// Makes `log` count against the quota of `owner`.
+    ///
+    /// # Errors
+    /// If the catalog's leader does not answer. The call may be repeated.
+    pub async fn set_owner(&self, log: LogId, owner: &UserName) -> Result<(), CatalogError> {
+        let change = stored::SetOwner { log: log.get(), owner: owner.to_string() };
+        self.parts.catalog.change(Command::SetOwner(change)).await.map(drop)
     }
 
     /// Records that a backup is complete.

@@ -5,9 +5,10 @@ use quipu_protocol::{LogId, NodeAddress, ReaderGroupName};
 
 use super::RaftNode;
 use crate::catalog::{self, Catalog};
-use crate::coordinator::{CoordinatorReplica, number_of};
+use crate::coordinator::CoordinatorReplica;
 use crate::node::catalog_client;
 use crate::node::table::LogState;
+use crate::shard::number_of;
 
 /// This node has no usable replica of the coordinator that stores a reader group.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

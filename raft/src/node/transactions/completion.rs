@@ -13,13 +13,14 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{join, join_all};
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
+use quipu_formats::peer::TransactRequest;
 use quipu_formats::peer::transact_request::Step;
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::v1::{TransactionKey, TransactionState};
 use quipu_protocol::{LogId, point};
 use tokio::sync::Semaphore;
 
-use super::{Transactions, participant};
+use super::{Transactions, participant, request};
 use crate::coordinator::CoordinatorReplica;
 use crate::participant::Participant;
 
@@ -101,7 +102,7 @@ impl Transactions {
         let (mut left, mut delay) = (row.participants.iter().copied().map(LogId::new).collect(), FIRST_RETRY_DELAY);
         while coordinator.group().leads() && !coordinator.group().is_stopped() {
             let turn = turns.acquire().await;
-            self.send_markers(&key, row.state(), &mut left).await;
+            self.send_markers(&key, row.state(), row.decided_at, &mut left).await;
             drop(turn);
             if left.is_empty() {
                 return coordinator.complete_transaction(id, *number).await.ok();
@@ -114,11 +115,18 @@ impl Transactions {
     }
 
     /// Removes the participants that need no marker any more from `left`.
-    async fn send_markers(&self, key: &TransactionKey, outcome: TransactionState, left: &mut BTreeSet<LogId>) {
+    async fn send_markers(
+        &self,
+        key: &TransactionKey,
+        outcome: TransactionState,
+        decided_at: i64,
+        left: &mut BTreeSet<LogId>,
+    ) {
         let step = if outcome.commits() { Step::Commit } else { Step::Abort };
         self.catalog.view(|catalog| left.retain(|group| !catalog.is_deleted(*group)));
         let leaders = self.by_leader(left).await;
-        let replies = join_all(leaders.iter().map(|(node, groups)| self.call(*node, step, key, groups))).await;
+        let markers = |groups| TransactRequest { decided_at, ..request(step, key, groups) };
+        let replies = join_all(leaders.iter().map(|(node, groups)| self.call(*node, markers(groups)))).await;
         for group in replies.into_iter().flatten().flat_map(|reply| reply.marked) {
             left.remove(&LogId::new(group));
         }
@@ -172,7 +180,7 @@ impl Transactions {
             return true;
         }
         point!("overdue-transaction-ended");
-        self.send_markers(&key, reply.state(), &mut participants).await;
+        self.send_markers(&key, reply.state(), reply.decided_at, &mut participants).await;
         participants.is_empty()
     }
 }

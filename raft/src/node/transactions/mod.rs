@@ -9,6 +9,7 @@
 //! Every step is an entry, and may be repeated. The memory of this component is only a cache.
 
 mod completion;
+mod cuts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use quipu_formats::peer::transact_request::Step;
 use quipu_formats::peer::{TransactReply, TransactRequest};
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::v1::{self, TransactionKey};
-use quipu_protocol::{LogId, NodeId, TransactionalId};
+use quipu_protocol::{LogId, NodeId, Timestamp, TransactionalId};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::catalog::Catalog;
@@ -31,7 +32,7 @@ use crate::node::context::NodeContext;
 use crate::node::replicas::Replicas;
 use crate::node::reports::Reports;
 use crate::node::table::{LogState, ReplicaTable};
-use crate::participant::Participant;
+use crate::participant::{Decision, Participant};
 
 /// Time in which a node answers a step, and for which its caller waits.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -129,10 +130,13 @@ impl Transactions {
     pub(crate) async fn answer(&self, request: TransactRequest) -> TransactReply {
         let failed = |error| TransactReply { error: Some(error), ..TransactReply::default() };
         let Ok(_step) = self.steps.try_acquire() else { return failed(too_many_steps()) };
-        let (step, key) = (request.step(), &request.transaction.unwrap_or_default());
+        let step = request.step();
+        let key = &request.transaction.clone().unwrap_or_default();
         if let Step::Commit | Step::Abort = step {
+            let at = Timestamp::new(request.decided_at);
+            let decision = if step == Step::Commit { Decision::Commit { at } } else { Decision::Abort };
             let marked = request.participants.into_iter().map(|group| async move {
-                let written = self.write_marker(LogId::new(group), key, step == Step::Commit);
+                let written = self.write_marker(LogId::new(group), key, decision);
                 self.context.clock().timeout(STEP_TIMEOUT, written).await.ok()?.map(|()| group)
             });
             return TransactReply {
@@ -141,13 +145,20 @@ impl Transactions {
             };
         }
         let answered = async {
+            if let Step::Pause | Step::Offsets | Step::Resume = step {
+                return Box::pin(self.answer_for_cut(request)).await;
+            }
             let coordinator =
                 self.local_coordinator(&key.transactional_id).ok_or(CoordinatorError::NotLeader { leader: None })?;
             let mut reply = TransactReply::default();
             match step {
                 Step::Add => reply.number = coordinator.add_participants(key, request.participants, 0).await?,
                 Step::Verify => reply.number = coordinator.verify_participants(key, &request.participants).await?,
-                _ => reply.set_state(coordinator.resolve_transaction(key).await?),
+                _ => {
+                    let (state, decided_at) = coordinator.resolve_transaction(key).await?;
+                    reply.set_state(state);
+                    reply.decided_at = decided_at;
+                }
             }
             Ok(reply)
         };
@@ -165,13 +176,13 @@ impl Transactions {
         }
     }
 
-    async fn write_marker(&self, group: LogId, key: &TransactionKey, commits: bool) -> Option<()> {
+    async fn write_marker(&self, group: LogId, key: &TransactionKey, decision: Decision) -> Option<()> {
         match self.replicas.awake(group, None).await.ok()?? {
             LogState::Running(log) => {
                 log.wait_for_leader().await;
-                log.write_marker(key, commits).await.ok()
+                log.write_marker(key, decision).await.ok()
             }
-            LogState::Coordinator(coordinator) => coordinator.write_marker(key, commits).await.ok(),
+            LogState::Coordinator(coordinator) => coordinator.write_marker(key, decision).await.ok(),
             _ => None,
         }
     }
@@ -188,7 +199,7 @@ impl Transactions {
         for _ in 0..2 {
             let Some((node, _)) = self.by_leader(&[coordinator].into()).await.pop_first() else { break };
             match self
-                .call(node, step, key, participants)
+                .call(node, request(step, key, participants))
                 .await
                 .inspect_err(|_| _ = self.leaders.lock().remove(&coordinator))
             {
@@ -199,16 +210,7 @@ impl Transactions {
         Err(unreachable("it has no leader"))
     }
 
-    async fn call(
-        &self,
-        node: NodeId,
-        step: Step,
-        key: &TransactionKey,
-        participants: &[LogId],
-    ) -> Result<TransactReply, v1::Error> {
-        let participants = participants.iter().map(|group| group.get()).collect();
-        let request =
-            TransactRequest { step: step.into(), transaction: Some(key.clone()), participants, ..Default::default() };
+    async fn call(&self, node: NodeId, request: TransactRequest) -> Result<TransactReply, v1::Error> {
         let mut reply = if self.context.is_me(node) {
             Box::pin(self.answer(request)).await
         } else {
@@ -246,7 +248,7 @@ impl Transactions {
             transactional_id.parse::<TransactionalId>().ok()?.stable_hash(),
             self.catalog.view(Catalog::coordinators)?,
         );
-        all.get(crate::coordinator::number_of(hash, &all)).copied()
+        all.get(crate::shard::number_of(hash, &all)).copied()
     }
 
     fn local_coordinator(&self, transactional_id: &str) -> Option<CoordinatorReplica> {
@@ -265,6 +267,11 @@ impl Transactions {
     fn running(&self) -> Vec<(LogId, LogState)> {
         self.table.lock().active().iter().map(|(id, here)| (*id, here.state.clone())).collect()
     }
+}
+
+fn request(step: Step, key: &TransactionKey, participants: &[LogId]) -> TransactRequest {
+    let participants = participants.iter().map(|group| group.get()).collect();
+    TransactRequest { step: step.into(), transaction: Some(key.clone()), participants, ..Default::default() }
 }
 
 /// Calls `look` with the open transactions of a replica that leads.

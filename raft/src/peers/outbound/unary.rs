@@ -167,7 +167,8 @@ impl Peers {
         request: TransactRequest,
         deadline: Duration,
     ) -> Result<TransactReply, UnaryError> {
-        let (address, mut client) = self.client_of(node)?;
+        let (address, client) = self.client_of(node)?;
+        let mut client = client.max_decoding_message_size(MAX_MESSAGE_BYTES);
         let request = TransactRequest { from: Some(self.me()), to: node.get(), ..request };
         let mut reply = self.within(&address, deadline, client.transact(request)).await?;
         reply.refusal.take().map_or(Ok(reply), |refusal| Err(self.refused(&address, refusal)))

@@ -1,18 +1,18 @@
-//! One run: chooses a base, lists the cluster, copies its logs, and writes the manifest.
-//!
-//! Invariant: The offsets of groups are read before the logs, so that the records before them are in the backup.
+//! One run: chooses a base, lets [`rounds`](super::rounds) copy the cluster, and writes the manifest.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, SystemTime};
+use std::collections::BTreeSet;
+use std::time::Duration;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use quipu_protocol::v1;
-use quipu_sdk::{Client, LogError, LogName, LogPattern, LogRef, LogSummary, Offset, OffsetRange, PartitionOffset};
+use quipu_sdk::{Client, LogPattern};
 
+use super::Backups;
 use super::copy::Copier;
-use super::{AT_ONCE, Backups, DATA, MANIFESTS, Progress, marker_of, progress_of, run_of, selects_topic};
+use super::inventory::KnownDamage;
+use super::rounds::Rounds;
 use crate::error::BackupError;
-use crate::manifest::{Backup, Manifest, SavedLog, SavedTopic};
+use crate::manifest::{Backup, Manifest, SavedLog};
+use crate::names::{self, MANIFESTS, marker_of, progress_of, run_of};
+use crate::sealed;
 
 /// Shortest pause between two saves of the progress. A large one is saved less often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,185 +33,172 @@ pub struct CreateOptions {
 pub struct Created {
     /// The new backup.
     pub backup: Backup,
-    /// Size of all objects that the run has written.
+    /// Size of all parts that the run has written.
     pub written_bytes: u64,
-    /// Offsets that were appended before the run, and that the backup lacks: they wait for an open transaction.
-    pub unstable: BTreeMap<LogName, OffsetRange>,
+    /// Logs that were deleted during the run. The backup lacks them.
+    pub deleted: BTreeSet<String>,
+    /// Logs that no longer have the records of the last backup, as after a rollback of all nodes. They were copied again.
+    pub diverged: BTreeSet<String>,
+}
+
+/// The logs that a run takes over from an earlier one.
+struct Base {
+    /// The manifest or the marker that keeps their parts from a prune.
+    keeper: String,
+    logs: Vec<SavedLog>,
 }
 
 impl Backups {
     /// Makes a backup. Copies only what the last run for the same cluster and pattern lacks, even if that was killed.
     pub async fn create(&self, client: &Client, options: &CreateOptions) -> Result<Created, BackupError> {
-        let mut manifest = Manifest {
-            created_at: self.environment.clock.wall().get(),
-            cluster: client.backup_calls().cluster_id().await?.get(),
-            pattern: options.pattern.as_ref().map(|it| it.as_str().to_owned()).unwrap_or_default(),
+        let cluster = client.backup_calls().cluster_id().await?;
+        let backups = self.for_writing().await?;
+        let header = Manifest {
+            cluster: cluster.get(),
+            pattern: options.pattern.as_ref().map(|pattern| pattern.as_str().to_owned()).unwrap_or_default(),
+            key: backups.store.key().0,
             ..Manifest::default()
         };
-        let id = self.new_id(manifest.created_at);
-        let listed = list(client, options.pattern.as_ref(), &mut manifest).await?;
-        let ends = unstable_ends(client, &listed).await?;
-        let (base, logs) = if options.is_full { None } else { self.base(&manifest).await? }.unzip();
-        let copier = Copier::new(self, client, &id, logs.unwrap_or_default(), options.is_fast);
-        let save = |name: String| {
-            let manifest =
-                Manifest { logs: copier.logs(), updated_at: self.environment.clock.wall().get(), ..manifest.clone() };
-            let (copier, object) = (&copier, manifest.to_object());
-            async move { copier.put(&format!("{MANIFESTS}/{name}"), object).await.map(|_| manifest) }
-        };
-        save(marker_of(&id)).await?;
-        if let Some(base) = base
-            && !self.exists(&base).await?
-        {
-            self.delete_manifest(&marker_of(&id)).await?;
-            return Err(BackupError::Overtaken(format!("the base {} was pruned", run_of(&base))));
-        }
+        let manifests = backups.store.list(MANIFESTS).await?;
+        let damage = backups.known_damage().await?;
+        let last_number = manifests.iter().chain(damage.parts()).filter_map(|name| names::number_of(name)).max();
+        let number = last_number.unwrap_or(0).saturating_add(1);
+        let id = names::new_id(number, self.environment.clock.wall(), self.environment.random.next());
 
-        copier.keep_only(&listed);
-        let saves = async {
-            let mut pause = PROGRESS_INTERVAL;
-            loop {
-                self.environment.clock.sleep(pause).await;
-                match save(progress_of(&id)).await {
-                    Ok(saved) => {
-                        pause = PROGRESS_INTERVAL + Duration::from_millis(saved.parts().count().min(600_000) as u64);
-                    }
-                    Err(error) => return error,
-                }
-            }
-        };
-        tokio::select! {
-            biased;
-            copied = self.copy_all(&copier, listed) => copied?,
-            error = saves => return Err(error),
-        }
+        let base = if options.is_full { None } else { backups.base(&header, &manifests, &damage).await? };
+        let (keeper, logs) = base.map(|base| (base.keeper, base.logs)).unzip();
+        let copier = Copier::new(&backups, client, &id, logs.unwrap_or_default(), options.is_fast);
+        let run = Run { backups: &backups, client, copier: &copier, id: &id, header };
+        run.begin(keeper.as_deref()).await?;
+        let (manifest, first_names) = run.copy(options.pattern.as_ref()).await?;
+        run.finish(&manifest).await?;
 
-        let abandoned = || BackupError::Overtaken("a prune has taken the backup for abandoned".to_owned());
-        if !self.exists(&marker_of(&id)).await? {
-            return Err(abandoned());
-        }
-        let saved = save(id.clone()).await?;
-        if !self.exists(&marker_of(&id)).await? {
-            return self.delete_manifest(&id).await.and(Err(abandoned()));
-        }
-        self.delete_manifest(&progress_of(&id)).await?;
-        self.delete_manifest(&marker_of(&id)).await?;
-        let unstable = saved.logs.iter().filter_map(|log| {
-            let (name, end) = ends.get(&log.id).filter(|(_, end)| end.get() > log.state.end)?;
-            Some((name.clone(), OffsetRange::new(Offset::new(log.state.end), *end)))
-        });
+        let names = manifest.logs.iter().map(|log| log.name.clone()).collect();
         Ok(Created {
-            unstable: unstable.collect(),
-            backup: saved.summary(id.clone()),
+            backup: manifest.summary(id.clone()),
             written_bytes: copier.written_bytes(),
+            deleted: &first_names - &names,
+            diverged: copier.diverged(),
         })
     }
 
-    async fn copy_all(&self, copier: &Copier<'_>, logs: Vec<LogSummary>) -> Result<(), BackupError> {
-        let export =
-            |log: LogSummary| async move { copier.export(&log).await.map(|lacking| lacking.map(|bytes| (log, bytes))) };
-        let logs: Vec<_> = stream::iter(logs).map(export).buffer_unordered(AT_ONCE * AT_ONCE).try_collect().await?;
-        let (logs, sizes): (Vec<LogSummary>, Vec<u64>) = logs.into_iter().flatten().unzip();
-        (self.report)(Progress::Phase("copying", sizes.into_iter().sum()));
-        stream::iter(logs)
-            .map(|log| async move { copier.copy(&log).await.map_err(|error| error.of_log(&log.name)) })
-            .buffer_unordered(AT_ONCE)
-            .try_collect()
-            .await
-    }
-
-    /// The logs of the newest run like `new`, and the object that keeps their parts from a prune.
-    async fn base(&self, new: &Manifest) -> Result<Option<(String, Vec<SavedLog>)>, BackupError> {
-        let names = self.store.list(MANIFESTS).await?;
-        let is_usable =
-            |name: &&String| *name == run_of(name) || (**name == progress_of(name) && names.contains(&marker_of(name)));
-        let usable: Vec<String> =
-            names.iter().rev().filter(|name| super::is_ours(name)).filter(is_usable).cloned().collect();
-        for name in usable {
-            let Some(mut base) =
-                self.manifest(&name).await?.filter(|it| (it.cluster, &it.pattern) == (new.cluster, &new.pattern))
-            else {
+    /// The intact logs of the newest run like `new` that can be read, complete or not.
+    async fn base(
+        &self,
+        new: &Manifest,
+        manifests: &BTreeSet<String>,
+        damage: &KnownDamage,
+    ) -> Result<Option<Base>, BackupError> {
+        let is_progress = |name: &str| name == progress_of(name) && manifests.contains(&marker_of(name));
+        let mut candidates = Vec::from_iter(manifests.iter().cloned());
+        candidates.retain(|name| names::is_complete(name) || (names::is_ours(name) && is_progress(name)));
+        names::sort_by_age(&mut candidates);
+        while let Some(name) = candidates.pop() {
+            let Some(Ok(base)) = self.manifest_or_problem(&name).await? else { continue };
+            let is_complete = names::is_complete(&name);
+            // A change of the key may have missed the last parts of a run that did not finish.
+            let has_present_key = is_complete || base.key == new.key;
+            if base.cluster != new.cluster || base.pattern != new.pattern || !has_present_key {
                 continue;
-            };
-            let present = self.store.list(DATA).await?;
-            base.logs.retain(|log| log.all_parts().all(|part| present.contains(&part.name)));
-            return Ok(Some((if name == run_of(&name) { name } else { marker_of(&name) }, base.logs)));
+            }
+            let mut logs = base.logs;
+            for log in &mut logs {
+                log.tail.clear();
+            }
+            logs.retain(|log| log.all_parts().all(|part| damage.of(part).is_none()));
+            return Ok(Some(Base { keeper: if is_complete { name } else { marker_of(&name) }, logs }));
         }
         Ok(None)
     }
-
-    async fn exists(&self, name: &str) -> Result<bool, BackupError> {
-        Ok(self.store.list(MANIFESTS).await?.contains(name))
-    }
-
-    /// Such as `20261230T101500123Z-5f3a9c01`.
-    fn new_id(&self, now: i64) -> String {
-        let time = SystemTime::UNIX_EPOCH + Duration::from_millis(now.clamp(0, 1 << 47).unsigned_abs());
-        let time = humantime::format_rfc3339_millis(time).to_string().replace(['-', ':', '.'], "");
-        format!("{time}-{:08x}", self.environment.random.next() >> 32)
-    }
 }
 
-/// Returns the name and the end of each log that has an open transaction, by its id.
-async fn unstable_ends(client: &Client, logs: &[LogSummary]) -> Result<BTreeMap<u64, (LogName, Offset)>, BackupError> {
-    let ask = |log: LogSummary| async move {
-        match client.unstable_offsets(LogRef::new(&log.name, log.id)).await {
-            Ok(offsets) if offsets.count() > 0 => Ok(Some((log.id.get(), (log.name, offsets.end())))),
-            Ok(_) | Err(LogError::UnknownLog { .. }) => Ok(None),
-            Err(error) => Err(BackupError::from(error).of_log(&log.name)),
+struct Run<'a> {
+    backups: &'a Backups,
+    client: &'a Client,
+    copier: &'a Copier<'a>,
+    id: &'a str,
+    /// The fields that all its manifests have.
+    header: Manifest,
+}
+
+impl Run<'_> {
+    /// Writes the marker, which from then on keeps the parts of the base from a prune.
+    async fn begin(&self, keeper: Option<&str>) -> Result<(), BackupError> {
+        self.write(&marker_of(self.id), &self.progress()).await?;
+        match keeper {
+            Some(keeper) if !self.backups.has_manifest(keeper).await? => {
+                self.give_up(BackupError::Overtaken(format!("the base {} was pruned", run_of(keeper)))).await
+            }
+            _ => Ok(()),
         }
-    };
-    let logs: Vec<_> =
-        logs.iter().filter(|log| log.config.transactions || log.name.as_partition().is_some()).cloned().collect();
-    let ends: Vec<_> = stream::iter(logs).map(ask).buffer_unordered(AT_ONCE * AT_ONCE).try_collect().await?;
-    Ok(ends.into_iter().flatten().collect())
-}
+    }
 
-/// Adds the users, groups and topics to `manifest`, and returns the logs.
-async fn list(
-    client: &Client,
-    pattern: Option<&LogPattern>,
-    manifest: &mut Manifest,
-) -> Result<Vec<LogSummary>, BackupError> {
-    if pattern.is_none() {
-        manifest.state = client.backup_calls().export_cluster().await?.state;
+    /// Returns the manifest, and the names of the logs that existed at the start.
+    async fn copy(&self, pattern: Option<&LogPattern>) -> Result<(Manifest, BTreeSet<String>), BackupError> {
+        let rounds = Rounds { backups: self.backups, client: self.client, copier: self.copier, pattern };
+        let (content, first_names) = tokio::select! {
+            biased;
+            copied = rounds.run() => copied?,
+            error = self.keep_saving_progress() => return Err(error),
+        };
+        let Manifest { cluster, pattern: pattern_text, key, .. } = self.header.clone();
+        let mut manifest = Manifest { cluster, pattern: pattern_text, key, ..content };
+        if pattern.is_none() {
+            manifest.state = self.client.backup_calls().export_cluster().await?.state;
+        }
+        Ok((manifest, first_names))
     }
-    let mut groups = BTreeMap::new();
-    for group in client.consumer_groups().await? {
-        groups.extend(
-            client.describe_consumer_group(&group.group.parse()?).await?.map(|it| (group.group, it.partitions)),
-        );
+
+    async fn keep_saving_progress(&self) -> BackupError {
+        let mut pause = PROGRESS_INTERVAL;
+        loop {
+            self.backups.environment.clock.sleep(pause).await;
+            let progress = self.progress();
+            if let Err(error) = self.write(&progress_of(self.id), &progress).await {
+                return error;
+            }
+            pause = PROGRESS_INTERVAL + Duration::from_millis(progress.parts().count().min(600_000) as u64);
+        }
     }
-    // Before the topics: a partition must not be taken for a plain log.
-    let mut logs = client.list_logs().await?;
-    let mut topics = client.list_topics().await?;
-    topics.retain(|it| {
-        it.config.restoring.is_none() && pattern.is_none_or(|pattern| selects_topic(pattern, &it.name, it.partitions))
-    });
-    let names: BTreeSet<&str> = topics.iter().map(|topic| topic.name.as_str()).collect();
-    let is_of_topic = |log: &LogSummary| log.name.as_partition().is_some_and(|(topic, _)| names.contains(topic));
-    logs.retain(|log| {
-        log.config.restoring.is_none() && (is_of_topic(log) || pattern.is_none_or(|it| it.matches(&log.name)))
-    });
-    if let Some(pattern) = pattern.filter(|_| logs.is_empty()) {
-        return Err(BackupError::Invalid(format!("no log matches {pattern}")));
+
+    /// Writes the manifest, unless another command has interfered.
+    async fn finish(&self, manifest: &Manifest) -> Result<(), BackupError> {
+        let damage = self.backups.known_damage().await?;
+        if let Some(error) = manifest.parts().find_map(|part| damage.of(part)) {
+            return self.give_up(BackupError::Overtaken(format!("the store has changed meanwhile: {error}"))).await;
+        }
+        self.check_is_undisturbed().await?;
+        self.write(self.id, manifest).await?;
+        self.check_is_undisturbed().await?;
+        self.backups.delete_manifest(&progress_of(self.id)).await?;
+        self.backups.delete_manifest(&marker_of(self.id)).await
     }
-    for (group, partitions) in groups {
-        let selected = partitions.into_iter().filter(|it| names.contains(it.topic.as_str()));
-        let offsets = selected
-            .filter_map(|it| Some(PartitionOffset { offset: it.offset?, topic: it.topic, partition: it.partition }))
-            .collect();
-        manifest.groups.push(v1::SeekConsumerGroupRequest { group, offsets });
+
+    async fn check_is_undisturbed(&self) -> Result<(), BackupError> {
+        if !self.backups.has_manifest(&marker_of(self.id)).await? {
+            return self.give_up(BackupError::Overtaken("a prune has taken the backup for abandoned".to_owned())).await;
+        }
+        if !self.backups.has_same_key().await? {
+            return self.give_up(BackupError::Overtaken("the key of the store has changed meanwhile".to_owned())).await;
+        }
+        Ok(())
     }
-    manifest.groups.retain(|group| !group.offsets.is_empty());
-    let topics = topics.into_iter().filter(|topic| !topic.is_plain_log);
-    manifest.topics = topics
-        .map(|it| SavedTopic {
-            name: it.name.to_string(),
-            partitions: it.partitions,
-            config: it.config,
-            properties: it.properties,
-        })
-        .collect();
-    Ok(logs)
+
+    /// Deletes the manifests of this run, so that no other one builds on it. Always fails.
+    async fn give_up(&self, reason: BackupError) -> Result<(), BackupError> {
+        for name in [self.id.to_owned(), progress_of(self.id), marker_of(self.id)] {
+            self.backups.delete_manifest(&name).await?;
+        }
+        Err(reason)
+    }
+
+    fn progress(&self) -> Manifest {
+        let updated_at = self.backups.environment.clock.wall().get();
+        Manifest { logs: self.copier.logs(), updated_at, ..self.header.clone() }
+    }
+
+    async fn write(&self, name: &str, manifest: &Manifest) -> Result<(), BackupError> {
+        self.backups.store.put(&format!("{MANIFESTS}/{name}"), sealed::seal(manifest)).await?;
+        Ok(())
+    }
 }

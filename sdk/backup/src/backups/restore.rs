@@ -15,76 +15,125 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quipu_protocol::batch::{self, BatchHeader, BatchKind, Marker};
 use quipu_protocol::v1;
 use quipu_sdk::{
-    Client, Digest, LogAlteration, LogConfig, LogName, LogRef, LogSummary, Offset, TopicAlteration, TopicConfig,
+    ByteCount, Client, Digest, LogAlteration, LogConfig, LogName, LogRef, LogSummary, NodeStatus, Offset,
+    TopicAlteration, TopicConfig,
 };
 
-use super::selection::{RestoreOptions, unreadable};
+use super::selection::{Plan, RestoreOptions, Selection};
 use super::{AT_ONCE, Backups, Progress};
 use crate::error::BackupError;
-use crate::manifest::{Backup, Manifest, SavedLog, size};
+use crate::manifest::{Manifest, SavedCheckpoint, SavedLog, size};
+use crate::records::{Records, invalid_batch};
 
-/// Result of [`Backups::restore`].
-#[derive(Clone, Debug)]
-pub struct Restored {
-    /// The part of the backup that the cluster has now.
-    pub backup: Backup,
-    /// Results that the caller may not expect, as sentences.
-    pub notes: BTreeSet<String>,
+/// A restore whose checks have passed.
+struct Prepared {
+    selection: Selection,
+    number: u64,
+    /// The logs and topics that an earlier attempt has created.
+    present: BTreeSet<String>,
 }
 
 impl Backups {
+    /// Checks the point, the names and the free space for a restore, and returns what it would do. Changes nothing, and
+    /// reads only the objects that it needs to find the point.
+    pub async fn plan(&self, client: &Client, options: &RestoreOptions) -> Result<Plan, BackupError> {
+        Ok(self.prepare(client, options).await?.selection.plan())
+    }
+
     /// Restores a backup as new logs. Creates nothing before it has read and checked every object that it needs.
-    pub async fn restore(&self, client: &Client, options: &RestoreOptions) -> Result<Restored, BackupError> {
-        let (id, mut manifest) = self.find(options.id.as_deref()).await?;
-        self.select(&mut manifest, options).await?;
-        let ends: Vec<u8> =
-            manifest.logs.iter().flat_map(|log| [log.id, log.state.end]).flat_map(u64::to_le_bytes).collect();
-        let hash = Digest::of_fields([id.as_bytes(), options.prefix.as_bytes(), &ends].map(Some));
-        let number = u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at])) >> 12 | 1;
-        let mut notes = adapt(client, &mut manifest, number, options.replicas).await?;
-        let restore = Restore { backups: self, client, manifest: &manifest, number };
-        let present = restore.check_names().await?;
-        if !present.is_empty() {
-            notes.insert("this restore has run before: the logs that it had opened were left unchanged".to_owned());
-        }
-        let emptied = manifest.logs.iter().find(|log| log.parts.is_empty() && log.state.bytes > 0);
-        notes.extend(emptied.map(|log| format!("{} has no records before that point", log.name)));
-        self.verify_parts(&manifest).await?;
+    pub async fn restore(&self, client: &Client, options: &RestoreOptions) -> Result<Plan, BackupError> {
+        let Prepared { selection, number, present } = self.prepare(client, options).await?;
+        self.verify_parts(&selection.manifest).await?;
+        let restore = Restore::new(self, client, &selection, number);
         restore.create(&present).await?;
         restore.fill().await?;
-        Ok(Restored { backup: manifest.summary(id), notes })
+        Ok(selection.plan())
+    }
+
+    async fn prepare(&self, client: &Client, options: &RestoreOptions) -> Result<Prepared, BackupError> {
+        let mut selection = self.select(options).await?;
+        let number = number_of(&selection, &options.prefix);
+        let nodes = client.status().await?.nodes;
+        adapt(&mut selection, &nodes, number, options.replicas);
+        let present = Restore::new(self, client, &selection, number).check_names().await?;
+        if present.is_empty() {
+            check_room(&selection.manifest, &nodes)?;
+        } else {
+            let note = "this restore has run before: the logs that it had opened were left unchanged";
+            selection.notes.insert(note.to_owned());
+        }
+        Ok(Prepared { selection, number, present })
     }
 }
 
-/// Closes the logs of `manifest`, and removes a local retention for which the cluster lacks a store.
-async fn adapt(
-    client: &Client,
-    manifest: &mut Manifest,
-    number: u64,
-    replicas: Option<u32>,
-) -> Result<BTreeSet<String>, BackupError> {
-    let (nodes, mut notes) = (client.status().await?.nodes, BTreeSet::new());
-    for config in
-        manifest.logs.iter_mut().map(|it| &mut it.config).chain(manifest.topics.iter_mut().map(|it| &mut it.config))
-    {
+/// The id of a restore. It is odd, and has at most 52 bits.
+fn number_of(selection: &Selection, prefix: &str) -> u64 {
+    let mut extents = Vec::new();
+    for log in &selection.manifest.logs {
+        let cut = &selection.cuts[&log.id];
+        let counts = [cut.hidden.len(), cut.omitted_cursors.len(), log.checkpoints.len()].map(|count| count as u64);
+        extents.extend([log.id, log.state.end].into_iter().chain(counts).flat_map(u64::to_le_bytes));
+    }
+    let hash = Digest::of_fields([selection.id.as_bytes(), prefix.as_bytes(), &extents].map(Some));
+    u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at])) >> 12 | 1
+}
+
+/// Closes the logs of `selection`, and removes a local retention for which the cluster lacks a store.
+fn adapt(selection: &mut Selection, nodes: &[NodeStatus], number: u64, replicas: Option<u32>) {
+    let of_logs = selection.manifest.logs.iter_mut().map(|log| &mut log.config);
+    let of_topics = selection.manifest.topics.iter_mut().map(|topic| &mut topic.config);
+    for config in of_logs.chain(of_topics) {
         config.restoring = Some(number);
         config.replicas = replicas.or(config.replicas);
         if config.is_tiered() && !nodes.iter().any(|node| node.archive.has_store) {
-            notes.insert("logs have no local retention any more: the nodes have no archive.store".to_owned());
+            let note = "logs have no local retention any more: the nodes have no archive.store";
+            selection.notes.insert(note.to_owned());
             *config = LogConfig { local_retention_bytes: None, local_retention_ms: None, ..*config };
         }
     }
-    Ok(notes)
+}
+
+/// Fails if no placement of the replicas fits the disks. A node whose free space is unknown counts as large enough.
+fn check_room(manifest: &Manifest, nodes: &[NodeStatus]) -> Result<(), BackupError> {
+    let mut one_copy = 0_u64;
+    let mut all_copies = 0_u64;
+    for log in &manifest.logs {
+        let records = if log.config.is_tiered() { 0 } else { size(&log.parts) };
+        let checkpoints = size(log.checkpoints.iter().flat_map(|checkpoint| &checkpoint.parts));
+        let bytes = records.saturating_add(checkpoints);
+        let replicas = u64::from(log.config.replicas.unwrap_or(1)).min(nodes.len() as u64);
+        one_copy = one_copy.saturating_add(bytes);
+        all_copies = all_copies.saturating_add(bytes.saturating_mul(replicas));
+    }
+    let room_of = |node: &NodeStatus| {
+        let free = node.disk.as_ref().and_then(|disk| Some(disk.free?.saturating_sub(disk.needed_for_uploads)));
+        // A node has at most one replica of each log.
+        free.unwrap_or(u64::MAX).min(one_copy)
+    };
+    let room = nodes.iter().map(room_of).fold(0, u64::saturating_add);
+    if room < all_copies {
+        return Err(BackupError::Invalid(format!(
+            "the replicas need {}, and the nodes have room for {} of that: add space, or restore fewer logs or replicas",
+            ByteCount(all_copies),
+            ByteCount(room)
+        )));
+    }
+    Ok(())
 }
 
 struct Restore<'a> {
     backups: &'a Backups,
     client: &'a Client,
+    selection: &'a Selection,
     manifest: &'a Manifest,
     number: u64,
 }
 
-impl Restore<'_> {
+impl<'a> Restore<'a> {
+    fn new(backups: &'a Backups, client: &'a Client, selection: &'a Selection, number: u64) -> Self {
+        Self { backups, client, selection, manifest: &selection.manifest, number }
+    }
+
     /// Returns the logs and topics that an earlier attempt has created.
     async fn check_names(&self) -> Result<BTreeSet<String>, BackupError> {
         let topics: BTreeSet<String> = self
@@ -106,7 +155,7 @@ impl Restore<'_> {
             }
             let restored_by = match log.config.restoring {
                 Some(number) => number,
-                None => self.client.backup_calls().export_log(LogRef::new(&log.name, log.id)).await?.restored_by,
+                None => self.state_of(LogRef::new(&log.name, log.id)).await?.restored_by,
             };
             if restored_by != self.number {
                 return Err(BackupError::Exists(name));
@@ -164,8 +213,8 @@ impl Restore<'_> {
 
         let topics = self.topics();
         let closed: BTreeSet<String> = logs.keys().map(|name| owner(name, &topics)).collect();
-        for v1::SeekConsumerGroupRequest { group, mut offsets } in self.manifest.groups.clone() {
-            offsets.retain(|it| closed.contains(&it.topic));
+        for (group, mut offsets) in self.selection.group_offsets() {
+            offsets.retain(|offset| closed.contains(&offset.topic));
             if !offsets.is_empty() {
                 self.client.seek_consumer_group(&group.parse()?, &offsets).await?;
             }
@@ -192,7 +241,8 @@ impl Restore<'_> {
         ids: &BTreeMap<u64, v1::RestoredLog>,
     ) -> Result<(), BackupError> {
         let (calls, report) = (self.client.backup_calls(), &self.backups.report);
-        let v1::ExportLogResponse { mut end, checkpoints, .. } = calls.export_log(log).await?;
+        let v1::ExportLogResponse { mut end, checkpoints, .. } = self.state_of(log).await?;
+        let cut = &self.selection.cuts[&saved.id];
         let request = |expected_end, batches| v1::ImportRecordsRequest {
             expected_end,
             batches,
@@ -202,8 +252,9 @@ impl Restore<'_> {
         };
         for part in &saved.parts {
             if end < part.end.min(saved.state.end) {
-                let batches =
-                    within(self.backups.read(part).await?, saved.state.start..saved.state.end).map_err(unreadable)?;
+                let records = self.backups.read_records(part).await?;
+                let max_bytes = saved.config.max_batch_bytes.unwrap_or_default() as usize;
+                let batches = within(&records, saved.state.start..saved.state.end, &cut.hidden, max_bytes)?;
                 end = calls.import_records(log, request(end, batches)).await?.end;
             }
             report(Progress::Bytes(part.bytes));
@@ -217,15 +268,19 @@ impl Restore<'_> {
                 saved.name, saved.state.end
             )));
         }
-        let cursor_logs = saved.state.cursor_logs.iter().filter_map(|id| ids.get(id)).copied().collect();
-        calls
-            .import_log(
-                log,
-                v1::ImportLogRequest { state: saved.state.state.clone(), cursor_logs, ..Default::default() },
-            )
-            .await?;
-        let is_there = |it: &crate::manifest::SavedCheckpoint| {
-            checkpoints.last().is_some_and(|last| (last.offset, last.bytes) == (it.offset, size(&it.parts)))
+        let cursor_logs: BTreeSet<u64> = saved.state.cursors.iter().map(|cursor| cursor.of).collect();
+        let import = v1::ImportLogRequest {
+            state: saved.state.state.clone(),
+            cursor_logs: cursor_logs.iter().filter_map(|id| ids.get(id)).copied().collect(),
+            omitted_cursors: cut.omitted_cursors.clone(),
+            owner: saved.state.owner.clone(),
+            ..Default::default()
+        };
+        calls.import_log(log, import).await?;
+        let is_there = |checkpoint: &SavedCheckpoint| {
+            checkpoints
+                .last()
+                .is_some_and(|last| last.offset == checkpoint.offset && last.bytes == size(&checkpoint.parts))
         };
         let done = saved.checkpoints.iter().position(is_there).map_or(0, |last| last + 1);
         for checkpoint in &saved.checkpoints[done..] {
@@ -237,6 +292,10 @@ impl Restore<'_> {
             upload.finish().await?;
         }
         Ok(())
+    }
+
+    async fn state_of(&self, log: LogRef<'_>) -> Result<v1::ExportLogResponse, BackupError> {
+        Ok(self.client.backup_calls().export_log(log, v1::ExportLogRequest::default()).await?)
     }
 
     fn topics(&self) -> BTreeSet<String> {
@@ -255,19 +314,29 @@ fn owner(log: &str, topics: &BTreeSet<String>) -> String {
         .to_owned()
 }
 
-/// The `batches` that have some of `offsets`, without the records after these.
-fn within(batches: Bytes, offsets: Range<u64>) -> Result<Bytes, batch::BatchError> {
+/// The batches of `records` that have some of `offsets`, without the records after these. Markers replace those whose
+/// base offsets are `hidden`. A batch that is cut has at most `max_bytes`.
+fn within(
+    records: &Records,
+    offsets: Range<u64>,
+    hidden: &BTreeMap<u64, u64>,
+    max_bytes: usize,
+) -> Result<Bytes, BackupError> {
     let mut kept = Vec::new();
-    for batch in batch::split(batches) {
-        match batch? {
-            (header, _) if header.end().get() <= offsets.start => {}
-            (header, batch) if header.end().get() <= offsets.end => kept.push(batch),
-            (header, _) if header.base_offset.get() >= offsets.end => {}
-            (header, _) if header.kind == BatchKind::Control => {
-                let span = (offsets.end - header.base_offset.get()).try_into().unwrap_or(header.span);
-                kept.push(Marker::in_place_of(&BatchHeader { span, ..header }));
-            }
-            (_, batch) => kept.extend(batch::retain(&batch, |record| record.offset.get() < offsets.end)?),
+    for (header, batch) in records.split()? {
+        let base = header.base_offset.get();
+        let end = header.end().get();
+        if end <= offsets.start || base >= offsets.end {
+            continue;
+        }
+        if hidden.contains_key(&base) || (header.kind == BatchKind::Control && end > offsets.end) {
+            let span = header.span.min((offsets.end - base).try_into().unwrap_or(u32::MAX));
+            kept.push(Marker::in_place_of(&BatchHeader { span, ..header }));
+        } else if end > offsets.end {
+            let before_end = batch::retain(&batch, max_bytes, |record| record.offset.get() < offsets.end);
+            kept.extend(before_end.map_err(invalid_batch)?);
+        } else {
+            kept.push(batch);
         }
     }
     Ok(kept.concat().into())

@@ -1,15 +1,17 @@
 //! `quipu backup create`.
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::time::Duration;
 
 use clap::Args;
-use indicatif::ProgressBar;
 use quipu_backup::{Backup, BackupError, Backups, CreateOptions, Created};
+use quipu_objects::Cloud;
 use quipu_output as output;
 use quipu_sdk::{BackupReport, ByteCount, Client, Environment, LogPattern};
-use serde_json::json;
 
+use super::inventory::{content, to_json};
+use super::store::StoreArguments;
 use crate::failure::{Failure, with_causes};
 
 /// Time between the starts of two backups that follow a cluster.
@@ -43,9 +45,8 @@ pub(super) struct CreateArguments {
 impl CreateArguments {
     pub(super) async fn run(
         self,
-        backups: &Backups,
-        store: &str,
-        bar: &ProgressBar,
+        store: &StoreArguments,
+        cloud: Cloud,
         client: &Client,
         environment: &Environment,
     ) -> Result<(), Failure> {
@@ -54,14 +55,25 @@ impl CreateArguments {
             CreateOptions { pattern: self.pattern, is_full: self.full, is_fast: self.fast || self.follow },
         );
         let (mut older, mut recent, mut thinned_at) = (Vec::new(), Vec::new(), clock.monotonic());
+        let mut is_first = true;
         loop {
             let next = clock.monotonic() + INTERVAL;
+            // Opened for each backup: the key file may have changed.
+            let (backups, bar) = match store.open(is_first, cloud, environment) {
+                Err(failure) if !is_first => {
+                    crate::report(&format!("{}; retrying", failure.message().unwrap_or_default()));
+                    clock.sleep(INTERVAL).await;
+                    continue;
+                }
+                opened => opened?,
+            };
             let created = backups.create(client, &options).await;
             bar.finish_and_clear();
+            is_first = false;
             match created {
                 Ok(created) => {
                     print(&created, self.json)?;
-                    report(&created.backup, store, client).await;
+                    report(&created.backup, &store.store, client).await;
                     recent.push(created.backup.id);
                     options.is_full = false;
                 }
@@ -75,7 +87,8 @@ impl CreateArguments {
             }
             if clock.monotonic() >= thinned_at + KEPT_INTERVAL {
                 thinned_at = clock.monotonic();
-                if let Err(error) = keep_last(backups, std::mem::replace(&mut older, std::mem::take(&mut recent))).await
+                if let Err(error) =
+                    keep_last(&backups, std::mem::replace(&mut older, std::mem::take(&mut recent))).await
                 {
                     crate::report(&format!("cannot delete older backups: {}", with_causes(&error)));
                 }
@@ -104,31 +117,33 @@ async fn keep_last(backups: &Backups, mut ids: Vec<String>) -> Result<(), Backup
     Ok(())
 }
 
-fn print(Created { backup, written_bytes, unstable }: &Created, json: bool) -> std::io::Result<()> {
-    if let Some((log, offsets)) = unstable.iter().max_by_key(|(_, offsets)| offsets.count()) {
-        let others = match unstable.len() as u64 - 1 {
-            0 => String::new(),
-            count => format!(", and the end of {}", output::counted(count, "other log", "other logs")),
-        };
+fn print(Created { backup, written_bytes, deleted, diverged }: &Created, json: bool) -> std::io::Result<()> {
+    if !deleted.is_empty() {
+        crate::report(&format!("deleted during the backup, and therefore not in it: {}", some_of(deleted)));
+    }
+    if !diverged.is_empty() {
         crate::report(&format!(
-            "the backup lacks offsets {offsets} of {log}{others}: \
-             they wait for an open transaction, see `quipu transaction list`"
+            "copied again, because they no longer have the records of the last backup, as after a rollback of the nodes: {}",
+            some_of(diverged)
         ));
     }
     if json {
-        let mut json = super::to_json(backup);
+        let mut json = to_json(backup);
         json["written_bytes"] = (*written_bytes).into();
-        json["unstable"] = unstable
-            .iter()
-            .map(|(log, it)| json!({ "log": log.as_str(), "start": it.start().get(), "end": it.end().get() }))
-            .collect();
+        json["deleted"] = deleted.iter().cloned().collect();
+        json["diverged"] = diverged.iter().cloned().collect();
         return output::print_json(&json);
     }
-    writeln!(
-        output::for_people(),
-        "created backup {}: {}; wrote {}",
-        backup.id,
-        super::content(backup),
-        ByteCount(*written_bytes)
-    )
+    let written = ByteCount(*written_bytes);
+    writeln!(output::for_people(), "created backup {}: {}; wrote {written}", backup.id, content(backup))
+}
+
+/// The first few of `logs`, and the number of the others.
+fn some_of(logs: &BTreeSet<String>) -> String {
+    const NAMED: usize = 5;
+    let named = Vec::from_iter(logs.iter().take(NAMED).map(String::as_str)).join(", ");
+    match logs.len().saturating_sub(NAMED) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
 }

@@ -1,13 +1,15 @@
 //! `quipu restore`.
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 
 use clap::Args;
-use quipu_backup::{Point, RestoreOptions, Restored};
+use quipu_backup::{BackupError, Backups, Entry, Plan, Point, RestoreOptions};
 use quipu_objects::Cloud;
-use quipu_output as output;
-use quipu_sdk::{Client, Environment, LogPattern, Offset};
+use quipu_output::{self as output, Table, grouped};
+use quipu_sdk::{ByteCount, Client, Environment, LogPattern, Offset};
 
+use super::inventory::{content, with_logs_to_json};
 use super::store::StoreArguments;
 use crate::failure::Failure;
 use crate::since::Since;
@@ -18,7 +20,7 @@ use crate::since::Since;
 /// the end. After an interruption, the same command continues.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  quipu restore --store /mnt/backups\n  quipu restore orders --prefix old- --until-time 2026-11-25T12:00:00Z"
+    after_help = "Examples:\n  quipu restore --store /mnt/backups\n  quipu restore orders --prefix old- --until-time 2026-11-25T12:00:00Z --dry-run"
 )]
 pub(crate) struct RestoreArguments {
     /// Pattern of the logs and topics. Default: all of them, and the users.
@@ -32,9 +34,15 @@ pub(crate) struct RestoreArguments {
     /// End each log before this offset.
     #[arg(long, value_name = "OFFSET", requires = "pattern")]
     until_offset: Option<u64>,
-    /// End each log before its first record with a later timestamp.
+    /// Restore what the cluster had at this time, by the clocks of its nodes.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "until_offset")]
     until_time: Option<Since>,
+    /// Leave out the logs, cursors and groups that the backup does not have as of that point. Default: fail, and name them.
+    #[arg(long)]
+    omit_unknown: bool,
+    /// Only show the offsets and the size of each log, and check the names and the free space.
+    #[arg(long)]
+    dry_run: bool,
     /// Number of replicas of each log. Default: as in the backup.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     replicas: Option<u32>,
@@ -50,16 +58,7 @@ impl RestoreArguments {
         let (backups, bar) = self.store.open(false, cloud, environment)?;
         let id = match self.id {
             Some(id) => Some(id),
-            None => {
-                let mut all = backups.list().await?;
-                if all.iter().any(|it| (it.cluster, &it.pattern) != (all[0].cluster, &all[0].pattern)) {
-                    let reason = "the store has backups of several clusters or patterns: choose one of `quipu backup list` with --id";
-                    return Err(Failure::Refused(reason.to_owned()));
-                }
-                all.pop()
-                    .map(|newest| newest.id)
-                    .inspect(|id| crate::report(&format!("using the newest backup: --id {id}")))
-            }
+            None => newest(&backups).await?,
         };
         let time = self.until_time.map(|time| Point::Time(time.timestamp(environment.clock.wall())));
         let until = self.until_offset.map(|offset| Point::Offset(Offset::new(offset))).or(time).unwrap_or_default();
@@ -68,14 +67,62 @@ impl RestoreArguments {
             pattern: self.pattern,
             prefix: self.prefix.unwrap_or_default(),
             until,
+            omits_unknown: self.omit_unknown,
             replicas: self.replicas,
         };
-        let Restored { backup, notes } = backups.restore(client, &options).await?;
+        let outcome =
+            if self.dry_run { backups.plan(client, &options).await } else { backups.restore(client, &options).await };
         bar.finish_and_clear();
-        notes.iter().for_each(|note| crate::report(note));
-        if self.json {
-            return Ok(output::print_json(&super::to_json(&backup))?);
+        let plan = outcome.map_err(explain)?;
+        for note in &plan.notes {
+            crate::report(note);
         }
-        Ok(writeln!(output::for_people(), "restored backup {}: {}", backup.id, super::content(&backup))?)
+        if self.json {
+            return Ok(output::print_json(&with_logs_to_json(&plan.backup, &plan.logs))?);
+        }
+        if self.dry_run {
+            return print_plan(&plan);
+        }
+        Ok(writeln!(output::for_people(), "restored backup {}: {}", plan.backup.id, content(&plan.backup))?)
     }
+}
+
+/// Id of the newest backup, if there is any. An older one is never chosen in silence.
+async fn newest(backups: &Backups) -> Result<Option<String>, Failure> {
+    let mut entries = backups.list(None).await?;
+    let readable = entries.iter().filter_map(|entry| entry.backup.as_ref());
+    let series: BTreeSet<_> = readable.map(|backup| (backup.cluster, &backup.pattern)).collect();
+    let choose = "choose one of `quipu backup list` with --id";
+    if series.len() > 1 {
+        return Err(Failure::Refused(format!("the store has backups of several clusters or patterns: {choose}")));
+    }
+    match entries.pop() {
+        Some(Entry { id, backup: None, problem: Some(problem) }) => Err(Failure::Refused(format!(
+            "the newest backup, {id}, cannot be read: {problem}. To restore another, {choose}"
+        ))),
+        Some(Entry { id, .. }) => {
+            crate::report(&format!("using the newest backup: --id {id}"));
+            Ok(Some(id))
+        }
+        None => Ok(None),
+    }
+}
+
+fn explain(error: BackupError) -> Failure {
+    match error {
+        BackupError::NotOfThatPoint(_) => Failure::Refused(format!(
+            "{error}\nChoose another point, restore a backup from before it, or leave these out with --omit-unknown"
+        )),
+        other => other.into(),
+    }
+}
+
+fn print_plan(Plan { backup, logs, .. }: &Plan) -> Result<(), Failure> {
+    let mut table = Table::new(["log", "offsets", " size", " checkpoints", " offsets cut"]);
+    for log in logs {
+        table.row([&log.name, &log.offsets, &ByteCount(log.bytes), &log.checkpoints, &grouped(log.cut_offsets)]);
+    }
+    let mut screen = output::for_people();
+    writeln!(screen, "would restore backup {}: {}", backup.id, content(backup))?;
+    Ok(table.write(&mut screen, "  ")?)
 }

@@ -258,6 +258,12 @@ fn put_producer(batch: &mut [u8], producer: Option<Producer>) {
     put_producer_fields(batch, producer.map_or((NO_PRODUCER, -1, -1), Producer::fields));
 }
 
+/// The producer id in a batch, also in a marker. Returns -1 if there is none, or if `batch` is too short.
+pub fn producer_id_of(batch: &[u8]) -> i64 {
+    let field = batch.get(PRODUCER_ID..PRODUCER_EPOCH).and_then(|field| field.try_into().ok());
+    field.map_or(NO_PRODUCER, i64::from_be_bytes)
+}
+
 pub(super) fn put_producer_fields(batch: &mut [u8], (id, epoch, sequence): (i64, i16, i32)) {
     batch[PRODUCER_ID..PRODUCER_EPOCH].copy_from_slice(&id.to_be_bytes());
     batch[PRODUCER_EPOCH..BASE_SEQUENCE].copy_from_slice(&epoch.to_be_bytes());

@@ -17,6 +17,7 @@
 //! input justifies.
 
 mod builder;
+mod checksum;
 mod codecs;
 mod compression;
 mod error;
@@ -31,16 +32,19 @@ mod validate;
 mod varint;
 
 pub use builder::BatchBuilder;
+pub use checksum::LogChecksum;
 pub use codecs::Codecs;
 pub use compression::{Compression, UnknownCompression};
 pub use error::{BatchError, RecordFault};
-pub use header::{BatchHeader, BatchKind, Producer, in_transaction, patch_position, with_position, with_producer};
+pub use header::{
+    BatchHeader, BatchKind, Producer, in_transaction, patch_position, producer_id_of, with_position, with_producer,
+};
 pub use kafka::{EXPECTED_OFFSET_HEADER, KafkaBatch, WRITER_EPOCH_HEADER};
 pub use marker::Marker;
 pub use placed::PlacedBatch;
 pub use record::{Header, Record};
 pub use records::{Inspected, Records, records};
-pub use sparse::{RecordSummary, retain, split};
+pub use sparse::{RecordSummary, retain, split, visit};
 pub use validate::{BatchLimits, inspect, validate};
 
 /// Length of a batch's header, bytes.

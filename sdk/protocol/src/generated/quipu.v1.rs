@@ -6582,6 +6582,9 @@ pub struct PartitionOffset {
     pub partition: u32,
     #[prost(uint64, tag = "3")]
     pub offset: u64,
+    /// Text that consumers get with the offset. At most 4,096 bytes.
+    #[prost(string, tag = "4")]
+    pub metadata: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteConsumerGroupRequest {
@@ -6869,6 +6872,14 @@ pub struct ExportLogRequest {
     pub log: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub log_id: u64,
+    /// The `state` of an earlier export. Its cursors replace the present ones, except those that an append has carried.
+    /// So no cursor is ahead of the results that another log had at a moment between the two exports.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub earlier_state: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Keeps the newest transactions of the log out of its archive for some seconds, if possible. ExportRecords cannot
+    /// tell which archived transactions belong to a cut.
+    #[prost(bool, tag = "4")]
+    pub delays_passes: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExportLogResponse {
@@ -6886,12 +6897,156 @@ pub struct ExportLogResponse {
     /// Cursors and the writer. Opaque.
     #[prost(bytes = "bytes", tag = "6")]
     pub state: ::prost::bytes::Bytes,
-    /// Other logs in which the cursors have positions.
-    #[prost(uint64, repeated, tag = "7")]
-    pub cursor_logs: ::prost::alloc::vec::Vec<u64>,
+    /// The cursors in `state`.
+    #[prost(message, repeated, tag = "7")]
+    pub cursors: ::prost::alloc::vec::Vec<ExportedCursor>,
     /// The setting `restoring` at the time of ImportLog; 0 without one.
     #[prost(uint64, tag = "8")]
     pub restored_by: u64,
+    /// First offset of the oldest open transaction, or else `end`.
+    #[prost(uint64, tag = "9")]
+    pub stable_end: u64,
+    /// Checksum of all batches that were ever appended before `stable_end`. It tells two histories of one log apart.
+    #[prost(fixed64, tag = "10")]
+    pub checksum: u64,
+    /// Times of the last append and of the last trim, in ms since 1970 by the leader's clock; 0 for none.
+    #[prost(int64, tag = "11")]
+    pub appended_at: i64,
+    #[prost(int64, tag = "12")]
+    pub trimmed_at: i64,
+    /// User against whose quota the log counts; empty for none.
+    #[prost(string, tag = "13")]
+    pub owner: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportedCursor {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Id of the log to which its position belongs; 0 for the log that contains it.
+    #[prost(uint64, tag = "2")]
+    pub of: u64,
+    /// Time of its last commit or claim, in ms since 1970 by the leader's clock.
+    #[prost(int64, tag = "3")]
+    pub committed_at: i64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CutTransactionsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CutTransactionsResponse {
+    /// Everything that was acknowledged before this time is before the cut. In ms since 1970, by the node's clock.
+    #[prost(int64, tag = "1")]
+    pub time: i64,
+    #[prost(message, optional, tag = "2")]
+    pub cut: ::core::option::Option<TransactionCut>,
+    /// The groups that the caller may see, with their offsets in the logs that it may see.
+    #[prost(message, repeated, tag = "3")]
+    pub groups: ::prost::alloc::vec::Vec<GroupOffsets>,
+}
+/// The transactions that were committed at one moment.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TransactionCut {
+    /// In the order of the coordinators. Empty if the cluster had none.
+    #[prost(message, repeated, tag = "1")]
+    pub coordinators: ::prost::alloc::vec::Vec<CoordinatorCut>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CoordinatorCut {
+    /// Transactions with higher numbers began after the cut.
+    #[prost(uint64, tag = "1")]
+    pub last_number: u64,
+    /// Numbers of those that were open or being aborted, ascending.
+    #[prost(uint64, repeated, tag = "2")]
+    pub uncommitted: ::prost::alloc::vec::Vec<u64>,
+    /// Those that were committed, and still lacked markers. By ascending number. All others had ended everywhere.
+    #[prost(message, repeated, tag = "3")]
+    pub committing: ::prost::alloc::vec::Vec<CommittingTransaction>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommittingTransaction {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(int64, tag = "2")]
+    pub producer_id: i64,
+    /// Time of its commit, in ms since 1970. Its markers have this timestamp.
+    #[prost(int64, tag = "3")]
+    pub decided_at: i64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GroupOffsets {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub offsets: ::prost::alloc::vec::Vec<GroupOffset>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupOffset {
+    #[prost(uint64, tag = "1")]
+    pub log_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    #[prost(string, tag = "3")]
+    pub metadata: ::prost::alloc::string::String,
+    /// Time since which the group has had this offset, in ms since 1970.
+    #[prost(int64, tag = "4")]
+    pub committed_at: i64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExportRecordsRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub log_id: u64,
+    /// Offset of the first record.
+    #[prost(uint64, tag = "3")]
+    pub from: u64,
+    /// An end that ExportLog has returned after the cut. No batch from there on is returned.
+    #[prost(uint64, tag = "4")]
+    pub end: u64,
+    #[prost(message, optional, tag = "5")]
+    pub cut: ::core::option::Option<TransactionCut>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportRecordsResponse {
+    /// Whole batches, about 1 MiB. A marker replaces each one whose transaction was not committed at the cut.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub batches: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub compaction: ::core::option::Option<KeyCompaction>,
+    /// True if the log's archive has transactions from `from` on, which needs a new cut. There are no batches then.
+    #[prost(bool, tag = "3")]
+    pub is_overtaken: bool,
+    /// True if markers replace batches that readers may get later, or have got after the cut.
+    #[prost(bool, tag = "4")]
+    pub hides_transactions: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportTimesRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub log_id: u64,
+    #[prost(uint64, tag = "3")]
+    pub from: u64,
+    #[prost(uint64, tag = "4")]
+    pub end: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExportTimesResponse {
+    /// The first one begins at `from`, and each further one at the end of the one before. They may end before `end`.
+    #[prost(message, repeated, tag = "1")]
+    pub spans: ::prost::alloc::vec::Vec<AppendTimes>,
+}
+/// Bounds of the times at which some records were appended, in ms since 1970 by the clock of the log's leader.
+/// They are equal, unless the records are archived or trimmed.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppendTimes {
+    /// Offset after the last of these records.
+    #[prost(uint64, tag = "1")]
+    pub end: u64,
+    #[prost(int64, tag = "2")]
+    pub earliest: i64,
+    #[prost(int64, tag = "3")]
+    pub latest: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImportRecordsRequest {
@@ -6926,9 +7081,15 @@ pub struct ImportLogRequest {
     /// From ExportLog.
     #[prost(bytes = "bytes", tag = "3")]
     pub state: ::prost::bytes::Bytes,
-    /// Those of its `cursor_logs` that are restored too.
+    /// The restored logs in which its cursors have positions.
     #[prost(message, repeated, tag = "4")]
     pub cursor_logs: ::prost::alloc::vec::Vec<RestoredLog>,
+    /// Names of the cursors that are not restored.
+    #[prost(string, repeated, tag = "5")]
+    pub omitted_cursors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// User against whose quota the log counts from now on. If it is empty, that stays the user who has created the log.
+    #[prost(string, tag = "6")]
+    pub owner: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoredLog {
@@ -6996,6 +7157,46 @@ pub mod backups_client {
             }
             call(&mut self.0, request.into_request())
         }
+        /// Fixes which transactions a backup has: those that were committed at one moment, at all coordinators. Also returns
+        /// the offsets of consumer groups as of that moment. New commits wait meanwhile, usually for a few milliseconds.
+        pub fn cut_transactions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CutTransactionsRequest>,
+        ) -> grpc::Answer<'_, super::CutTransactionsResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::CutTransactionsRequest>,
+            ) -> grpc::Answer<'_, super::CutTransactionsResponse> {
+                client.unary("/quipu.v1.Backups/CutTransactions", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+        /// Returns batches as they were at such a cut, also beyond the last stable offset.
+        pub fn export_records(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExportRecordsRequest>,
+        ) -> grpc::Answer<'_, super::ExportRecordsResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ExportRecordsRequest>,
+            ) -> grpc::Answer<'_, super::ExportRecordsResponse> {
+                client.unary("/quipu.v1.Backups/ExportRecords", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+        /// Returns the times at which records were appended.
+        pub fn export_times(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExportTimesRequest>,
+        ) -> grpc::Answer<'_, super::ExportTimesResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ExportTimesRequest>,
+            ) -> grpc::Answer<'_, super::ExportTimesResponse> {
+                client.unary("/quipu.v1.Backups/ExportTimes", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
         /// Adds batches with their offsets to a log that has the setting `restoring`.
         pub fn import_records(
             &mut self,
@@ -7049,6 +7250,31 @@ pub mod backups_server {
             request: tonic::Request<super::ExportLogRequest>,
         ) -> impl Future<
             Output = Result<tonic::Response<super::ExportLogResponse>, tonic::Status>,
+        > + Send;
+        /// Fixes which transactions a backup has: those that were committed at one moment, at all coordinators. Also returns
+        /// the offsets of consumer groups as of that moment. New commits wait meanwhile, usually for a few milliseconds.
+        fn cut_transactions(
+            &self,
+            request: tonic::Request<super::CutTransactionsRequest>,
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::CutTransactionsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
+        /// Returns batches as they were at such a cut, also beyond the last stable offset.
+        fn export_records(
+            &self,
+            request: tonic::Request<super::ExportRecordsRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ExportRecordsResponse>, tonic::Status>,
+        > + Send;
+        /// Returns the times at which records were appended.
+        fn export_times(
+            &self,
+            request: tonic::Request<super::ExportTimesRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ExportTimesResponse>, tonic::Status>,
         > + Send;
         /// Adds batches with their offsets to a log that has the setting `restoring`.
         fn import_records(
@@ -7139,6 +7365,29 @@ pub mod backups_server {
                         .unary(
                             service,
                             |service, request| Box::pin(service.export_log(request)),
+                        )
+                }
+                "/quipu.v1.Backups/CutTransactions" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.cut_transactions(request),
+                            ),
+                        )
+                }
+                "/quipu.v1.Backups/ExportRecords" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.export_records(request)),
+                        )
+                }
+                "/quipu.v1.Backups/ExportTimes" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.export_times(request)),
                         )
                 }
                 "/quipu.v1.Backups/ImportRecords" => {

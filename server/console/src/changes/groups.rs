@@ -145,11 +145,11 @@ async fn commit(client: &Client, name: &GroupName, seeks: &[Seek]) -> Result<(),
 impl Seek {
     fn in_partition(&self) -> PartitionOffset {
         let (topic, partition) = self.log.name.as_partition().unwrap_or((self.log.name.as_str(), 0));
-        PartitionOffset { topic: topic.to_owned(), partition, offset: self.after }
+        PartitionOffset { topic: topic.to_owned(), partition, offset: self.after, metadata: String::new() }
     }
 
     fn command(&self, group: &GroupName) -> String {
-        let PartitionOffset { topic, partition, offset } = self.in_partition();
+        let PartitionOffset { topic, partition, offset, .. } = self.in_partition();
         match &self.cursor {
             Some((_, generation)) => command_line(
                 "cursor commit",

@@ -9,11 +9,11 @@ use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{LogId, v1};
 use quipu_raft::{ConsumerGroup, CoordinatorError, Locations, RaftNode, Refused, Role};
 
-use super::{GroupError, GroupHandle, sees, summary, unknown};
+use super::{GroupError, GroupHandle, MAX_OFFSET_METADATA_BYTES, sees, summary, unknown};
 use crate::services::directory::Directory;
-use crate::services::page_size;
 use crate::services::permit::Permit;
 use crate::services::reader_groups::{of_coordinator, of_lookup};
+use crate::services::{check_length, page_size};
 
 /// The committed offsets of a group.
 type Offsets = Vec<(LogId, u64)>;
@@ -98,12 +98,13 @@ pub(in crate::services) async fn seek_consumer_group(
 ) -> Result<v1::ConsumerGroupChanged, v1::Error> {
     let directory = Directory::of(permit).await?;
     let mut offsets = Vec::new();
-    for v1::PartitionOffset { topic, partition, offset } in request.offsets {
+    for v1::PartitionOffset { topic, partition, offset, metadata } in request.offsets {
+        check_length("metadata", metadata.len(), 0..=MAX_OFFSET_METADATA_BYTES)?;
         let offset = offset
             .try_into()
             .map_err(|_| v1::Error::too_large("the largest offset", i64::MAX.cast_unsigned(), offset))?;
         let log = directory.partition(&[Read], &*directory.topic(Read, &topic).await?, partition).await?.id().get();
-        offsets.push(CommittedOffset { log, offset, ..Default::default() });
+        offsets.push(CommittedOffset { log, offset, metadata, ..Default::default() });
     }
     GroupHandle::coordinator(&directory, &request.group).await?;
     let handle = GroupHandle::open(&directory, &request.group).await?;

@@ -19,6 +19,9 @@ pub(super) use administration::{
     delete_consumer_group, describe_consumer_group, list_consumer_groups, seek_consumer_group,
 };
 
+/// Largest size of the text that a consumer stores with an offset, as in Kafka.
+pub(crate) const MAX_OFFSET_METADATA_BYTES: usize = 4_096;
+
 /// Error of a request to a group.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum GroupError {
@@ -122,9 +125,13 @@ impl GroupHandle {
     pub(crate) async fn commit(
         &self,
         sender: Option<ConsumerId>,
-        offsets: Vec<CommittedOffset>,
+        mut offsets: Vec<CommittedOffset>,
         transaction: Option<v1::TransactionKey>,
     ) -> Result<usize, GroupError> {
+        let now = self.permit.shared().environment.clock.wall();
+        for offset in &mut offsets {
+            offset.committed_at = now.get();
+        }
         let retention_ms = self.permit.shared().settings.kafka_offsets_retention_ms;
         self.change(sender, Action::Commit(Commit { offsets, retention_ms, transaction })).await
     }
@@ -147,7 +154,7 @@ impl GroupHandle {
     }
 }
 
-fn sees(permit: &Permit, group: &str) -> bool {
+pub(super) fn sees(permit: &Permit, group: &str) -> bool {
     group.parse().is_ok_and(|id| permit.caller().may(&Need::SeeConsumerGroup(id)))
 }
 

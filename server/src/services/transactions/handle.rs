@@ -129,7 +129,7 @@ impl TransactionHandle {
         let (node, _busy) = (self.permit.node(), self.permit.shared().active_requests.token());
         let (TransactionKey { transactional_id, .. }, replica) = (self.key(producer).await?, self.replica().await?);
         let mut command =
-            TransactionCommand { transactional_id, producer, spare_producer: 0, connection, action: Some(action) };
+            TransactionCommand { transactional_id, producer, connection, action: Some(action), ..Default::default() };
         let mut answer = replica.change_transaction(command.clone()).await;
         if answer == Err(Refused::NeedsProducerId.into()) {
             command.spare_producer =

@@ -123,6 +123,9 @@ async fn every_call_without_the_permission_is_denied_and_audited() {
         export_cluster ExportClusterRequest {}
         import_cluster ImportClusterRequest {}
         export_log ExportLogRequest { log: LOG }
+        cut_transactions CutTransactionsRequest {}
+        export_records ExportRecordsRequest { log: LOG }
+        export_times ExportTimesRequest { log: LOG }
         import_records ImportRecordsRequest { log: LOG }
         import_log ImportLogRequest { log: LOG }
         count_bytes CountBytesRequest { log: LOG }

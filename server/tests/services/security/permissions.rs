@@ -51,7 +51,8 @@ const ALLOWED: [(&[Action], &str); 12] = [
     (
         &[Read],
         "Records/Read Records/OffsetAt Checkpoints/ReadChunk ReaderGroups/Join ReaderGroups/Heartbeat \
-         ReaderGroups/Leave ReaderGroups/Delete Backups/ExportLog",
+         ReaderGroups/Leave ReaderGroups/Delete Backups/ExportLog Backups/CutTransactions Backups/ExportRecords \
+         Backups/ExportTimes",
     ),
     (
         &[Append, Read],

@@ -26,7 +26,8 @@ impl Workload<'_> {
         loop {
             self.context.pause(500).await;
             for id in backups.ids().await.unwrap_or_default() {
-                if let Err(BackupError::Store(StoreError::Missing(name))) = backups.verify(Some(&id)).await
+                let verified = backups.verify(Some(&id)).await.unwrap_or_default().pop();
+                if let Some(BackupError::Store(StoreError::Missing(name))) = verified.and_then(|entry| entry.problem)
                     && self.context.shared.objects.bucket.0.lock().contains_key(&format!("backups/{id}"))
                 {
                     self.violated("backups-keep-their-objects", format!("backup {id} lacks {name}"));
@@ -37,7 +38,7 @@ impl Workload<'_> {
                     let _ = backups.forget(&id).await;
                 }
             }
-            self.unless_killed(backups.prune()).await;
+            self.unless_killed(backups.prune(&[])).await;
         }
     }
 
@@ -88,7 +89,7 @@ impl Workload<'_> {
             Err(BackupError::Store(StoreError::Missing(name))) => {
                 self.violated("backups-keep-their-objects", format!("{name} is missing"));
             }
-            Err(error @ (BackupError::Exists(_) | BackupError::Invalid(_))) => {
+            Err(error @ (BackupError::Exists(_) | BackupError::Invalid(_) | BackupError::NotOfThatPoint(_))) => {
                 self.violated("restores-are-complete", error.to_string());
             }
             Err(error) => tracing::debug!(%error, "a backup, a prune or a restore has failed"),

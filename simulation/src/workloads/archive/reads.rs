@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quipu_protocol::v1::ExportLogRequest;
 use quipu_sdk::{
     Consistency, LogName, NodeId, Offset, ReadError, ReadFrom, ReadRecord, ReaderConfig, Record, ResyncConfig,
     ResyncError, ResyncEvent, Timestamp,
@@ -158,7 +159,7 @@ impl Workload<'_> {
                 ..ReaderConfig::default()
             };
             if cursor.hold(at, Duration::from_secs(3_600)).await.is_ok()
-                && let Ok(log) = client.backup_calls().export_log((&self.log).into()).await
+                && let Ok(log) = client.backup_calls().export_log((&self.log).into(), ExportLogRequest::default()).await
             {
                 self.context.pause(hold_ms).await;
                 self.scan(&self.log, config, log.compaction.unwrap_or_default().gaps_end.max(at.get())).await;

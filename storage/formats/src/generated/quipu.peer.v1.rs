@@ -1128,6 +1128,15 @@ pub struct TransactRequest {
     /// Logs, and coordinators with offsets of the transaction.
     #[prost(uint64, repeated, tag = "5")]
     pub participants: ::prost::alloc::vec::Vec<u64>,
+    /// For STEP_COMMIT: time of the commit, in ms since 1970.
+    #[prost(int64, tag = "6")]
+    pub decided_at: i64,
+    /// For STEP_PAUSE: longest pause, in ms.
+    #[prost(uint64, tag = "7")]
+    pub pause_ms: u64,
+    /// For STEP_OFFSETS.
+    #[prost(message, optional, tag = "8")]
+    pub cut: ::core::option::Option<::quipu_protocol::v1::TransactionCut>,
 }
 /// Nested message and enum types in `TransactRequest`.
 pub mod transact_request {
@@ -1153,6 +1162,13 @@ pub mod transact_request {
         /// For the leader of the participants: writes their markers.
         Commit = 3,
         Abort = 4,
+        /// The steps of a cut, each for the leader of the one coordinator in `participants`.
+        /// Pauses its commits, and returns its part of the cut.
+        Pause = 5,
+        /// Returns the offsets of its groups as of the cut.
+        Offsets = 6,
+        /// Ends the pause.
+        Resume = 7,
     }
     impl Step {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -1166,6 +1182,9 @@ pub mod transact_request {
                 Self::Add => "STEP_ADD",
                 Self::Commit => "STEP_COMMIT",
                 Self::Abort => "STEP_ABORT",
+                Self::Pause => "STEP_PAUSE",
+                Self::Offsets => "STEP_OFFSETS",
+                Self::Resume => "STEP_RESUME",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1176,6 +1195,9 @@ pub mod transact_request {
                 "STEP_ADD" => Some(Self::Add),
                 "STEP_COMMIT" => Some(Self::Commit),
                 "STEP_ABORT" => Some(Self::Abort),
+                "STEP_PAUSE" => Some(Self::Pause),
+                "STEP_OFFSETS" => Some(Self::Offsets),
+                "STEP_RESUME" => Some(Self::Resume),
                 _ => None,
             }
         }
@@ -1195,6 +1217,18 @@ pub struct TransactReply {
     /// The participants that have their marker.
     #[prost(uint64, repeated, tag = "5")]
     pub marked: ::prost::alloc::vec::Vec<u64>,
+    /// For STEP_RESOLVE: time of the commit, in ms since 1970.
+    #[prost(int64, tag = "6")]
+    pub decided_at: i64,
+    /// For the steps of a cut: the leader's term, and the number of transactions that the coordinator has committed.
+    #[prost(uint64, tag = "7")]
+    pub term: u64,
+    #[prost(uint64, tag = "8")]
+    pub commits: u64,
+    #[prost(message, optional, tag = "9")]
+    pub cut: ::core::option::Option<::quipu_protocol::v1::CoordinatorCut>,
+    #[prost(message, repeated, tag = "10")]
+    pub groups: ::prost::alloc::vec::Vec<::quipu_protocol::v1::GroupOffsets>,
 }
 /// The client of `Peers`.
 pub mod peers_client {

@@ -422,7 +422,7 @@ pub struct CatalogCommand {
     pub rules: u32,
     #[prost(
         oneof = "catalog_command::Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 100, 101, 102, 103, 20, 70, 80, 81, 82, 83"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 100, 101, 102, 103, 20, 70, 80, 81, 82, 83, 84"
     )]
     pub command: ::core::option::Option<catalog_command::Command>,
 }
@@ -473,6 +473,8 @@ pub mod catalog_command {
         ImportCluster(super::ImportCluster),
         #[prost(message, tag = "83")]
         ReportBackup(::quipu_protocol::v1::BackupReport),
+        #[prost(message, tag = "84")]
+        SetOwner(super::SetOwner),
     }
 }
 /// First command of the catalog, with the nodes that bootstrapped the cluster. Each
@@ -848,6 +850,13 @@ pub struct LogState {
     /// Id of the restore that has filled the log; 0 for none.
     #[prost(uint64, tag = "61")]
     pub restored_by: u64,
+    /// See quipu.v1.ExportLogResponse. This checksum is that of all batches before `end`.
+    #[prost(fixed64, tag = "62")]
+    pub checksum: u64,
+    #[prost(int64, tag = "63")]
+    pub appended_at: i64,
+    #[prost(int64, tag = "64")]
+    pub trimmed_at: i64,
     #[prost(message, optional, tag = "70")]
     pub transactions: ::core::option::Option<Participant>,
     /// Offset of the last marker of an abort; 0 for none.
@@ -881,6 +890,9 @@ pub struct Cursor {
     /// User of the last commit or claim; empty without access control.
     #[prost(string, tag = "9")]
     pub owner: ::prost::alloc::string::String,
+    /// True if an append has ever carried a commit of it.
+    #[prost(bool, tag = "10")]
+    pub is_carried: bool,
 }
 /// Newest timestamp of each block of entries with records.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1357,6 +1369,9 @@ pub struct GroupCoordinator {
     pub transactional_ids: ::prost::alloc::vec::Vec<TransactionalId>,
     #[prost(uint64, tag = "9")]
     pub last_transaction: u64,
+    /// Number of transactions that it has committed.
+    #[prost(uint64, tag = "11")]
+    pub commits: u64,
     /// The transactions with pending offsets in its consumer groups.
     #[prost(message, optional, tag = "10")]
     pub offset_transactions: ::core::option::Option<Participant>,
@@ -1816,6 +1831,9 @@ pub struct CommittedOffset {
     /// Position of its commit among those that the group has received. Set when the command is applied.
     #[prost(uint64, tag = "4")]
     pub arrival: u64,
+    /// Time since which the group has had this offset, in ms since 1970 by the clock of a leader.
+    #[prost(int64, tag = "5")]
+    pub committed_at: i64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConsumerGroup {
@@ -1960,6 +1978,16 @@ pub struct ImportLog {
     pub state: ::prost::bytes::Bytes,
     #[prost(message, repeated, tag = "4")]
     pub cursor_logs: ::prost::alloc::vec::Vec<::quipu_protocol::v1::RestoredLog>,
+    #[prost(string, repeated, tag = "5")]
+    pub omitted_cursors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Makes a log count against the quota of another user.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetOwner {
+    #[prost(uint64, tag = "1")]
+    pub log: u64,
+    #[prost(string, tag = "2")]
+    pub owner: ::prost::alloc::string::String,
 }
 /// Begins a restore.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2040,6 +2068,9 @@ pub struct OpenTransaction {
     /// In a log: the user that has sent its first batch.
     #[prost(string, tag = "4")]
     pub user: ::prost::alloc::string::String,
+    /// In a log: the log's checksum before its first batch.
+    #[prost(fixed64, tag = "5")]
+    pub checksum_before: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EndedTransaction {
@@ -2054,6 +2085,9 @@ pub struct Marker {
     pub transaction: ::core::option::Option<::quipu_protocol::v1::TransactionKey>,
     #[prost(bool, tag = "2")]
     pub commits: bool,
+    /// Time of the commit, in ms since 1970.
+    #[prost(int64, tag = "3")]
+    pub decided_at: i64,
 }
 /// An aborted transaction of a log. Its key is `marker` with the highest bit set.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2108,9 +2142,15 @@ pub struct TransactionalId {
     pub connection: u64,
     #[prost(uint64, tag = "14")]
     pub connection_term: u64,
+    /// Time of its last commit, in ms since 1970 by the leader's clock.
+    #[prost(int64, tag = "15")]
+    pub decided_at: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransactionCommand {
+    /// Time of the proposal, in ms since 1970 by the leader's clock.
+    #[prost(int64, tag = "20")]
+    pub proposed_at: i64,
     #[prost(string, tag = "1")]
     pub transactional_id: ::prost::alloc::string::String,
     /// The sender, as it names itself.

@@ -1,18 +1,13 @@
 //! `quipu backup` and `quipu restore`.
 
 use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
 use quipu_sdk::{LogConfig, Offset, PartitionOffset, ReaderConfig, TopicConfig};
 use quipu_tests::postgres::{Commits, Installation, Site};
 use quipu_tests::{Cluster, Command};
 
-use super::{compacted_to, files, fill, offsets};
-
-fn quipu<const N: usize>(cluster: &Cluster, store: &Path, arguments: [&str; N]) -> Command {
-    cluster.quipu(arguments).variable("QUIPU_BACKUP_STORE", store.to_str().expect("text"))
-}
+use super::{compacted_to, files, fill, offsets, quipu};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_cluster_has_records_positions_and_checkpoints_and_higher_numbers() {
@@ -29,7 +24,8 @@ async fn new_cluster_has_records_positions_and_checkpoints_and_higher_numbers() 
     let (cursor, group) = ("billing".parse().expect("a name"), "web".parse().expect("a name"));
     client.cursor(&orders, &cursor).commit(Offset::new(900)).await.expect("is committed");
     client.checkpoints(&orders).put(Offset::new(800), b"state").await.expect("is stored");
-    let beyond_the_end = PartitionOffset { topic: "clicks".into(), partition: 1, offset: 1_200 };
+    let beyond_the_end =
+        PartitionOffset { topic: "clicks".into(), partition: 1, offset: 1_200, metadata: String::new() };
     client.seek_consumer_group(&group, &[beyond_the_end]).await.expect("is committed");
     quipu(&old, store, ["backup", "create"]).succeeds().await;
     let later = client.acquire_writer(&orders, "after the backup").await.expect("is acquired").epoch;
@@ -40,8 +36,7 @@ async fn new_cluster_has_records_positions_and_checkpoints_and_higher_numbers() 
     new.kill_all();
     new.start_all().await;
     fill(&new, &orders, 1_000..1_010).await;
-    quipu(&new, store, ["restore", "orders", "--prefix", "a-", "--until-offset", "500"]).succeeds().await;
-    quipu(&new, store, ["restore", "clicks", "--prefix", "b-", "--until-time", "250"]).succeeds().await;
+    quipu(&new, store, ["restore", "orders", "--prefix", "a-", "--until-offset", "850"]).succeeds().await;
     quipu(&new, store, ["restore", "prices", "--prefix", "c-", "--until-offset", "950"])
         .is_refused()
         .await
@@ -50,13 +45,13 @@ async fn new_cluster_has_records_positions_and_checkpoints_and_higher_numbers() 
         ("orders", 333..1_010),
         ("prices", 900..1_000),
         ("clicks/0", 0..0),
-        ("a-orders", 333..500),
-        ("b-clicks/1", 0..251),
+        ("a-orders", 333..850),
+        ("clicks/1", 0..1_000),
     ] {
         assert_eq!(offsets(&new, log, ReaderConfig::default()).await, Vec::from_iter(expected), "{log}");
     }
     let client = new.client();
-    for (log, position) in [(&orders, 900), (&"a-orders".parse().expect("a name"), 500)] {
+    for (log, position) in [(&orders, 900), (&"a-orders".parse().expect("a name"), 850)] {
         assert_eq!(client.cursor(log, &cursor).claim(1).await.expect("is claimed"), Some(Offset::new(position)));
     }
     assert_eq!(
@@ -100,12 +95,8 @@ async fn a_log_says_that_its_restore_is_incomplete() {
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_key_and_bad_objects_create_nothing_and_a_key_can_be_replaced() {
     let cluster = Cluster::start(1).await;
-    let (store, file) = (&cluster.directory().join("store"), cluster.directory().join("keys"));
-    let with_keys = |letters: &str, command: Command| {
-        fs::write(&file, String::from_iter(letters.chars().map(|it| format!("{it}{}=\n", "A".repeat(42)))))
-            .expect("is written");
-        command.variable("QUIPU_BACKUP_KEY_FILE", file.to_str().expect("text"))
-    };
+    let store = &cluster.directory().join("store");
+    let with_keys = |letters, command| super::with_keys(&cluster, letters, command);
     let restore = || quipu(&cluster, store, ["restore", "--prefix", "copy-"]);
     fill(&cluster, &cluster.create("orders").await, 0..10).await;
     with_keys("a", quipu(&cluster, store, ["backup", "create"])).succeeds().await;

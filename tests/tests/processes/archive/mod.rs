@@ -2,13 +2,43 @@
 
 mod backups;
 mod compaction;
+mod consistency;
+mod points;
+mod stores;
 mod tiering;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use quipu_sdk::{ArchiveSummary, LogName, ProducerConfig, ReadRecord, ReaderConfig, Record, Timestamp};
-use quipu_tests::{Cluster, eventually, within};
+use quipu_tests::{Cluster, Command, eventually, within};
+
+/// The command line, with `store` as that of its backups.
+fn quipu<const N: usize>(cluster: &Cluster, store: &Path, arguments: [&str; N]) -> Command {
+    cluster.quipu(arguments).variable("QUIPU_BACKUP_STORE", store.to_str().expect("text"))
+}
+
+/// Makes a backup of the whole cluster, and returns its id.
+async fn back_up(cluster: &Cluster, store: &Path) -> String {
+    let created = quipu(cluster, store, ["backup", "create", "--json"]).succeeds().await.json();
+    created["id"].as_str().expect("an id").to_owned()
+}
+
+async fn appends(cluster: &Cluster, log: &str, lines: &'static str) {
+    cluster.quipu(["append", log]).input(lines).succeeds().await;
+}
+
+async fn reads(cluster: &Cluster, log: &str, lines: &str) {
+    cluster.quipu(["read", log]).succeeds().await.prints(lines);
+}
+
+/// Gives `command` a key file with one key for each of the `letters`.
+fn with_keys(cluster: &Cluster, letters: &str, command: Command) -> Command {
+    let file = cluster.directory().join(format!("keys-{letters}"));
+    let keys: String = letters.chars().map(|letter| format!("{letter}{}=\n", "A".repeat(42))).collect();
+    std::fs::write(&file, keys).expect("is written");
+    command.variable("QUIPU_BACKUP_KEY_FILE", file.to_str().expect("text"))
+}
 
 /// A record of about 1 kB, with one of a hundred keys. Its number is its timestamp.
 fn record(number: u64) -> Record {

@@ -2,6 +2,7 @@
 //!
 //! Each record has its own key, so that key compaction removes only markers and aborted records.
 
+mod backups;
 mod native;
 mod producer;
 mod reads;
@@ -9,7 +10,7 @@ mod reads;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::{join_all, join4};
+use futures_util::future::{join, join_all, join4};
 use parking_lot::Mutex;
 use quipu_sdk::{LogName, ReaderConfig, Record, TopicConfig, TopicError, TopicName};
 
@@ -58,11 +59,13 @@ pub(in crate::workloads) async fn run(context: &Context, is_tiered: Option<bool>
         it.client.repeat(|| it.read_somewhere()),
         it.client.repeat(|| it.fetch_somewhere()),
     );
-    until_finish(context, Box::pin(async { drop(work.await) })).await;
+    let work = until_finish(context, Box::pin(async { drop(work.await) }));
+    let ((), backup) = join(work, Box::pin(it.back_up())).await;
     if context.environment.clock.timeout(END_LIMIT, it.client.retry(|| it.is_settled())).await.is_err() {
         return it.violated("no-transaction-hangs", format!("unfinished: {:?}", sdk.transactions(false).await));
     }
     it.judge().await;
+    Box::pin(it.judge_backup(backup)).await;
     for log in it.client.retry(|| async { sdk.list_logs().await.ok() }).await {
         if log.name.as_str().starts_with(TOPIC) {
             context.shared.recreated.lock().add_gone(log.id);

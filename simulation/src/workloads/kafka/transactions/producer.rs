@@ -57,6 +57,7 @@ pub(super) async fn transact(workload: &Workload<'_>, id: &str) -> Option<()> {
         one.and(other)?;
         if has_offset {
             it.commit_offset(&mut group).await?;
+            workload.ledger.lock().add_offset(it.number);
         }
         drop(turn);
         if has_offset && client.once_in(2) {

@@ -1,0 +1,168 @@
+//! The reads of a backup: a log's state, its newest records as of a [cut](crate::cut), and the times of its appends.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use quipu_formats::stored;
+use quipu_protocol::batch::{BatchHeader, BatchKind, Marker, PlacedBatch};
+use quipu_protocol::v1::{self, AppendTimes, TransactionCut, TransactionKey};
+use quipu_protocol::{Offset, point};
+
+use super::offsets::OffsetRow;
+use super::{Isolation, LogView, ReadError, ReadResult, read};
+use crate::cut::{self, AtCut};
+
+/// Size of the batches in one answer.
+const PAGE_BYTES: u64 = 1 << 20;
+
+/// Number of rows that one request for times examines, about.
+const PAGE_ROWS: usize = 4_096;
+
+impl LogView {
+    /// The state that a backup keeps beside the records. `earlier` is the decoded
+    /// [`earlier_state`](v1::ExportLogRequest::earlier_state).
+    ///
+    /// # Errors
+    /// When the rows cannot be read.
+    pub fn export(&self, earlier: Option<&stored::LogState>) -> Result<v1::ExportLogResponse, ReadError> {
+        self.view_rows(|log| {
+            let bytes = log.bytes_from(log.local_range().start(), &*self.kv, self.key())?;
+            Ok(log.export(bytes, earlier))
+        })
+    }
+
+    /// Returns true if the log has ever taken part in a transaction.
+    pub fn has_transactions(&self) -> bool {
+        self.state.view(|log| log.transactions().is_used())
+    }
+
+    /// Reads the first batches of `offsets`. Markers replace those whose transactions were not committed at `cut`.
+    ///
+    /// # Errors
+    /// If this replica has not applied these offsets yet, or cannot read them.
+    pub async fn export_records(
+        &self,
+        offsets: Range<Offset>,
+        cut: &TransactionCut,
+    ) -> Result<v1::ExportRecordsResponse, ReadError> {
+        self.check_has_reached(offsets.end)?;
+        let mut read = self.read_as(Isolation::Uncommitted, offsets.start, PAGE_BYTES).await?;
+        read.batches.retain(|batch| batch.base_offset().is_ok_and(|base| base < offsets.end));
+        let mut response = v1::ExportRecordsResponse { compaction: read.compaction, ..Default::default() };
+        if read.batches.iter().any(is_transactional) {
+            // Only an entry names the transaction of a batch.
+            if offsets.start < self.archive().end() {
+                point!("cut-overtaken-by-a-pass");
+                response.is_overtaken = true;
+                return Ok(response);
+            }
+            response.hides_transactions = self.hide_uncommitted(offsets.start, &mut read, cut).await?;
+        }
+        let batches: Vec<_> = read.batches.into_iter().map(PlacedBatch::into_bytes).collect();
+        response.batches = batches.concat().into();
+        Ok(response)
+    }
+
+    /// Replaces the batches of `read` that were not committed at `cut`. Returns true if any of them is not aborted.
+    async fn hide_uncommitted(
+        &self,
+        from: Offset,
+        read: &mut ReadResult,
+        cut: &TransactionCut,
+    ) -> Result<bool, ReadError> {
+        // In this order: a transaction that is not open any more is among the aborted ones, or is committed.
+        let open = self.state.view(|log| log.transactions().open().clone());
+        read::hide_aborted(&self.state, &*self.kv, from, read)?;
+        let transactions = self.transactions_in(from..read.next).await?;
+        let mut hides_any = false;
+        for batch in read.batches.iter_mut().filter(|batch| is_transactional(batch)) {
+            let base_offset = batch.base_offset().map_err(ReadError::storage)?;
+            let key = transactions.get(&base_offset).ok_or_else(|| ReadError::unavailable("the log has changed"))?;
+            let is_committed = match cut::state_at(cut, key) {
+                AtCut::Committing { .. } => true,
+                // A write that arrived after its marker opens a transaction that has ended elsewhere.
+                AtCut::Ended => open.get(&key.producer_id()).is_none_or(|open| open.first_offset > base_offset.get()),
+                AtCut::Uncommitted => false,
+            };
+            if !is_committed {
+                point!("batch-hidden-by-a-cut");
+                let header = BatchHeader::parse(batch.shared()).map_err(ReadError::storage)?;
+                *batch = Marker::in_place_of(&BatchHeader { base_offset, ..header }).into();
+                hides_any = true;
+            }
+        }
+        Ok(hides_any)
+    }
+
+    /// The transactions of the batches in the journal that have some of `offsets`, by their base offsets.
+    async fn transactions_in(&self, mut offsets: Range<Offset>) -> Result<BTreeMap<Offset, TransactionKey>, ReadError> {
+        let mut transactions = BTreeMap::new();
+        while !offsets.is_empty() {
+            let (_, rows) = read::rows_from(&self.state, &*self.kv, offsets.start)?;
+            for row in rows.iter().take_while(|row| row.base < offsets.end) {
+                transactions.extend(read::transactions_of(&self.journal, self.key(), row).await?);
+            }
+            offsets.start = rows.last().map_or(offsets.end, OffsetRow::end);
+        }
+        Ok(transactions)
+    }
+
+    /// The times at which the first of `offsets` were appended. Returns at least one span, unless there are no offsets.
+    ///
+    /// # Errors
+    /// If this replica has not applied these offsets yet, or cannot read their rows.
+    pub fn export_times(&self, mut offsets: Range<Offset>) -> Result<Vec<AppendTimes>, ReadError> {
+        self.check_has_reached(offsets.end)?;
+        let mut spans = self.times_before_journal();
+        spans.retain(|span| span.end > offsets.start.get());
+        offsets.start = spans.last().map_or(offsets.start, |last| Offset::new(last.end));
+        let mut examined = 0;
+        while !offsets.is_empty() && examined < PAGE_ROWS {
+            let rows = match read::rows_from(&self.state, &*self.kv, offsets.start) {
+                Ok((_, rows)) => rows,
+                Err(ReadError::OutOfRange { .. }) => return Err(ReadError::unavailable("the log is being trimmed")),
+                Err(error) => return Err(error),
+            };
+            examined += rows.len();
+            for row in rows {
+                let time = row.clock.get();
+                offsets.start = row.end();
+                match spans.last_mut().filter(|last| (last.earliest, last.latest) == (time, time)) {
+                    Some(last) => last.end = row.end().get(),
+                    None => spans.push(AppendTimes { end: row.end().get(), earliest: time, latest: time }),
+                }
+            }
+        }
+        spans.truncate(spans.partition_point(|span| span.end < offsets.end.get()) + 1);
+        if let Some(last) = spans.last_mut() {
+            last.end = last.end.min(offsets.end.get());
+        }
+        Ok(spans)
+    }
+
+    /// Bounds of the times of the trimmed and the archived records, from offset 0 on.
+    fn times_before_journal(&self) -> Vec<AppendTimes> {
+        let (start, archive, trimmed_at) =
+            self.state.view(|log| (log.range().start().get(), log.archive().clone(), log.trimmed_at()));
+        let mut spans = vec![AppendTimes { end: start, earliest: 0, latest: trimmed_at.get() }];
+        for span in archive.outline.iter().filter(|span| span.end > start) {
+            let earliest = span.clock.saturating_sub(span.time.saturating_sub(span.first_time));
+            spans.push(AppendTimes { end: span.end, earliest, latest: span.clock });
+        }
+        if let Some(last) = spans.last_mut() {
+            last.end = last.end.max(archive.end);
+        }
+        spans
+    }
+
+    fn check_has_reached(&self, end: Offset) -> Result<(), ReadError> {
+        if self.range().end() < end {
+            return Err(ReadError::unavailable(format!("this replica has not reached offset {end}")));
+        }
+        Ok(())
+    }
+}
+
+fn is_transactional(batch: &PlacedBatch) -> bool {
+    BatchKind::of(batch.shared()) == BatchKind::Transactional
+}

@@ -1,0 +1,70 @@
+//! Collects batches, and stores them as a part.
+
+use prost::Message as _;
+use quipu_protocol::batch::{BatchHeader, BatchKind};
+use quipu_protocol::v1::AppendTimes;
+use quipu_sdk::{LogSummary, ReadError};
+
+use super::{Copier, reference};
+use crate::backups::Progress;
+use crate::error::BackupError;
+use crate::manifest::Part;
+use crate::records::Records;
+
+/// The batches of the next part.
+pub(super) struct OpenPart {
+    start: u64,
+    /// Offset after its last batch.
+    pub(super) end: u64,
+    batches: Vec<u8>,
+    has_transactions: bool,
+}
+
+impl OpenPart {
+    pub(super) fn new(start: u64) -> Self {
+        Self { start, end: start, batches: Vec::new(), has_transactions: false }
+    }
+
+    pub(super) fn push(&mut self, header: &BatchHeader, batch: &[u8]) {
+        self.batches.extend_from_slice(batch);
+        self.end = header.end().get();
+        self.has_transactions |= header.kind != BatchKind::Plain;
+    }
+}
+
+impl Copier<'_> {
+    /// Returns true if `part` has to be stored before it gets `batch`.
+    pub(super) fn is_full(&self, part: &OpenPart, batch: &[u8]) -> bool {
+        part.batches.len() + batch.len() > self.backups.part_bytes
+    }
+
+    /// Stores the batches of `open`, if it has any, and leaves it empty at their end.
+    pub(super) async fn store_part(&self, log: &LogSummary, open: &mut OpenPart) -> Result<Option<Part>, BackupError> {
+        let OpenPart { start, end, batches, has_transactions } = std::mem::replace(open, OpenPart::new(open.end));
+        if batches.is_empty() {
+            return Ok(None);
+        }
+        let spans = self.append_times(log, start, end).await?;
+        let appended_until = spans.iter().map(|span| span.latest).max().unwrap_or_default();
+        (self.backups.report)(Progress::Bytes(batches.len() as u64));
+        let stored = self.put_part(Records::new(batches.into(), &spans).encode_to_vec().into()).await?;
+        Ok(Some(Part { start, end, appended_until, has_transactions, ..stored }))
+    }
+
+    async fn append_times(&self, log: &LogSummary, start: u64, end: u64) -> Result<Vec<AppendTimes>, BackupError> {
+        let mut spans = Vec::new();
+        let mut next = start;
+        while next < end {
+            let page = match self.client.backup_calls().export_times(reference(log), next..end).await {
+                Err(ReadError::UnknownLog { .. }) => {
+                    return Err(BackupError::Overtaken(format!("{} was deleted", log.name)));
+                }
+                page => page?,
+            };
+            let no_times = || BackupError::Invalid(format!("{} has no times for offset {next}", log.name));
+            next = page.last().map(|last| last.end).filter(|end| *end > next).ok_or_else(no_times)?;
+            spans.extend(page);
+        }
+        Ok(spans)
+    }
+}

@@ -1,0 +1,160 @@
+//! The key of a store, and its change.
+//!
+//! One object names the key with which all backups are written. So a command with another key file, or without one,
+//! cannot add objects that the others cannot read. Commands that only read do not need that object.
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use prost::Message;
+use quipu_objects::{KeyId, StoreError};
+
+use super::{AT_ONCE, Backups};
+use crate::error::BackupError;
+use crate::names::{self, DATA, MANIFESTS};
+use crate::sealed;
+
+const IDENTITY: &str = "backups/identity";
+
+/// Number of reads after which an object counts as damaged.
+const READS_OF_DAMAGED: usize = 5;
+
+#[derive(Clone, PartialEq, Message)]
+struct Identity {
+    /// Id of the key with which new objects are written.
+    #[prost(fixed64, tag = "1")]
+    key: u64,
+    /// While the key is being changed: that which some objects still have.
+    #[prost(fixed64, optional, tag = "2")]
+    former_key: Option<u64>,
+}
+
+impl Backups {
+    /// Returns a handle that writes with the key of the store. A new store gets the first key of the key file.
+    pub(super) async fn for_writing(&self) -> Result<Self, BackupError> {
+        let identity = match self.identity().await? {
+            Some(identity) => identity,
+            None => self.establish_identity().await?,
+        };
+        if identity.former_key.is_some_and(|key| !self.store.has_key(KeyId(key))) {
+            return Err(BackupError::Invalid(
+                "`quipu backup rekey` has not finished, and the key file lacks the former key: add it as a further line"
+                    .to_owned(),
+            ));
+        }
+        Ok(Self { store: self.store.encrypting_with(KeyId(identity.key)), ..self.clone() })
+    }
+
+    /// Returns true if the store still has the key with which this handle writes.
+    pub(super) async fn has_same_key(&self) -> Result<bool, BackupError> {
+        match self.identity().await {
+            Ok(identity) => Ok(identity.is_none_or(|identity| KeyId(identity.key) == self.store.key())),
+            Err(error) if error.is_about_keys() => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Fails while the key is being changed. That change could bring back a manifest whose parts a prune deletes.
+    pub(super) async fn check_key_is_settled(&self) -> Result<(), BackupError> {
+        if self.identity().await?.is_some_and(|identity| identity.former_key.is_some()) {
+            return Err(BackupError::Invalid(
+                "the key of the store is being changed: wait for `quipu backup rekey`, or run it again".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Encrypts all objects with the first key, including the old records of logs. Returns the number of changed ones.
+    ///
+    /// A backup that runs meanwhile fails. So does a prune, until this call has succeeded.
+    pub async fn rekey(&self) -> Result<u64, BackupError> {
+        let key = self.store.key().0;
+        let before = match self.identity().await {
+            Err(BackupError::Store(StoreError::NotEncrypted(_))) => Identity { key: KeyId::PLAIN.0, former_key: None },
+            identity => identity?.unwrap_or(Identity { key, former_key: None }),
+        };
+        if before.former_key.is_some() && before.key != key {
+            return Err(BackupError::Invalid(
+                "a change to another key has not finished: run `quipu backup rekey` with its key file first".to_owned(),
+            ));
+        }
+        self.write_identity(&Identity { key, former_key: before.former_key.or(Some(before.key)) }).await?;
+
+        let mut changed = 0;
+        for directory in self.directories().await? {
+            changed += self.rekey_directory(&directory).await?;
+        }
+        if !self.has_same_key().await? {
+            return Err(BackupError::Overtaken("another command has changed the key meanwhile".to_owned()));
+        }
+        self.write_identity(&Identity { key, former_key: None }).await?;
+        Ok(changed)
+    }
+
+    /// The directories with encrypted objects. The parts come before their manifests.
+    async fn directories(&self) -> Result<Vec<String>, BackupError> {
+        let mut directories = vec![DATA.to_owned(), MANIFESTS.to_owned()];
+        for cluster in self.store.list("logs").await? {
+            let logs = self.store.list(&format!("logs/{cluster}")).await?;
+            directories.extend(logs.into_iter().map(|log| format!("logs/{cluster}/{log}")));
+        }
+        Ok(directories)
+    }
+
+    async fn rekey_directory(&self, directory: &str) -> Result<u64, BackupError> {
+        let has_backups = [DATA, MANIFESTS].contains(&directory);
+        let mut objects = self.store.list(directory).await?;
+        objects.retain(|name| !name.contains('~') && (!has_backups || names::is_ours(name)));
+        let rekey = |name: String| async move {
+            let name = format!("{directory}/{name}");
+            if has_backups { self.rekey_unless_damaged(&name).await } else { self.store.rekey(&name).await }
+        };
+        let mut outcomes = stream::iter(objects).map(rekey).buffer_unordered(AT_ONCE);
+        let mut changed = 0;
+        while let Some(is_changed) = outcomes.try_next().await? {
+            changed += u64::from(is_changed);
+        }
+        Ok(changed)
+    }
+
+    /// A damaged object of one backup must not keep the others under the former key. It is read again first, since the
+    /// store may have returned wrong bytes for an intact one.
+    async fn rekey_unless_damaged(&self, name: &str) -> Result<bool, StoreError> {
+        for _ in 0..READS_OF_DAMAGED {
+            match self.store.rekey(name).await {
+                Err(StoreError::Damaged(_)) => {}
+                outcome => return outcome,
+            }
+        }
+        Ok(false)
+    }
+
+    /// Reads the identity. A damaged one counts as missing.
+    async fn identity(&self) -> Result<Option<Identity>, BackupError> {
+        for _ in 0..READS_OF_DAMAGED {
+            let object = self.store.get_unknown(IDENTITY).await.map_err(BackupError::from);
+            match object.and_then(|object| sealed::open(IDENTITY.to_owned(), &object)) {
+                Err(BackupError::Store(StoreError::Damaged(_))) => {}
+                Err(BackupError::Store(StoreError::Missing(_))) => break,
+                identity => return identity.map(Some),
+            }
+        }
+        Ok(None)
+    }
+
+    async fn establish_identity(&self) -> Result<Identity, BackupError> {
+        // The store may have lost only its identity. Its backups then say whether these keys are the right ones.
+        if let Some(newest) = self.ids().await?.last()
+            && let Err(error) = self.manifest(newest).await
+            && (error.is_about_keys() || !error.is_unreadable())
+        {
+            return Err(error);
+        }
+        let identity = Identity { key: self.store.key().0, former_key: None };
+        self.write_identity(&identity).await?;
+        Ok(identity)
+    }
+
+    async fn write_identity(&self, identity: &Identity) -> Result<(), BackupError> {
+        self.store.put(IDENTITY, sealed::seal(identity)).await?;
+        Ok(())
+    }
+}

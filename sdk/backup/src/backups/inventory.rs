@@ -1,0 +1,250 @@
+//! Lists the backups of a store, shows their logs, and verifies their objects.
+//!
+//! A backup that cannot be used is an [`Entry`] like any other, with its problem. It hides no other one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use quipu_objects::StoreError;
+use quipu_sdk::{LogName, LogPattern, Offset, OffsetRange};
+
+use super::{AT_ONCE, Backups, Progress};
+use crate::error::BackupError;
+use crate::manifest::{Backup, Manifest, Part, SavedLog, size};
+use crate::names::{DAMAGED, DATA};
+
+/// A backup in a store.
+#[derive(Debug)]
+pub struct Entry {
+    /// Its id.
+    pub id: String,
+    /// Its description; `None` if that cannot be read.
+    pub backup: Option<Backup>,
+    /// The first reason for which it cannot be restored as a whole.
+    pub problem: Option<BackupError>,
+}
+
+/// A backup with its logs.
+#[derive(Clone, Debug)]
+pub struct Contents {
+    /// The backup.
+    pub backup: Backup,
+    /// Its logs, by name.
+    pub logs: Vec<LogContents>,
+}
+
+/// A log in a backup, or in the plan of a restore.
+#[derive(Clone, Debug)]
+pub struct LogContents {
+    /// Its name.
+    pub name: String,
+    /// Its offsets.
+    pub offsets: OffsetRange,
+    /// Size of the objects with its records and checkpoints.
+    pub bytes: u64,
+    /// Number of its checkpoints.
+    pub checkpoints: u64,
+    /// In a plan: number of the backup's offsets that are after the point, or in transactions that committed after it.
+    pub cut_offsets: u64,
+}
+
+/// Parts that are missing, or that a verification could not read.
+pub(super) struct KnownDamage {
+    present: BTreeSet<String>,
+    noted: BTreeSet<String>,
+}
+
+/// Manifests by their ids, the oldest first.
+type Manifests = Vec<(String, Result<Manifest, BackupError>)>;
+
+impl Backups {
+    /// The complete backups, the oldest first. With a `pattern`, only those that have such a log or topic, or may have.
+    ///
+    /// Reads no parts. A problem is one that [`verify`](Self::verify) has found, or a missing object.
+    pub async fn list(&self, pattern: Option<&LogPattern>) -> Result<Vec<Entry>, BackupError> {
+        let ids = self.ids().await?;
+        // After the ids: the parts of a backup exist before its manifest.
+        let damage = self.known_damage().await?;
+        let mut entries = Vec::new();
+        for id in ids {
+            match self.manifest_or_problem(&id).await? {
+                Some(Ok(manifest)) if pattern.is_some_and(|pattern| !has_log(&manifest, pattern)) => {}
+                Some(manifest) => entries.push(entry(id, manifest, |part| damage.of(part))),
+                None => {}
+            }
+        }
+        check_keys(entries)
+    }
+
+    /// The logs of the backup `id`, or of the newest one.
+    pub async fn contents(&self, id: Option<&str>) -> Result<Contents, BackupError> {
+        let (id, manifest) = self.find(id).await?;
+        let mut logs: Vec<LogContents> = manifest.logs.iter().map(LogContents::of).collect();
+        logs.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(Contents { backup: manifest.summary(id), logs })
+    }
+
+    /// Reads every object of the backup `id`, or of all backups, and checks its hash.
+    ///
+    /// Notes each part that it cannot read in the store, so that no later backup builds on it.
+    pub async fn verify(&self, id: Option<&str>) -> Result<Vec<Entry>, BackupError> {
+        let manifests = self.manifests(id).await?;
+        let parts = distinct(manifests.iter().filter_map(|(_, manifest)| manifest.as_ref().ok()));
+        let failures = self.read_all(&parts).await?;
+        self.update_notes(&parts, &failures).await?;
+
+        // A prune may have deleted backups meanwhile.
+        let remaining = BTreeSet::from_iter(self.ids().await?);
+        let manifests = manifests.into_iter().filter(|(id, _)| remaining.contains(id));
+        let entries = manifests.map(|(id, manifest)| entry(id, manifest, |part| failures.get(&part.name).cloned()));
+        check_keys(entries.collect())
+    }
+
+    /// Fails unless every part of `manifest` can be read.
+    pub(super) async fn verify_parts(&self, manifest: &Manifest) -> Result<(), BackupError> {
+        let parts = distinct([manifest]);
+        let mut failures = self.read_all(&parts).await?;
+        failures.pop_first().map_or(Ok(()), |(_, error)| Err(error.into()))
+    }
+
+    pub(super) async fn known_damage(&self) -> Result<KnownDamage, BackupError> {
+        Ok(KnownDamage { present: self.store.list(DATA).await?, noted: self.store.list(DAMAGED).await? })
+    }
+
+    /// Like [`manifest`](Self::manifest). Fails only if the store does, and not for one object.
+    pub(super) async fn manifest_or_problem(
+        &self,
+        name: &str,
+    ) -> Result<Option<Result<Manifest, BackupError>>, BackupError> {
+        match self.manifest(name).await {
+            Err(error) if !error.is_unreadable() => Err(error),
+            manifest => Ok(manifest.transpose()),
+        }
+    }
+
+    async fn manifests(&self, only: Option<&str>) -> Result<Manifests, BackupError> {
+        let mut ids = self.ids().await?;
+        ids.retain(|id| only.is_none_or(|only| only == id));
+        if ids.is_empty() {
+            // Its error says what is missing.
+            self.find(only).await?;
+        }
+        let mut manifests = Vec::new();
+        for id in ids {
+            if let Some(manifest) = self.manifest_or_problem(&id).await? {
+                manifests.push((id, manifest));
+            }
+        }
+        Ok(manifests)
+    }
+
+    /// Returns the error of each part that cannot be read, by its name.
+    async fn read_all(&self, parts: &BTreeMap<String, Part>) -> Result<BTreeMap<String, StoreError>, BackupError> {
+        (self.report)(Progress::Phase("verifying", size(parts.values())));
+        let read = |part: Part| async move {
+            let outcome = self.read(&part).await;
+            (self.report)(Progress::Bytes(part.bytes));
+            match outcome {
+                Ok(_) => Ok(None),
+                Err(error @ (StoreError::Unavailable(_) | StoreError::Config(_))) => Err(error),
+                Err(error) => Ok(Some((part.name, error))),
+            }
+        };
+        let parts = Vec::from_iter(parts.values().cloned());
+        let failures: Vec<_> = stream::iter(parts).map(read).buffer_unordered(AT_ONCE).try_collect().await?;
+        Ok(failures.into_iter().flatten().collect())
+    }
+
+    async fn update_notes(
+        &self,
+        read: &BTreeMap<String, Part>,
+        failures: &BTreeMap<String, StoreError>,
+    ) -> Result<(), BackupError> {
+        let noted = self.store.list(DAMAGED).await?;
+        for name in &noted {
+            if read.contains_key(name) && !failures.contains_key(name) {
+                // The store may be read-only. The note then only causes a needless copy.
+                let _ = self.store.delete(&format!("{DAMAGED}/{name}")).await;
+            }
+        }
+        for (name, failure) in failures {
+            if !noted.contains(name)
+                && let Err(error) = self.store.put(&format!("{DAMAGED}/{name}"), Bytes::new()).await
+            {
+                return Err(BackupError::Invalid(format!(
+                    "{failure}. The store could not note that, so make the next backup with --full: {error}"
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl KnownDamage {
+    pub(super) fn of(&self, part: &Part) -> Option<StoreError> {
+        let name = || format!("{DATA}/{}", part.name);
+        if !self.present.contains(&part.name) {
+            return Some(StoreError::Missing(name()));
+        }
+        self.noted.contains(&part.name).then(|| StoreError::Damaged(name()))
+    }
+
+    /// Names of all parts in the store.
+    pub(super) fn parts(&self) -> &BTreeSet<String> {
+        &self.present
+    }
+}
+
+impl LogContents {
+    pub(super) fn of(log: &SavedLog) -> Self {
+        let start = Offset::new(log.state.start);
+        Self {
+            name: log.name.clone(),
+            offsets: OffsetRange::new(start, Offset::new(log.state.end).max(start)),
+            bytes: size(log.all_parts()),
+            checkpoints: log.checkpoints.len() as u64,
+            cut_offsets: 0,
+        }
+    }
+}
+
+fn entry(
+    id: String,
+    manifest: Result<Manifest, BackupError>,
+    problem_of: impl Fn(&Part) -> Option<StoreError>,
+) -> Entry {
+    match manifest {
+        Ok(manifest) => Entry {
+            problem: manifest.parts().find_map(problem_of).map(BackupError::from),
+            backup: Some(manifest.summary(id.clone())),
+            id,
+        },
+        Err(error) => Entry { id, backup: None, problem: Some(error) },
+    }
+}
+
+/// Fails if the keys fit none of the backups. That is a mistake in the command, and no problem of a backup.
+fn check_keys(mut entries: Vec<Entry>) -> Result<Vec<Entry>, BackupError> {
+    let lacks_key =
+        |entry: &Entry| entry.backup.is_none() && entry.problem.as_ref().is_some_and(BackupError::is_about_keys);
+    if entries.iter().all(lacks_key)
+        && let Some(problem) = entries.pop().and_then(|newest| newest.problem)
+    {
+        return Err(problem);
+    }
+    Ok(entries)
+}
+
+/// The parts of `manifests`, by their names.
+fn distinct<'a>(manifests: impl IntoIterator<Item = &'a Manifest>) -> BTreeMap<String, Part> {
+    let parts = manifests.into_iter().flat_map(Manifest::parts);
+    let by_name: BTreeMap<&str, &Part> = parts.map(|part| (part.name.as_str(), part)).collect();
+    by_name.into_values().map(|part| (part.name.clone(), part.clone())).collect()
+}
+
+fn has_log(manifest: &Manifest, pattern: &LogPattern) -> bool {
+    let logs = manifest.logs.iter().map(|log| &log.name);
+    let topics = manifest.topics.iter().map(|topic| &topic.name);
+    logs.chain(topics).any(|name| name.parse::<LogName>().is_ok_and(|name| pattern.matches(&name)))
+}

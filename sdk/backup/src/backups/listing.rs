@@ -1,0 +1,66 @@
+//! The logs and topics that a backup is to have.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quipu_sdk::{Client, LogPattern, LogSummary, TopicSummary};
+
+use super::selects_topic;
+use crate::error::BackupError;
+use crate::manifest::SavedTopic;
+
+/// Invariant: All partitions of each topic are among the logs.
+pub(super) struct Listing {
+    pub(super) logs: Vec<LogSummary>,
+    /// Sorted by name.
+    pub(super) topics: Vec<SavedTopic>,
+}
+
+impl Listing {
+    /// Lists everything that matches `pattern`, except the logs of a restore that has not ended.
+    ///
+    /// # Errors
+    /// [`BackupError::Overtaken`] if a topic was created or has grown meanwhile.
+    pub(super) async fn read(client: &Client, pattern: Option<&LogPattern>) -> Result<Self, BackupError> {
+        // Before the topics: a partition must not be taken for a plain log.
+        let mut logs = client.list_logs().await?;
+        let mut topics = client.list_topics().await?;
+        topics.retain(|topic| {
+            let is_selected = pattern.is_none_or(|pattern| selects_topic(pattern, &topic.name, topic.partitions));
+            is_selected && !topic.is_plain_log && topic.config.restoring.is_none()
+        });
+        let names: BTreeSet<&str> = topics.iter().map(|topic| topic.name.as_str()).collect();
+        logs.retain(|log| {
+            let is_of_topic = log.name.as_partition().is_some_and(|(topic, _)| names.contains(topic));
+            let is_selected = is_of_topic || pattern.is_none_or(|pattern| pattern.matches(&log.name));
+            is_selected && log.config.restoring.is_none()
+        });
+        if let Some(pattern) = pattern.filter(|_| logs.is_empty()) {
+            return Err(BackupError::Invalid(format!("no log matches {pattern}")));
+        }
+        check_topics_are_whole(&topics, &logs)?;
+
+        let mut topics: Vec<SavedTopic> = topics.into_iter().map(saved).collect();
+        topics.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(Self { logs, topics })
+    }
+}
+
+fn check_topics_are_whole(topics: &[TopicSummary], logs: &[LogSummary]) -> Result<(), BackupError> {
+    let mut partitions: BTreeMap<&str, u32> = BTreeMap::new();
+    for (topic, _) in logs.iter().filter_map(|log| log.name.as_partition()) {
+        *partitions.entry(topic).or_default() += 1;
+    }
+    for topic in topics {
+        let listed = partitions.get(topic.name.as_str()).copied().unwrap_or(0);
+        if listed < topic.partitions {
+            let (name, all) = (&topic.name, topic.partitions);
+            return Err(BackupError::Overtaken(format!("only {listed} of the {all} partitions of {name} were listed")));
+        }
+    }
+    Ok(())
+}
+
+fn saved(topic: TopicSummary) -> SavedTopic {
+    let TopicSummary { name, partitions, config, properties, .. } = topic;
+    SavedTopic { name: name.to_string(), partitions, config, properties }
+}

@@ -1,0 +1,78 @@
+//! The names of a store's objects. Each begins with the id of the run that has written it.
+//!
+//! ```text
+//!   000012-20261230T101500123Z-5f3a9c01
+//!   number  time of its start   random
+//! ```
+//!
+//! The number is higher than that of every run that the store had at the start. The time is only for people.
+
+use std::time::{Duration, SystemTime};
+
+use quipu_protocol::Timestamp;
+
+pub(crate) const MANIFESTS: &str = "backups";
+pub(crate) const DATA: &str = "data";
+pub(crate) const DAMAGED: &str = "damaged";
+
+/// Returns the id for a new run.
+pub(crate) fn new_id(number: u64, now: Timestamp, random: u64) -> String {
+    let time = SystemTime::UNIX_EPOCH + Duration::from_millis(now.get().clamp(0, 1 << 47).unsigned_abs());
+    let time = humantime::format_rfc3339_millis(time).to_string().replace(['-', ':', '.'], "");
+    format!("{number:06}-{time}-{:08x}", random >> 32)
+}
+
+/// Id of the run that has written the object `name`.
+pub(crate) fn run_of(name: &str) -> &str {
+    name.split(['.', '~']).next().unwrap_or(name)
+}
+
+/// Number of the run that has written the object `name`. `None` for any other file in the store's directory.
+pub(crate) fn number_of(name: &str) -> Option<u64> {
+    let (number, rest) = run_of(name).split_once('-')?;
+    let (time, random) = rest.split_once("Z-")?;
+    number.parse().ok().filter(|_| time.len() == 18 && random.len() == 8)
+}
+
+pub(crate) fn is_ours(name: &str) -> bool {
+    number_of(name).is_some()
+}
+
+/// Returns true if `name` is that of the manifest of a complete backup.
+pub(crate) fn is_complete(name: &str) -> bool {
+    is_ours(name) && name == run_of(name)
+}
+
+/// Sorts names by their runs, the oldest first.
+pub(crate) fn sort_by_age(names: &mut [String]) {
+    names.sort_by_cached_key(|name| (number_of(name), name.clone()));
+}
+
+pub(crate) fn marker_of(name: &str) -> String {
+    format!("{}.running", run_of(name))
+}
+
+pub(crate) fn progress_of(name: &str) -> String {
+    format!("{}.progress", run_of(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn order_of_runs_follows_their_numbers_and_no_clock() {
+        let from_the_future = new_id(999_999, Timestamp::new(2_000_000_000_000), 0);
+        let later = new_id(1_000_000, Timestamp::new(1_000_000_000_000), 0);
+        let mut names = [later.clone(), from_the_future.clone()];
+        sort_by_age(&mut names);
+        assert_eq!(names, [from_the_future, later]);
+    }
+
+    #[test]
+    fn other_files_are_no_objects_of_a_run() {
+        for name in ["identity", "12-notes.txt", "20261230T101500123Z-5f3a9c01"] {
+            assert!(!is_ours(name), "{name}");
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! The frame of objects whose hashes are stored nowhere else.
+//!
+//! ```text
+//!   BLAKE3 hash of the rest (32)   format (1)   a message, in Protocol Buffers
+//! ```
+
+use bytes::Bytes;
+use prost::Message;
+use quipu_objects::StoreError;
+use quipu_protocol::Digest;
+
+use crate::error::BackupError;
+
+const FORMAT: u8 = 2;
+
+pub(crate) fn seal(message: &impl Message) -> Bytes {
+    let content = [&[FORMAT], &message.encode_to_vec()[..]].concat();
+    [Digest::of(&content).as_bytes(), &content[..]].concat().into()
+}
+
+/// Checks and decodes the `object` with that `name`.
+pub(crate) fn open<M: Message + Default>(name: String, object: &[u8]) -> Result<M, BackupError> {
+    match object.split_first_chunk().filter(|(hash, content)| Digest::of(content).as_bytes() == *hash) {
+        Some((_, [FORMAT, message @ ..])) => M::decode(message).map_err(|_| StoreError::Damaged(name).into()),
+        Some((_, [found, ..])) => Err(BackupError::Format { name, found: *found, expected: FORMAT }),
+        _ => Err(StoreError::Damaged(name).into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn newer_format_is_told_from_damage() {
+        let open = |object: &[u8]| open::<String>(String::new(), object);
+        let newer = [Digest::of(&[3]).as_bytes(), &[3][..]].concat();
+        assert!(matches!(open(&newer), Err(BackupError::Format { found: 3, .. })));
+        let object = seal(&"content".to_owned());
+        for at in 0..object.len() {
+            let mut changed = object.to_vec();
+            changed[at] ^= 2;
+            assert!(matches!(open(&changed), Err(BackupError::Store(StoreError::Damaged(_)))));
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! `quipu backup prune`.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use clap::Args;
+use quipu_backup::{Backups, Retention};
+use quipu_output::{self as output, counted};
+use quipu_sdk::Timestamp;
+
+use crate::failure::Failure;
+
+/// Delete backups, and the objects that no backup needs. Without flags, all backups stay.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  quipu backup prune --keep 3 --keep-for 30d")]
+pub(super) struct PruneArguments {
+    /// Keep the newest N backups of each cluster and pattern. Those with a known problem do not count.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    keep: Option<u64>,
+    /// Keep the backups that are at most this much older than the newest one.
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    keep_for: Option<Duration>,
+    /// Delete this backup, even if it is damaged or incomplete.
+    #[arg(long, conflicts_with_all = ["keep", "keep_for"])]
+    id: Option<String>,
+    /// Only name the backups that would be deleted.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl PruneArguments {
+    pub(super) async fn run(self, backups: &Backups, now: Timestamp) -> Result<(), Failure> {
+        let mut ids = Vec::from_iter(self.id);
+        if self.keep.is_some() || self.keep_for.is_some() {
+            let retention = Retention { count: self.keep.unwrap_or(1), age: self.keep_for };
+            ids = retention.expired(&backups.list(None).await?, now);
+        }
+        let count = counted(ids.len() as u64, "backup", "backups");
+        let mut screen = output::for_people();
+        if self.dry_run {
+            writeln!(screen, "would delete {count}")?;
+            for id in &ids {
+                writeln!(screen, "  {id}")?;
+            }
+            return Ok(());
+        }
+        let pruned = backups.prune(&ids).await?;
+        for id in &pruned.unreadable {
+            crate::report(&format!(
+                "backup {id} cannot be read, so its objects and all older ones stay: to delete it, run \
+                 `quipu backup prune --id {id}`"
+            ));
+        }
+        Ok(writeln!(screen, "deleted {count} and {}", counted(pruned.objects, "object", "objects"))?)
+    }
+}

@@ -1,0 +1,96 @@
+//! Damage and keys in a store with several backups.
+
+use std::fs;
+use std::path::Path;
+
+use quipu_tests::Cluster;
+
+use super::{appends, back_up, files, quipu, reads, with_keys};
+
+fn damage(file: &Path) {
+    let mut content = fs::read(file).expect("is read");
+    *content.last_mut().expect("is not empty") ^= 1;
+    fs::write(file, content).expect("is written");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_object_is_reported_for_each_backup_and_no_new_one_builds_on_it() {
+    let cluster = &Cluster::start(1).await;
+    let store = &cluster.directory().join("store");
+    cluster.create("orders").await;
+    appends(cluster, "orders", "first\n").await;
+    let first = back_up(cluster, store).await;
+    damage(&files(&store.join("data"))[0]);
+    let second = back_up(cluster, store).await;
+
+    let verified = quipu(cluster, store, ["backup", "verify"]).is_refused().await.mentions("2 of 2 backups");
+    verified.shows(&format!("{first} cannot be restored")).shows(&format!("{second} cannot be restored"));
+    let third = back_up(cluster, store).await;
+
+    quipu(cluster, store, ["backup", "verify"]).is_refused().await.shows(&format!("{third} is intact"));
+    quipu(cluster, store, ["backup", "prune", "--keep", "1"]).succeeds().await.shows("deleted 2 backups and 1 object");
+    quipu(cluster, store, ["backup", "verify"]).succeeds().await;
+    assert_eq!(files(&store.join("damaged")), Vec::<std::path::PathBuf>::new());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_manifest_blocks_no_other_backup() {
+    let cluster = &Cluster::start(1).await;
+    let store = &cluster.directory().join("store");
+    cluster.create("orders").await;
+    appends(cluster, "orders", "first\n").await;
+    back_up(cluster, store).await;
+    appends(cluster, "orders", "second\n").await;
+    let damaged = back_up(cluster, store).await;
+    damage(&store.join("backups").join(&damaged));
+
+    quipu(cluster, store, ["backup", "list"]).succeeds().await.shows("is damaged");
+    quipu(cluster, store, ["restore", "--prefix", "old-"]).is_refused().await.mentions("with --id");
+    back_up(cluster, store).await;
+    quipu(cluster, store, ["backup", "prune", "--keep", "1"]).succeeds().await.mentions(&format!("--id {damaged}"));
+    quipu(cluster, store, ["restore", "--prefix", "copy-"]).succeeds().await;
+    reads(cluster, "copy-orders", "first\nsecond\n").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn last_backup_with_a_deleted_log_can_be_found() {
+    let cluster = &Cluster::start(1).await;
+    let store = &cluster.directory().join("store");
+    cluster.create("orders").await;
+    appends(cluster, "orders", "first\n").await;
+    let with_orders = back_up(cluster, store).await;
+    cluster.quipu(["log", "delete", "orders", "--yes"]).succeeds().await;
+    back_up(cluster, store).await;
+
+    quipu(cluster, store, ["restore", "orders"]).is_refused().await.mentions("quipu backup list 'orders'");
+    let listed = quipu(cluster, store, ["backup", "list", "orders", "--json"]).succeeds().await.json();
+    assert!(listed[0]["id"] == with_orders && listed[1].is_null(), "{listed}");
+    quipu(cluster, store, ["backup", "show", "--id", &with_orders]).succeeds().await.shows("orders  0..1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_is_written_with_one_key_until_that_is_changed() {
+    let cluster = &Cluster::start(1).await;
+    let store = &cluster.directory().join("store");
+    cluster.create("orders").await;
+    appends(cluster, "orders", "first\n").await;
+    let create = || quipu(cluster, store, ["backup", "create", "--full"]);
+    let verify = || quipu(cluster, store, ["backup", "verify"]);
+    with_keys(cluster, "a", create()).succeeds().await;
+
+    create().is_refused().await.mentions("name its key file");
+    with_keys(cluster, "b", create()).is_refused().await.mentions("the key file lacks");
+    with_keys(cluster, "ba", create()).succeeds().await;
+    with_keys(cluster, "a", verify()).succeeds().await;
+
+    fs::remove_file(store.join("backups/identity")).expect("is removed");
+    with_keys(cluster, "b", create()).is_refused().await.mentions("the key file lacks");
+    // This change fails at the first part, whose key it lacks.
+    with_keys(cluster, "b", quipu(cluster, store, ["backup", "rekey"])).is_refused().await;
+    with_keys(cluster, "ba", quipu(cluster, store, ["backup", "prune"])).is_refused().await.mentions("being changed");
+    with_keys(cluster, "ba", quipu(cluster, store, ["backup", "rekey"])).succeeds().await;
+
+    with_keys(cluster, "a", create()).is_refused().await.mentions("the key file lacks");
+    with_keys(cluster, "b", create()).succeeds().await;
+    with_keys(cluster, "b", verify()).succeeds().await;
+}
