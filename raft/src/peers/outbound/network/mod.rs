@@ -4,11 +4,13 @@
 //! Heartbeats and votes use the control stream. Appends and snapshots use the data stream, with
 //! several appends in flight, in order.
 
+mod appends;
+mod ballots;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use futures_util::future::{join, try_join_all};
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
@@ -20,23 +22,17 @@ use openraft::raft::{
 use parking_lot::Mutex;
 use prost::Message;
 use quipu_formats::peer::{self, Reply, Request, reply, request};
-use quipu_protocol::{LogId, NodeId, ReplicaId, Term};
-use quipu_storage::journal::{EntryId, ReplicaKey};
+use quipu_protocol::{LogId, NodeId, ReplicaId};
 
-use super::commit_notices::{Combined, CommitNotices};
+use self::appends::Appends;
 use super::link::CallError;
-use super::matched::{AppendReply, Contradiction, Matched};
-use super::vetoes::Veto;
-use crate::group::SpareFollower;
+use super::matched::{AppendReply, Matched};
 use crate::peers::Peers;
-use crate::peers::bounds::{
-    FIRST_BACKOFF, MAX_APPEND_BYTES_IN_FLIGHT, MAX_APPENDS_IN_FLIGHT, MAX_BACKOFF, MAX_VOTE_WAIT, payload_bytes,
-};
+use crate::peers::bounds::{FIRST_BACKOFF, MAX_BACKOFF, payload_bytes};
 use crate::peers::framing::StreamKind;
 use crate::peers::framing::buffers::Buffers;
 use crate::peers::framing::convert::{self, RaftSnapshot};
 use crate::peers::framing::pieces::Flow;
-use crate::runtime::InFlight;
 use crate::types::{AppendAnswer, Member, TypeConfig, Vote};
 
 type RpcError = RPCError<TypeConfig>;
@@ -75,51 +71,6 @@ impl GroupNetwork {
             Ok(reply::Kind::Agrees(agrees)) => Some(agrees),
             Ok(_) | Err(_) => None,
         })
-    }
-
-    /// Checks that this replica's vote may count for a candidate whose log ends with `last`: see
-    /// [`vetoes`](super::vetoes). The `other` replica of the ballot is not asked, because Raft compares its log.
-    pub(in crate::peers) async fn check_candidate(&self, other: ReplicaId, last: Option<EntryId>) -> Result<(), Veto> {
-        let (peers, key) = (&self.peers, ReplicaKey { group: self.group, replica: self.from });
-        let Some(local) = peers.registry().get(self.group) else { return Ok(()) };
-        let (status, has_followed) = (local.endpoint.status(), local.endpoint.has_followed());
-        drop(local);
-        let voters = peers.vetoes.lock().voters_to_ask(key, &status, has_followed, last);
-        let answers = voters.into_iter().filter(|(voter, _)| *voter != other).map(|it| self.ask_for_veto(it, last));
-        try_join_all(answers).await.map(drop).inspect_err(|veto| {
-            quipu_protocol::point!("candidate-vetoed");
-            if peers.vetoes.lock().on_veto(key, peers.environment().clock.monotonic()) {
-                tracing::warn!(group = self.group.get(), reason = %veto, "veto has expired without a leader");
-            }
-        })
-    }
-
-    async fn ask_for_veto(&self, (voter, node): (ReplicaId, NodeId), last: Option<EntryId>) -> Result<(), Veto> {
-        let (peers, key) = (&self.peers, ReplicaKey { group: self.group, replica: self.from });
-        let is_awaited = || {
-            let last_message = peers.disk_history.lock().last_message(node);
-            peers.vetoes.lock().awaits(node, last_message, peers.environment().clock.monotonic())
-        };
-        let link = self.to(voter.get(), &Member { node }, StreamKind::Control);
-        let question = request::Kind::CheckCandidate(peer::CheckCandidate { last: last.map(convert::send_entry_id) });
-        let ask = || link.send(StreamKind::Control, FlowKind::Ballot, question);
-        if !is_awaited() {
-            // This opens the link, which ends the absence of a node that is back.
-            drop(ask());
-            return Ok(());
-        }
-        peers.resume_links(node);
-        match ask().await {
-            Ok(reply::Kind::Agrees(true)) => peers.vetoes.lock().on_accepted(key, voter, last),
-            Ok(_) => return Err(Veto::NewerLog(node)),
-            Err(CallError::Refused(_)) => {}
-            Err(CallError::Unreachable(_)) if Box::pin(peers.is_down(node)).await => {
-                peers.vetoes.lock().on_absent(node);
-            }
-            Err(_) if is_awaited() => return Err(Veto::NoAnswer(node)),
-            Err(_) => {}
-        }
-        Ok(())
     }
 
     fn to(&self, target: u64, member: &Member, stream_kind: StreamKind) -> ReplicaLink {
@@ -289,54 +240,6 @@ impl ReplicaLink {
         self.peers.registry().get(self.group).filter(|local| local.replica == self.from)?.endpoint.retained()
     }
 
-    /// Requests a vote or a pre-vote.
-    async fn ballot(
-        &self,
-        rpc: &VoteRequest<TypeConfig>,
-        kind: fn(peer::Vote) -> request::Kind,
-    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let reply = self.ask_until_saved(rpc, kind);
-        // A candidate votes for itself.
-        let network = GroupNetwork::new(Arc::clone(&self.peers), self.group, self.from);
-        let own_vote = network.check_candidate(self.to, rpc.last_log_id.as_ref().map(crate::types::entry_id));
-        let (reply, own_vote) = join(reply, own_vote).await;
-        match reply {
-            Ok(reply::Kind::Vote(vote) | reply::Kind::PreVote(vote)) => {
-                let response = convert::receive_vote_reply(vote).map_err(|error| unreachable(&error))?;
-                convert::check_answer(&response.vote, rpc.vote.leader_id.term).map_err(|error| unreachable(&error))?;
-                Ok(VoteResponse::new(response.vote, response.last_log_id, response.vote_granted && own_vote.is_ok()))
-            }
-            Ok(_) => Err(unreachable(&WrongReply)),
-            Err(error) => Err(self.failed(RPCTypes::Vote)(error)),
-        }
-    }
-
-    /// Sends a ballot, and repeats it for as long as the voter is saving its vote and the candidate needs that vote.
-    async fn ask_until_saved(
-        &self,
-        rpc: &VoteRequest<TypeConfig>,
-        kind: fn(peer::Vote) -> request::Kind,
-    ) -> Result<reply::Kind, CallError> {
-        let clock = &self.peers.environment().clock;
-        let started = clock.monotonic();
-        loop {
-            let reply = self.send(StreamKind::Control, FlowKind::Ballot, kind(convert::send_vote(rpc))).await?;
-            if !matches!(reply, reply::Kind::VotePending(_)) {
-                return Ok(reply);
-            }
-            let waited = clock.monotonic().saturating_sub(started);
-            if waited >= MAX_VOTE_WAIT || !self.awaits_vote(Term::new(rpc.vote.leader_id.term)) {
-                return Err(CallError::Timeout(waited));
-            }
-        }
-    }
-
-    /// Tells the candidate that a vote in `term` is pending. Returns false if it does not need that vote any more.
-    fn awaits_vote(&self, term: Term) -> bool {
-        let candidate = self.peers.registry().get(self.group).filter(|local| local.replica == self.from);
-        candidate.is_some_and(|candidate| candidate.endpoint.on_vote_pending(term))
-    }
-
     /// Converts a failed call for openraft. After all errors except a timeout, it pauses.
     fn failed(&self, action: RPCTypes) -> impl Fn(CallError) -> RpcError + Send + use<> {
         let (id, target) = (self.from.get(), self.to.get());
@@ -458,155 +361,5 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
             longest = MAX_BACKOFF.min(longest * 2);
             Some(wait)
         })))
-    }
-}
-
-/// Appends to one replica: several in flight, answered in order.
-struct Appends<'s, S> {
-    link: &'s ReplicaLink,
-    pipeline: u64,
-    /// `None` once the input has ended.
-    input: Option<S>,
-    notices: CommitNotices,
-    spare: Arc<SpareFollower>,
-    under_way: InFlight<dyn Future<Output = Sent> + Send>,
-    bytes: usize,
-    /// An answered append that comes after notices which are not answered yet.
-    answered: Option<Sent>,
-}
-
-/// An append and its answer.
-struct Sent {
-    previous: Option<crate::types::RaftLogId>,
-    last: Option<crate::types::RaftLogId>,
-    bytes: usize,
-    /// See [`Combined::replaces`].
-    replaces: usize,
-    answer: Result<AppendReply, RpcError>,
-}
-
-impl<'s, S> Appends<'s, S>
-where
-    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
-{
-    fn new(link: &'s ReplicaLink, input: S) -> Self {
-        let pipeline = link.peers.next_pipeline.fetch_add(1, Ordering::Relaxed);
-        let (notices, under_way) = (CommitNotices::default(), InFlight::new());
-        Self {
-            link,
-            pipeline,
-            input: Some(input),
-            spare: link
-                .peers
-                .registry()
-                .get(link.group)
-                .map(|local| local.endpoint.spare_follower())
-                .unwrap_or_default(),
-            notices,
-            under_way,
-            bytes: 0,
-            answered: None,
-        }
-    }
-
-    /// Returns the next answer. A failure is the last one.
-    async fn next(state: Option<Box<Self>>) -> Option<(Result<AppendResult<TypeConfig>, RpcError>, Option<Box<Self>>)> {
-        let mut state = state?;
-        if let Some(sent) = state.answered.take() {
-            return Some(state.answer(sent));
-        }
-        let clock = &state.link.peers.environment().clock;
-        loop {
-            state.notices.is_unread = state.link.is_unread.load(Ordering::Relaxed);
-            let has_input = state.input.is_some();
-            let next = async {
-                state.spare.wait(state.link.to, &**clock).await;
-                next_of(&mut state.input).await
-            };
-            let deadline = state.notices.deadline();
-            let is_due = async { clock.sleep(deadline.unwrap_or_default().saturating_sub(clock.monotonic())).await };
-            let room = state.under_way.is_empty()
-                || (state.under_way.len() < MAX_APPENDS_IN_FLIGHT && state.bytes < MAX_APPEND_BYTES_IN_FLIGHT);
-            tokio::select! {
-                biased;
-                Some(sent) = state.under_way.oldest() => {
-                    state.bytes -= sent.bytes;
-                    return Some(state.answer(sent));
-                }
-                request = next, if room && has_input => match request {
-                    Some(request) => {
-                        let appends = state.notices.on_append(request, clock.monotonic());
-                        appends.into_iter().flatten().for_each(|append| state.send(append));
-                    }
-                    None => {
-                        state.input = None;
-                        state.send_notice();
-                    }
-                },
-                () = is_due, if deadline.is_some() => state.send_notice(),
-                else => return None,
-            }
-        }
-    }
-
-    fn send_notice(&mut self) {
-        if let Some(notice) = self.notices.flush() {
-            self.send(notice);
-        }
-    }
-
-    fn send(&mut self, Combined { append: request, replaces }: Combined) {
-        let bytes = request.entries.iter().map(payload_bytes).sum();
-        let previous = request.prev_log_id;
-        let last = request.last_log_id();
-        self.bytes += bytes;
-        let answer = self.link.append(&request, self.pipeline);
-        self.under_way.push(answer.map(move |answer| Sent { previous, last, bytes, replaces, answer }).boxed());
-    }
-
-    fn answer(mut self: Box<Self>, sent: Sent) -> (Result<AppendResult<TypeConfig>, RpcError>, Option<Box<Self>>) {
-        // A failure ends the stream, so that it needs only one answer.
-        if sent.replaces > 0 && sent.answer.as_ref().is_ok_and(|answered| answered.response.is_success()) {
-            quipu_protocol::point!("commit-notice-replaced");
-            let previous = sent.previous;
-            self.answered = Some(Sent { replaces: sent.replaces - 1, ..sent });
-            return (Ok(Ok(previous)), Some(self));
-        }
-        let check = |answered| self.link.matched.lock().check(sent.previous, sent.last, answered);
-        let answer = sent.answer.and_then(|answered| {
-            check(answered).map_err(|error| {
-                if let Contradiction::Reverted { boot } = error {
-                    self.link.peers.disk_reverted(self.link.node, boot);
-                }
-                unreachable(&error)
-            })
-        });
-        match answer {
-            Ok(response) => {
-                // Appends after a failure were refused as well.
-                let goes_on = response.is_success();
-                if let Some(last) = sent.last.filter(|_| goes_on) {
-                    self.spare.on_acknowledged(self.link.to, last.index, self.link.is_unread.load(Ordering::Relaxed));
-                }
-                (
-                    response.into_result(sent.previous, sent.last).map_err(|error| unreachable(&error)),
-                    goes_on.then_some(self),
-                )
-            }
-            Err(error) => (Err(error), None),
-        }
-    }
-}
-
-impl<S> Drop for Appends<'_, S> {
-    fn drop(&mut self) {
-        self.spare.on_stream_end(self.link.to);
-    }
-}
-
-async fn next_of<S: Stream + Unpin>(input: &mut Option<S>) -> Option<S::Item> {
-    match input {
-        Some(input) => input.next().await,
-        None => None,
     }
 }
