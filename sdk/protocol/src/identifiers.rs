@@ -150,6 +150,13 @@ impl Sequence {
         debug_assert!(self.0 >= 0, "a sequence is not negative");
         Self(((self.0 as i64 + count as i64) & 0x7fff_ffff) as i32)
     }
+
+    /// Returns true if `later` is ahead of this sequence, by less than half of the range in which sequences wrap.
+    #[must_use]
+    pub const fn precedes(self, later: Self) -> bool {
+        let distance = later.0.wrapping_sub(self.0) & i32::MAX;
+        distance > 0 && distance < 1 << 30
+    }
 }
 
 #[cfg(test)]

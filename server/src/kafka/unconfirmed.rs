@@ -75,7 +75,7 @@ impl Unconfirmed {
         }
         let position = match streams.get(&id.stream).filter(|stream| now < stream.received_at + EXPIRY) {
             None => Position::Oldest,
-            Some(stream) if precedes(stream.last, id.sequence) => Position::Later,
+            Some(stream) if stream.last.precedes(id.sequence) => Position::Later,
             Some(_) => Position::Repeated,
         };
         let new = Stream { last: id.sequence, received_at: now, refusal: None };
@@ -109,11 +109,6 @@ impl Unconfirmed {
 /// Returns true for the errors of a log that lacks the batch before this one.
 fn reports_gap(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER | ErrorCode::UNKNOWN_PRODUCER_ID)
-}
-
-/// Sequences wrap at 2³¹.
-fn precedes(earlier: Sequence, later: Sequence) -> bool {
-    (1..1 << 30).contains(&(later.get().wrapping_sub(earlier.get()) & i32::MAX))
 }
 
 #[cfg(test)]

@@ -172,7 +172,7 @@ impl Partition {
         if let Some(producer) = header.producer
             && position == Position::Oldest
             && replica.would_resume(producer, newcomers)
-            && !permit.shared().resumptions.is_retry(self.id, producer)
+            && !permit.shared().resumptions.is_retry(self.id, producer, user)
         {
             // An earlier batch may be on its way to a former leader. A client repeats its batches in their order.
             return Err(v1::Error::outcome_unknown(
