@@ -115,6 +115,20 @@ impl TopicName {
     /// Maximum number of partitions of a topic.
     pub const MAX_PARTITIONS: u32 = 10_000;
 
+    /// Refuses the names of the topics in which Kafka keeps offsets and transactions, for a new log or topic. An empty
+    /// one would show a lag monitor that no group lags.
+    ///
+    /// # Errors
+    /// The reason, in a sentence.
+    pub fn check_not_reserved(name: &str) -> Result<(), String> {
+        if matches!(name, "__consumer_offsets" | "__transaction_state") {
+            return Err(format!(
+                "{name} is reserved: Quipu describes groups and transactions only by their own requests"
+            ));
+        }
+        Ok(())
+    }
+
     /// Name of the log of a partition: `orders/3`.
     ///
     /// # Panics

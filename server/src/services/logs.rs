@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quipu_protocol::{ClusterId, LogConfig, LogId, LogName, LogPattern, NodeAddress, Offset, UserName, v1};
+use quipu_protocol::{ClusterId, LogConfig, LogId, LogName, LogPattern, NodeAddress, Offset, TopicName, UserName, v1};
 use quipu_raft::{Hold, HoldPolicy, TrimError, Trimmed};
 
 use super::log::Log;
@@ -30,14 +30,9 @@ pub(super) async fn create_log(
     created.await.map_err(error_mapping::of_create_log)
 }
 
-/// Refuses the names of the topics in which Kafka keeps offsets and transactions. An empty one would show a lag monitor
-/// that no group lags.
+/// See [`TopicName::check_not_reserved`].
 pub(crate) fn check_not_internal_to_kafka(name: &str) -> Result<(), v1::Error> {
-    if matches!(name, "__consumer_offsets" | "__transaction_state") {
-        let reason = format!("{name} is reserved: Quipu describes groups and transactions only by their own requests");
-        return Err(v1::Error::invalid_argument("name", reason));
-    }
-    Ok(())
+    TopicName::check_not_reserved(name).map_err(|reason| v1::Error::invalid_argument("name", reason))
 }
 
 pub(super) async fn alter_log(

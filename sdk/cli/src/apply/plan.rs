@@ -60,7 +60,10 @@ pub(super) fn changes(present: &Definitions, wanted: &Definitions) -> Result<Vec
             None if [present, wanted].iter().any(|it| it.topics.contains_key(topic)) => {
                 return Err(format!("log {name}: the name belongs to the topic {topic}"));
             }
-            None => steps.push(Operation::CreateLog(name.clone(), *config).step(&format!("+ log {name}: {config}"))),
+            None => {
+                TopicName::check_not_reserved(name.as_str())?;
+                steps.push(Operation::CreateLog(name.clone(), *config).step(&format!("+ log {name}: {config}")));
+            }
             Some((id, before)) => {
                 let difference = Difference::of(format!("log {name}"), before, config)?;
                 steps.extend(difference.step(Operation::AlterLog(name.clone(), *id, difference.change)));
@@ -72,10 +75,11 @@ pub(super) fn changes(present: &Definitions, wanted: &Definitions) -> Result<Vec
             None if present.logs.contains_key(name.as_str()) => {
                 return Err(format!("topic {name}: the name belongs to a log"));
             }
-            None => steps.push(
-                Operation::CreateTopic(name.clone(), topic.clone())
-                    .step(&format!("+ topic {name}: partitions {}, {}", topic.partitions, topic.config)),
-            ),
+            None => {
+                TopicName::check_not_reserved(name.as_str())?;
+                let line = format!("+ topic {name}: partitions {}, {}", topic.partitions, topic.config);
+                steps.push(Operation::CreateTopic(name.clone(), topic.clone()).step(&line));
+            }
             Some((_, before)) => steps.extend(topic_change(name, before, topic)?),
         }
     }
@@ -191,6 +195,15 @@ impl Difference {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn plan_refuses_the_names_that_a_node_would_refuse() {
+        let present = Definitions::parse("").expect("valid");
+        for text in ["[logs.__consumer_offsets]", "[topics.__transaction_state]\npartitions = 1"] {
+            let refusal = changes(&present, &Definitions::parse(text).expect("valid")).err();
+            assert!(refusal.is_some_and(|reason| reason.contains("is reserved")), "{text}");
+        }
+    }
 
     #[test]
     fn only_changes_that_can_lose_something_need_the_flag() {
