@@ -173,8 +173,8 @@ impl GroupCoordinator {
             }
             groups.insert(parsed, group);
         }
-        let mut transactions = TransactionalIds::from_stored(snapshot.transactional_ids, snapshot.last_transaction);
-        transactions.commits = snapshot.commits;
+        let transactions =
+            TransactionalIds::from_stored(snapshot.transactional_ids, snapshot.last_transaction, snapshot.commits);
         Ok(Self {
             time: GroupTime::from_snapshot(snapshot.time, snapshot.last_stamp),
             next_member: snapshot.next_member,

@@ -169,8 +169,8 @@ impl TransactionalIds {
         former.rows.into_values().for_each(|row| self.put(Row(row).recovered()));
     }
 
-    pub(super) fn from_stored(rows: Vec<TransactionalId>, last_number: u64) -> Self {
-        let mut ids = Self { last_number, ..Self::default() };
+    pub(super) fn from_stored(rows: Vec<TransactionalId>, last_number: u64, commits: u64) -> Self {
+        let mut ids = Self { last_number, commits, ..Self::default() };
         rows.into_iter().for_each(|row| ids.put(TransactionalId { number: row.number.min(last_number), ..row }));
         ids
     }

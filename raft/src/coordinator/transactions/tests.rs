@@ -30,9 +30,8 @@ impl Story {
         let before = self.ids.clone();
         let answer = self.ids.apply(command, Term::new(1), Timestamp::new(self.now));
         assert!(answer.is_ok() || self.ids == before);
-        let mut restored =
-            TransactionalIds::from_stored(self.ids.rows.values().cloned().collect(), self.ids.last_number);
-        restored.commits = self.ids.commits;
+        let rows = self.ids.rows.values().cloned().collect();
+        let restored = TransactionalIds::from_stored(rows, self.ids.last_number, self.ids.commits);
         assert_eq!(restored, self.ids);
         answer
     }
