@@ -71,7 +71,12 @@ impl Backups {
             Point::Offset(offset) => self.log_at_offset(log, offset.get(), cut).await?,
             Point::Time(time) => self.log_at_time(log, time.get(), cut).await?,
         };
-        Ok(found.and_then(|at_point| check_is_kept(log, at_point.end).map(|()| at_point)))
+        if let Ok(at_point) = &found
+            && let Err(reason) = check_is_kept(log, at_point.end)
+        {
+            return Ok(Err(reason));
+        }
+        Ok(found)
     }
 
     async fn log_at_offset(

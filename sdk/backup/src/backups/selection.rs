@@ -1,7 +1,7 @@
 //! Reduces a backup to the logs, the names and the point that a restore asks for.
 //!
 //! A backup has only the last state of each cursor and of each group's offsets. One that has changed after the point
-//! cannot be restored as of that point. The restore then refuses, or leaves it out if it is told to.
+//! cannot be restored as of that point. The restore then refuses, unless its options say to omit such state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,7 +48,7 @@ pub(super) struct Selection {
     pub(super) id: String,
     /// Its logs have their new names and ends, and their tails among their parts.
     pub(super) manifest: Manifest,
-    /// By the id of the original log.
+    /// The parts of each log that are not restored, under the id of the original log.
     pub(super) cuts: BTreeMap<u64, LogCut>,
     pub(super) notes: BTreeSet<String>,
 }
