@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Run;
 use crate::cluster::Restoration;
-use crate::history::{Copies, Outcome};
+use crate::history::{Copies, Outcome, UNSEEN};
 use crate::workloads::{recreate, value_of};
 
 /// Limit for restoring and using a backup, on a machine without faults.
@@ -40,7 +40,8 @@ impl Run<'_> {
                 // Commands and WAL have no number.
                 let (offset, Some(value)) = (record.offset.get(), value_of(record.value.as_ref())) else { continue };
                 let mut originals = copies.get(log.as_str()).into_iter().flat_map(|log| log.values().flatten());
-                if let Some((_, original)) = originals.find(|(at, original)| *at == offset && *original != value) {
+                let differs = |original: u64| original != value && original != UNSEEN;
+                if let Some((_, original)) = originals.find(|(at, original)| *at == offset && differs(*original)) {
                     let details = format!("{log} has {original} at offset {offset}, and its recovered copy {value}");
                     self.violated("survived-records-are-the-same", details);
                 }
