@@ -130,6 +130,13 @@ groups:
         expr: quipu_archive_failing_logs > 0
         for: 5m
         labels: { severity: warning }
+      - alert: QuipuRecordsLost
+        expr: quipu_archive_lost_offsets > 0
+        labels: { severity: critical }
+      - alert: QuipuStoreUnusable
+        expr: quipu_archive_store_unusable > 0
+        for: 5m
+        labels: { severity: warning }
       - alert: QuipuUploadsBehind
         expr: quipu_archive_upload_lag_bytes > 1e9
         for: 15m

@@ -70,8 +70,11 @@ impl BackupCalls {
     }
 
     /// Calls `CutTransactions`.
-    pub async fn cut_transactions(&self) -> Result<v1::CutTransactionsResponse, RequestError> {
-        let call = |channel| async { client(channel).cut_transactions(v1::CutTransactionsRequest {}).await };
+    pub async fn cut_transactions(
+        &self,
+        request: v1::CutTransactionsRequest,
+    ) -> Result<v1::CutTransactionsResponse, RequestError> {
+        let call = |channel| async move { client(channel).cut_transactions(request).await };
         let answer = self.cluster.call_within(CUT_TIMEOUT, Target::Any, call).await;
         Ok(answer.map_err(CallError::into_request_error)?.value)
     }

@@ -72,6 +72,7 @@ mod requests;
 mod resync;
 mod staleness;
 pub mod system;
+mod tiers;
 mod topics;
 mod transaction_ref;
 mod transactions;
@@ -115,9 +116,9 @@ pub use quipu_protocol::v1::rebalance_step::Goal as RebalanceGoal;
 pub use quipu_protocol::v1::{
     ActivitySample, ArchiveStatus, ArchiveSummary, BackupReport, ConsumedPartition, ConsumerDescription,
     ConsumerGroupState, ConsumerGroupSummary, Detour, DiskAccount, GroupProblem, GroupProblems, InspectNodeResponse,
-    InspectedCursor, JournalCounters, KeyCompaction, LogContent, LogSelection, LowSpace, Move, NodeBalance, NodeLoad,
-    NodePhase, NodePlacement, PartitionOffset, PlacementPolicy, RebalancePlan, RebalanceStep, ServiceCounters,
-    TransactionDescription, TransactionState,
+    InspectedCursor, JournalCounters, KeyCompaction, LogContent, LogSelection, LostObject, LostRecords, LowSpace, Move,
+    NodeBalance, NodeLoad, NodePhase, NodePlacement, PartitionOffset, PlacementPolicy, RebalancePlan, RebalanceStep,
+    ServiceCounters, TransactionDescription, TransactionState,
 };
 pub use quipu_protocol::{
     ByteCount, Checkpoint, CheckpointId, CleanupPolicy, ClusterId, ConsumerGroupId, CursorName, CursorRefusal, Digest,
@@ -136,6 +137,7 @@ pub use resync::{
     SessionDescription,
 };
 pub use staleness::{Barrier, LocalOffsets, Staleness};
+pub use tiers::{CheckedTier, TierCheck, Tiers};
 pub use topics::{ChangedTopic, PartitionDescription, TopicAlteration, TopicConfig, TopicDescription, TopicSummary};
 pub use transaction_ref::{TransactionOutcome, TransactionRef};
 pub use transactions::{Transaction, TransactionalProducer};

@@ -1,7 +1,7 @@
 //! Trims, which move a log's start forward.
 
 use quipu_protocol::v1::records_client::RecordsClient;
-use quipu_protocol::{Offset, OffsetRange, v1};
+use quipu_protocol::{CheckpointId, Offset, OffsetRange, v1};
 
 use crate::cluster::Target;
 use crate::requests::decode;
@@ -27,20 +27,33 @@ impl Client {
     /// in the meantime. May be repeated. To repeat the call after another log may have been created
     /// under the name, name the log [by its id](LogRef::new).
     pub async fn trim(&self, log: impl Into<LogRef<'_>>, to: Offset) -> Result<OffsetRange, TrimError> {
-        self.trim_log(log.into(), to, false).await.map(|trimmed| trimmed.range)
+        self.trim_log(log.into(), to, v1::TrimRequest::default()).await.map(|trimmed| trimmed.range)
     }
 
     /// Same as [`trim`](Self::trim), but ignores holds. Holds of deleted records are
     /// ended and returned. If an attempt has ended holds and its answer was lost, the retry does
-    /// not return them.
+    /// not return them. Checkpoints before `to` are deleted.
     pub async fn trim_past_holds(&self, log: impl Into<LogRef<'_>>, to: Offset) -> Result<Trimmed, TrimError> {
-        self.trim_log(log.into(), to, true).await
+        self.trim_log(log.into(), to, v1::TrimRequest { force: true, ..Default::default() }).await
     }
 
-    async fn trim_log(&self, log: LogRef<'_>, to: Offset, force: bool) -> Result<Trimmed, TrimError> {
+    /// Same as [`trim_past_holds`](Self::trim_past_holds), but fails if it would delete other checkpoints than the
+    /// `deletable` ones.
+    pub async fn trim_past_holds_and(
+        &self,
+        log: impl Into<LogRef<'_>>,
+        to: Offset,
+        deletable: &[CheckpointId],
+    ) -> Result<Trimmed, TrimError> {
+        let deletable = Some(v1::CheckpointIds { ids: deletable.iter().map(|id| id.get()).collect() });
+        self.trim_log(log.into(), to, v1::TrimRequest { force: true, deletable, ..Default::default() }).await
+    }
+
+    /// `on_holds` has the fields that say what happens to holds.
+    async fn trim_log(&self, log: LogRef<'_>, to: Offset, on_holds: v1::TrimRequest) -> Result<Trimmed, TrimError> {
         let name = log.name();
         let log_id = log.settled(self.cluster()).await.map_err(|error| LogError::of(name, error))?.get();
-        let request = || v1::TrimRequest { log: name.to_string(), to: to.get(), force, log_id };
+        let request = || v1::TrimRequest { log: name.to_string(), to: to.get(), log_id, ..on_holds.clone() };
         let call = |channel| async { RecordsClient::new(channel).trim(request()).await };
         let answer = self.cluster().call(Target::Leader(name.clone()), call).await;
         decode(answer.map_err(|error| TrimError::of(name, error))?).map_err(TrimError::from)

@@ -24,6 +24,8 @@ pub const ALL: &[(&str, &str)] = &[
     ("append-waits-for-voters-with-space", "a follower was full, and an append waited until others had caught up"),
     ("archive-committed", "a pass replaced the archive of a log"),
     ("archive-written", "a pass stored all chunks and objects of an archive"),
+    ("backup-after-a-rollback", "a backup was made and restored after its cluster had gone back to a snapshot"),
+    ("backup-key-changed", "all backups were encrypted with another key"),
     ("backup-restored", "a backup was restored under another name"),
     ("batch-hidden-by-a-cut", "a backup left out a batch whose transaction was not committed at its cut"),
     (
@@ -34,6 +36,9 @@ pub const ALL: &[(&str, &str)] = &[
     ("transactions-restored", "a backup that was made beside transactions was restored and checked"),
     ("key-map-full", "a key compaction ended early, because it had too many keys"),
     ("object-deleted", "an unused object was deleted from the store"),
+    ("object-found-lost", "a node found that the store lacks an object of a log"),
+    ("other-store-noticed", "a node found that its store lacks the cluster's identity"),
+    ("store-unconfirmed", "too few nodes confirmed that they see the store as the caller does"),
     ("object-read", "records were read from the object store"),
     ("pass-begun", "a leader began to write an archive"),
     ("pass-overtaken-by-a-hold", "a key compaction was refused, because a hold had begun meanwhile"),

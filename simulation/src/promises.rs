@@ -62,6 +62,11 @@ pub const ALL: &[(&str, &str)] = &[
     ("archives-lose-nothing", "No read finds archived records lost, damaged or trimmed without a request."),
     ("deleted-logs-leave-no-objects", "The objects of a deleted log disappear from the store."),
     ("backups-keep-their-objects", "No object is deleted while a backup names it."),
+    ("backups-have-one-history", "After a rollback of its cluster, a backup has exactly the records of the log."),
+    (
+        "backups-have-one-key",
+        "After a change of the key, each backup that has reported success needs only the new one.",
+    ),
     (
         "backups-have-whole-transactions",
         "A backup has each transaction with all its records and its offset, or not at all, and all that committed before.",

@@ -33,7 +33,7 @@ pub use commands::{
     register, replace_replica,
 };
 pub use state::{Catalog, CatalogLog, CatalogNode, GroupKind, Move, Origin, Place, Policy, Survived, Topic, Zone};
-pub(crate) use state::{bootstrap_nodes, logs_matching};
+pub(crate) use state::{StoreId, bootstrap_nodes, logs_matching};
 
 use crate::machine::CompactionPoint;
 

@@ -106,16 +106,14 @@ impl LogCheckpoints {
     }
 
     pub(super) fn holds(&self) -> impl Iterator<Item = Hold> {
-        let hold = |kind, id, offset, until| Hold {
-            cursor: format!("{kind} {id}"),
-            owner: String::new(),
-            is_shared: true,
-            is_checkpoint: true,
-            offset,
-            until,
-        };
-        let kept = self.kept.iter().map(move |it| hold("checkpoint", it.id, it.offset, Timestamp::new(i64::MAX)));
-        kept.chain(self.uploads.iter().map(move |it| hold("upload", it.id, it.offset, it.until)))
+        let uploads = self.uploads.iter().map(|upload| hold_of("upload", upload.id, upload.offset, upload.until));
+        self.holds_except(&[]).chain(uploads)
+    }
+
+    /// The holds of the checkpoints that do not have one of these `ids`.
+    pub(super) fn holds_except(&self, ids: &[u64]) -> impl Iterator<Item = Hold> {
+        let others = self.kept.iter().filter(|checkpoint| !ids.contains(&checkpoint.id.get()));
+        others.map(|checkpoint| hold_of("checkpoint", checkpoint.id, checkpoint.offset, Timestamp::new(i64::MAX)))
     }
 
     /// Ends the uploads that have expired by the log time `now`.
@@ -336,4 +334,8 @@ impl LogCheckpoints {
             unswept_since,
         })
     }
+}
+
+fn hold_of(kind: &str, id: CheckpointId, offset: Offset, until: Timestamp) -> Hold {
+    Hold { cursor: format!("{kind} {id}"), owner: String::new(), is_shared: true, is_checkpoint: true, offset, until }
 }

@@ -211,6 +211,12 @@ pub enum ReadError {
     /// The disk or the metadata store failed. Nothing is known to be damaged.
     #[error("the log cannot be read now: {0}")]
     Unavailable(#[source] Arc<dyn std::error::Error + Send + Sync>),
+    /// The object store has lost the records.
+    #[error("the object store has lost {offsets}")]
+    Lost {
+        /// All consecutive offsets that are lost.
+        offsets: OffsetRange,
+    },
     /// The stored data is not what was written.
     #[error("the log cannot be read: {0}")]
     Storage(#[source] Arc<dyn std::error::Error + Send + Sync>),

@@ -138,6 +138,8 @@ pub enum HoldPolicy {
     EndOf(Vec<String>),
     /// The trim is done and the holds end.
     End,
+    /// Like [`End`](Self::End), but refused if it would delete other checkpoints than those with these ids.
+    EndWithCheckpoints(Vec<u64>),
 }
 
 /// Time within which a client retries a request that found no leader or no space. The SDK waits up to 500 ms.
@@ -325,16 +327,20 @@ impl LogReplica {
     /// Trimming again is harmless, whatever the outcome of the first attempt.
     pub async fn trim(&self, to: Offset, holds: HoldPolicy) -> Result<Trimmed, TrimError> {
         let Inner { group, commands, .. } = &*self.inner;
-        let (on_holds, deleted_users) = match holds {
-            HoldPolicy::Refuse => (stored::OnHolds::Refuse, Vec::new()),
-            HoldPolicy::EndOf(users) => (stored::OnHolds::Refuse, users),
-            HoldPolicy::End => (stored::OnHolds::End, Vec::new()),
-        };
         let LogConfig { retention_bytes, max_hold_bytes, .. } = self.settings();
         let over = group.view(|log| log.over_before(to, retention_bytes, max_hold_bytes, &*self.kv, self.key()));
         // While rows are unreadable, every hold counts as within its limit.
         let past_before = over.unwrap_or_default().get();
-        let trim = stored::Trim { to: to.get(), on_holds: on_holds.into(), past_before, deleted_users };
+        let mut trim = stored::Trim { to: to.get(), past_before, ..stored::Trim::default() };
+        match holds {
+            HoldPolicy::Refuse => {}
+            HoldPolicy::EndOf(users) => trim.deleted_users = users,
+            HoldPolicy::End => trim.set_on_holds(stored::OnHolds::End),
+            HoldPolicy::EndWithCheckpoints(ids) => {
+                trim.set_on_holds(stored::OnHolds::End);
+                trim.deletable = Some(quipu_protocol::v1::CheckpointIds { ids });
+            }
+        }
         match group.outcome_of(commands.now(LogCommand::Trim(trim))).await? {
             Ok(Trimmed { range, ended }) => Ok(Trimmed { range, ended: self.all_by_clock(ended) }),
             Err::<_, Vec<Hold>>(holds) => Err(TrimError::Held(self.all_by_clock(holds))),

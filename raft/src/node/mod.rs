@@ -15,6 +15,7 @@
 //! | `comparisons` | comparisons of sleeping replicas with peers |
 //! | `leadership` | transfers of leadership, and failover |
 //! | `replicas` | starts, heartbeats, sleep and wake-ups |
+//! | `tiers` | the search for lost objects, and their repair |
 //! | `readiness` | replicas that keep the node from being ready |
 //! | `reports` | the status of the node, its logs and its cluster |
 //! | `transactions` | calls between coordinators and participants; markers and timeouts |
@@ -46,6 +47,7 @@ mod repair;
 mod replicas;
 mod reports;
 mod table;
+mod tiers;
 mod transactions;
 
 pub use crate::gauge::Gauge;
@@ -65,4 +67,5 @@ pub use readiness::{Absences, Readiness};
 pub use recovery::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode, recover};
 pub use replicas::{LogHandle, WakeLane};
 pub use reports::{Broker, CursorLag, Location, Locations, MAX_INSPECTED, ObservedLog, Reports};
+pub use tiers::Tiers;
 pub use transactions::{TransactionLoad, Transactions};

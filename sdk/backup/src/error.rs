@@ -38,6 +38,9 @@ pub enum BackupError {
     /// The request does not fit the store or the backup. Nothing was changed.
     #[error("{0}")]
     Invalid(String),
+    /// A change of the store's key has begun, and not ended.
+    #[error("the key of the store is being changed: wait for `quipu backup rekey`, or run it again")]
+    KeyIsChanging,
     /// The backup does not say what some logs, cursors or groups had at the point of a restore. Nothing was changed.
     #[error("the backup does not have everything as of that point:\n  {}", .0.join("\n  "))]
     NotOfThatPoint(Vec<String>),

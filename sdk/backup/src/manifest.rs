@@ -100,6 +100,10 @@ pub(crate) struct SavedLog {
     /// Extent of the key compaction when the first part was copied.
     #[prost(message, required, tag = "10")]
     pub(crate) compaction: v1::KeyCompaction,
+    /// Checksums at the ends that earlier runs have seen beyond their parts, and that no run has confirmed yet. The
+    /// markers that say which transactions of these parts are committed lie before those ends.
+    #[prost(message, repeated, tag = "11")]
+    pub(crate) unconfirmed_ends: Vec<History>,
 }
 
 /// The checksum that a log had at an offset.
@@ -175,6 +179,16 @@ impl SavedLog {
         let (name, number) = self.name.rsplit_once('/')?;
         let position = topics.binary_search_by(|topic| topic.name.as_str().cmp(name)).ok()?;
         Some((&topics[position], number.parse().ok()?))
+    }
+
+    /// Prepares the copy of an earlier run for its continuation.
+    pub(crate) fn reopen(&mut self) {
+        self.tail.clear();
+        let end = History { offset: self.state.end, checksum: self.state.end_checksum };
+        let is_beyond_parts = self.history.is_some_and(|history| history.offset < end.offset);
+        if is_beyond_parts && !self.unconfirmed_ends.contains(&end) {
+            self.unconfirmed_ends.push(end);
+        }
     }
 
     /// Offset of the first record that both the parts and the tail lack.

@@ -46,6 +46,7 @@ mod state_file;
 mod status;
 mod stdout;
 mod tail;
+mod tier;
 mod top;
 mod topic;
 pub mod transaction;
@@ -93,6 +94,8 @@ enum Command {
     Resync(resync::ResyncArguments),
     Backup(backup::BackupArguments),
     Restore(backup::RestoreArguments),
+    #[command(subcommand)]
+    Tier(tier::TierCommand),
     #[command(subcommand)]
     Writer(writer::WriterCommand),
     #[command(subcommand)]
@@ -160,6 +163,7 @@ impl ClientCommand {
             Command::Certs(command) => command.run(connection, environment).await,
             Command::Backup(arguments) => arguments.run(connection, environment, cloud).await,
             Command::Restore(arguments) => arguments.run(&client()?, environment, cloud).await,
+            Command::Tier(command) => command.run(&client()?, environment, cloud).await,
             Command::Transaction(command) => command.run(&client()?).await,
             Command::Cursor(command) => command.run(&client()?).await,
             Command::Checkpoint(command) => command.run(&client()?).await,

@@ -284,6 +284,11 @@ refusals! {
         status: DataLoss, retry: OtherReplica, changed: Nothing,
         message: why;
 
+    /// The object store has lost the records at these `offsets`.
+    records_lost(offsets: OffsetRange) => RecordsLost { start: offsets.start().get(), end: offsets.end().get() },
+        status: DataLoss, retry: Never, changed: Nothing,
+        message: format!("the object store has lost the records at offsets {offsets}: see `quipu tier check`");
+
     /// `node` has no replica of the log. `replicas` are the nodes that have one.
     no_such_replica(node: NodeId, replicas: Vec<v1::Peer>) => NoSuchReplica { node: node.get(), replicas },
         status: FailedPrecondition, retry: OtherReplica, changed: Nothing,
@@ -485,6 +490,7 @@ pub(crate) fn one_of_each_kind() -> Vec<v1::Error> {
         v1::Error::outcome_unknown("the leader was lost"),
         v1::Error::unavailable("no leader"),
         v1::Error::damaged(node, "entry 7 fails its checksum"),
+        v1::Error::records_lost(OffsetRange::new(Offset::new(5), Offset::new(9))),
         v1::Error::no_such_replica(node, vec![peer(1)]),
         v1::Error::too_stale(v1::TooStale { node: 4, age_ms: Some(9), ..v1::TooStale::default() }),
         v1::Error::not_yet_applied(node, Offset::new(9), Offset::new(5)),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_protocol::batch::BatchError;
-use quipu_protocol::{ClusterId, LogId, LogName, NodeId, Offset};
+use quipu_protocol::{ClusterId, LogId, LogName, NodeId, Offset, OffsetRange};
 
 use super::RequestError;
 
@@ -56,6 +56,12 @@ pub enum ReadError {
         node: NodeId,
         /// The node's message.
         message: String,
+    },
+    /// The object store has lost the next records. A new reader can continue at the end of `offsets`.
+    #[error("the object store has lost the records at offsets {offsets}: see `quipu tier check`")]
+    Lost {
+        /// All consecutive offsets that are lost.
+        offsets: OffsetRange,
     },
     /// The chosen replica's data may be older than the reader accepts.
     #[error(

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::v1::records_client::RecordsClient;
-use quipu_protocol::{LogId, LogName, NodeId, Offset, Timestamp, v1};
+use quipu_protocol::{LogId, LogName, NodeId, Offset, OffsetRange, Timestamp, v1};
 use tonic::Streaming;
 
 use crate::cluster::error_class::{self, ErrorClass, Failure};
@@ -291,6 +291,9 @@ pub(crate) fn read_error(log: &LogName, error: CallError, position: Option<Offse
             if offset < start { ReadError::BelowStart { offset, start } } else { ReadError::AboveEnd { offset, end } }
         }
         Some(Kind::Damaged(damaged)) => ReadError::Damaged { node: NodeId::new(damaged.node), message: error.message },
+        Some(Kind::RecordsLost(v1::RecordsLost { start, end })) if start <= end => {
+            ReadError::Lost { offsets: OffsetRange::new(Offset::new(start), Offset::new(end)) }
+        }
         Some(Kind::NoSuchReplica(missing)) => ReadError::NoSuchReplica {
             node: NodeId::new(missing.node),
             replicas: missing.replicas.iter().map(|peer| NodeId::new(peer.node)).collect(),

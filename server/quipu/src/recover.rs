@@ -64,8 +64,10 @@ pub(crate) async fn run(arguments: RecoverArguments) -> Result<(), Failure> {
     if !directory.is_dir() {
         return Err(Failure::Refused(format!("the data directory {} does not exist", directory.display())));
     }
-    let outside = system::environment(directory, config.settings(), quipu_rocksdb::OPEN)
+    let mut outside = system::environment(directory, config.settings(), quipu_rocksdb::OPEN)
         .map_err(|error| Failure::Refused(with_causes(&error)))?;
+    let store = config.store().map(|location| location.open(crate::cloud::open, &outside.environment));
+    outside.store = store.transpose().map_err(|error| Failure::Refused(error.to_string()))?;
     let recovery =
         quipu_server::recover(&config, outside, mode).map_err(|error| Failure::Refused(error.to_string()))?;
     let Recovered { from, cluster, logs } = match recovery.await {

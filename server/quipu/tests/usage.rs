@@ -43,6 +43,7 @@ fn help_describes_every_command() {
         "config",
         "log",
         "topic",
+        "tier",
         "append",
         "read",
         "tail",

@@ -137,6 +137,16 @@ calls! {
 }
 
 calls! {
+    v1::tiers_server::Tiers {
+        check_tier(v1::CheckTierRequest) -> v1::CheckTierResponse;
+        rekey_tier(v1::RekeyTierRequest) -> v1::CheckTierResponse;
+        refill_tier(v1::RefillTierRequest) -> v1::RefillTierResponse;
+        accept_loss(v1::AcceptLossRequest) -> v1::AcceptLossResponse;
+        write_store_identity(v1::WriteStoreIdentityRequest) -> v1::WriteStoreIdentityResponse;
+    }
+}
+
+calls! {
     v1::resync_server::Resync {
         count_bytes(v1::CountBytesRequest) -> v1::CountBytesResponse;
         list_sessions(v1::ListSessionsRequest) -> v1::ListSessionsResponse;

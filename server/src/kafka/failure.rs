@@ -120,6 +120,8 @@ impl From<v1::Error> for Failure {
             Kind::OutOfRange(_) => ErrorCode::NOT_LEADER_OR_FOLLOWER,
             Kind::Overloaded(_) | Kind::Throttled(_) => ErrorCode::NOT_ENOUGH_REPLICAS,
             Kind::NoSpace(_) | Kind::Damaged(_) => ErrorCode::KAFKA_STORAGE_ERROR,
+            // Consumers would repeat a fetch for ever after KAFKA_STORAGE_ERROR.
+            Kind::RecordsLost(_) => ErrorCode::CORRUPT_MESSAGE,
             Kind::UnknownLog(_) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
             Kind::LogExists(_) => ErrorCode::TOPIC_ALREADY_EXISTS,
             Kind::PermissionDenied(_) | Kind::Unauthenticated(_) => ErrorCode::TOPIC_AUTHORIZATION_FAILED,

@@ -123,8 +123,12 @@ async fn trim(call: &Call, partition: Partition, to: i64) -> Result<u64, Failure
         // Kafka Streams repeats its last request, which must not keep the log awake.
         to if to <= range.start().get() => Ok(range.start().get()),
         to => {
-            let request =
-                v1::TrimRequest { log: partition.name().to_string(), log_id: partition.id().get(), to, force: false };
+            let request = v1::TrimRequest {
+                log: partition.name().to_string(),
+                log_id: partition.id().get(),
+                to,
+                ..Default::default()
+            };
             Ok(Box::pin(call.services.trim(call.sender.clone(), request)).await?.start)
         }
     }

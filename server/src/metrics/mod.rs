@@ -340,6 +340,13 @@ impl MetricsSnapshot {
             "Logs whose last key compaction or upload has failed",
             archive.failing_logs,
         )?;
+        page.gauge("quipu_archive_lost_offsets", "Offsets whose objects the store has lost", archive.lost_offsets)?;
+        let is_unusable = u64::from(!archive.store_problem.is_empty());
+        page.gauge(
+            "quipu_archive_store_unusable",
+            "1 while the node cannot use the cluster's object store",
+            is_unusable,
+        )?;
         let phases = [("checkpoint", Phase::Checkpoint), ("records", Phase::Records), ("live", Phase::Live)];
         let count = |phase| self.sessions.iter().filter(|session| session.phase() == phase).count() as u64;
         let counts = phases.map(|(name, phase)| ([("phase", name)], count(phase)));

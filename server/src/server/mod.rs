@@ -40,6 +40,7 @@ use quipu_protocol::v1::placement_server::PlacementServer;
 use quipu_protocol::v1::reader_groups_server::ReaderGroupsServer;
 use quipu_protocol::v1::records_server::RecordsServer;
 use quipu_protocol::v1::resync_server::ResyncServer;
+use quipu_protocol::v1::tiers_server::TiersServer;
 use quipu_protocol::v1::topics_server::TopicsServer;
 use quipu_protocol::v1::transactions_server::TransactionsServer;
 use quipu_protocol::v1::writer_sessions_server::WriterSessionsServer;
@@ -239,6 +240,7 @@ impl Server {
             resync_sessions: ResyncSessions::default(),
             catalog_refreshes: Default::default(),
             resumptions: Default::default(),
+            store_address: config.store().map(|location| location.address.clone()),
             log_filter,
             metrics,
             connections: ConnectionLimit::new("server.max_connections", max_connections),
@@ -278,6 +280,7 @@ impl Server {
             .add_service(CursorsServer::new(grpc.clone()))
             .add_service(CheckpointsServer::new(grpc.clone()))
             .add_service(BackupsServer::new(grpc.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES))
+            .add_service(TiersServer::new(grpc.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES))
             .add_service(ResyncServer::new(grpc.clone()))
             .add_service(PlacementServer::new(grpc.clone()))
             .add_service(InspectionServer::new(grpc.clone()))
@@ -528,10 +531,13 @@ pub fn recover(
     outside: NodeEnvironment,
     mode: RecoveryMode,
 ) -> Result<LocalBoxFuture<'static, Result<Recovered, RecoveryError>>, SecurityError> {
-    let NodeEnvironment { mut environment, disk, kv, .. } = outside;
+    let NodeEnvironment { mut environment, disk, kv, store, .. } = outside;
     // Without TLS, the recovery would not notice peers that still run.
     security::secure(config, config.settings().clone(), &mut environment)?;
-    Ok(Box::pin(quipu_raft::recover(node_config(config), environment, disk, move || kv(), mode)))
+    let mut node_config = node_config(config);
+    // A store that cannot be opened shows in the survey of each log that needs it.
+    node_config.archive.store = store.or_else(|| config.store()?.open(no_cloud, &environment).ok());
+    Ok(Box::pin(quipu_raft::recover(node_config, environment, disk, move || kv(), mode)))
 }
 
 #[cfg(test)]

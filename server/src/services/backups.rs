@@ -65,9 +65,9 @@ fn decode_state(state: Bytes) -> Result<stored::LogState, v1::Error> {
 
 pub(super) async fn cut_transactions(
     permit: &Permit,
-    _: v1::CutTransactionsRequest,
+    request: v1::CutTransactionsRequest,
 ) -> Result<v1::CutTransactionsResponse, v1::Error> {
-    let mut cut = Box::pin(permit.node().transactions().cut()).await?;
+    let mut cut = Box::pin(permit.node().transactions().cut(request.max_pause_ms)).await?;
     let directory = Directory::of(permit).await?;
     // An offset may belong to a topic that this node does not know yet.
     directory.refresh().await?;
@@ -101,7 +101,7 @@ pub(super) async fn export_times(
 }
 
 /// Opens this node's replica, without waking it.
-async fn open_local(permit: &Permit, id: u64) -> Result<LogHandle, v1::Error> {
+pub(super) async fn open_local(permit: &Permit, id: u64) -> Result<LogHandle, v1::Error> {
     let LogRef { name, id, .. } = permit.log(id);
     permit.node().local_log(name, id).await.map_err(|error| error_mapping::of_lookup_for_leader(name, error))
 }

@@ -116,6 +116,7 @@ pub(super) fn of_read(node: NodeId, offset: Offset, error: ReadError) -> v1::Err
             tracing::warn!(%error, "a read failed");
             v1::Error::unavailable(error)
         }
+        ReadError::Lost { offsets } => v1::Error::records_lost(offsets),
         error @ ReadError::Storage(_) => v1::Error::damaged(node, error),
     }
 }

@@ -45,11 +45,11 @@ pub(super) async fn inspect_node(
 ) -> Result<v1::InspectNodeResponse, v1::Error> {
     let shared = permit.shared();
     let values = SETTINGS.iter().map(|setting| (setting, setting.get(&shared.settings)));
+    let changed = values.filter(|(setting, value)| setting.default != *value);
+    let mut settings: Vec<String> = changed.map(|(setting, value)| format!("{}={value}", setting.key)).collect();
+    settings.extend(shared.store_address.iter().map(|address| format!("archive.store={address}")));
     Ok(v1::InspectNodeResponse {
-        settings: values
-            .filter(|(it, value)| it.default != *value)
-            .map(|(it, value)| format!("{}={value}", it.key))
-            .collect(),
+        settings,
         activity: shared.metrics.activity.samples(),
         backups: permit.node().backups(),
     })

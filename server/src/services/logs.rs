@@ -93,7 +93,14 @@ pub(super) async fn describe_log(
 /// Moves a log's start forward, as far as the holds of its cursors allow.
 pub(super) async fn trim(permit: &Permit, request: v1::TrimRequest) -> Result<v1::TrimResponse, v1::Error> {
     let log = Log::open(permit, request.log_id).await?;
-    let holds = if request.force { HoldPolicy::End } else { HoldPolicy::Refuse };
+    let holds = match request.deletable {
+        _ if !request.force => HoldPolicy::Refuse,
+        None => HoldPolicy::End,
+        Some(v1::CheckpointIds { ids }) => {
+            super::check_length("deletable", ids.len(), 0..=quipu_protocol::MAX_KEPT_CHECKPOINTS as usize)?;
+            HoldPolicy::EndWithCheckpoints(ids)
+        }
+    };
     let replica = log.replica()?;
     let to = Offset::new(request.to);
     // A trim stops at an open transaction.
@@ -153,6 +160,7 @@ pub(super) async fn status(permit: &Permit, request: v1::StatusRequest) -> Resul
         if !permit.caller().sees(&archive.failing_log) {
             (archive.failing_log, archive.failure) = Default::default();
         }
+        archive.lost.retain(|lost| permit.caller().sees(&lost.log));
     }
     let absent = answer.nodes.iter_mut().flat_map(|node| &mut node.absent_replicas);
     for problems in absent.chain(&mut answer.without_majority).chain(&mut answer.lost).chain(&mut answer.zone_risks) {

@@ -41,6 +41,7 @@ mod reader_groups;
 mod resumptions;
 pub(crate) mod resync;
 mod staleness;
+mod tiers;
 pub(crate) mod topic_properties;
 mod topics;
 mod traced_append;
@@ -125,6 +126,8 @@ pub(crate) struct Shared {
     /// Version of the program.
     pub(crate) version: String,
     pub(crate) settings: Settings,
+    /// The setting `archive.store`.
+    pub(crate) store_address: Option<String>,
     pub(crate) environment: Environment,
     /// `None` without TLS.
     pub(crate) security: Option<Arc<Security>>,

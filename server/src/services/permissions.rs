@@ -193,6 +193,16 @@ permissions! {
     backups::import_records(v1::ImportRecordsRequest) -> v1::ImportRecordsResponse = |it|
         log(&[Action::Administer], &it.log)?.costs(Cost::Data);
     backups::import_log(v1::ImportLogRequest) -> v1::ImportLogResponse = |it| log(&[Action::Administer], &it.log)?.audited(it.log.clone());
+
+    tiers::check_tier(v1::CheckTierRequest) -> v1::CheckTierResponse = |it| log(&[Action::Administer], &it.log)?.waits();
+    tiers::rekey_tier(v1::RekeyTierRequest) -> v1::CheckTierResponse = |it| log(&[Action::Administer], &it.log)?.changes();
+    tiers::refill_tier(v1::RefillTierRequest) -> v1::RefillTierResponse = |it|
+        log(&[Action::Administer], &it.log)?.costs(Cost::Data);
+    tiers::accept_loss(v1::AcceptLossRequest) -> v1::AcceptLossResponse = |it|
+        log(&[Action::Administer], &it.log)?.audited(format!("{} from {} to {}", it.log, it.start, it.end));
+    tiers::write_store_identity(v1::WriteStoreIdentityRequest) -> v1::WriteStoreIdentityResponse = |it|
+        administer().audited(if it.adopts { "adoption" } else { "new key" }.to_owned());
+
     resync::count_bytes(v1::CountBytesRequest) -> v1::CountBytesResponse = |it| log(&[Monitor], &it.log)?;
     // Lists only the sessions of logs that the caller may monitor.
     resync::list_sessions(v1::ListSessionsRequest) -> v1::ListSessionsResponse =

@@ -51,7 +51,7 @@ async fn release(node: &Node, cursor: &str, number: u64) -> bool {
 }
 
 async fn trim(node: &Node, to: u64, force: bool) -> Result<v1::TrimResponse, Status> {
-    let request = v1::TrimRequest { log: LOG.to_owned(), to, force, log_id: 0 };
+    let request = v1::TrimRequest { log: LOG.to_owned(), to, force, ..Default::default() };
     within(node.records().trim(request)).await.map(Response::into_inner)
 }
 

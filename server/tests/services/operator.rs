@@ -85,6 +85,7 @@ async fn reflection_lists_the_public_services_only() {
         "quipu.v1.Resync",
         "quipu.v1.Cluster",
         "quipu.v1.ConsumerGroups",
+        "quipu.v1.Tiers",
         "quipu.v1.Topics",
         "quipu.v1.Transactions",
         "quipu.v1.Cursors",

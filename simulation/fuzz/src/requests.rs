@@ -36,7 +36,7 @@ const APPEND_ONE: usize = 0;
 const APPEND: &str = "/quipu.v1.Records/Append";
 const READ: &str = "/quipu.v1.Records/Read";
 /// Later calls, so that the ones above keep their numbers.
-const MORE: [&str; 71] = [
+const MORE: [&str; 76] = [
     "/quipu.v1.Records/OffsetAt",
     "/quipu.v1.Cluster/AlterLog",
     "/quipu.v1.Cluster/DeleteLog",
@@ -108,6 +108,11 @@ const MORE: [&str; 71] = [
     "/quipu.v1.Backups/CutTransactions",
     "/quipu.v1.Backups/ExportRecords",
     "/quipu.v1.Backups/ExportTimes",
+    "/quipu.v1.Tiers/CheckTier",
+    "/quipu.v1.Tiers/RekeyTier",
+    "/quipu.v1.Tiers/RefillTier",
+    "/quipu.v1.Tiers/AcceptLoss",
+    "/quipu.v1.Tiers/WriteStoreIdentity",
 ];
 const IMPORT_RECORDS: &str = "/quipu.v1.Backups/ImportRecords";
 const CREATE_TOPIC: &str = "/quipu.v1.Topics/CreateTopic";

@@ -2,6 +2,7 @@
 
 mod node;
 mod recovered_copy;
+mod rollback;
 mod second_process;
 
 use std::collections::BTreeMap;
@@ -10,11 +11,11 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use quipu_protocol::access::Subject;
-use quipu_protocol::environment::Random;
+use quipu_protocol::environment::{Environment, Random};
 use quipu_protocol::{NodeId, UserName, v1};
 use quipu_server::config::{ConfigError, Draft, ServerConfig};
 use quipu_server::{NodeEnvironment, Server};
-use quipu_storage::{Kv, MemoryDisk, MemoryKv};
+use quipu_storage::{Disk, Kv, MemoryDisk, MemoryKv};
 
 use self::second_process::SecondProcess;
 use crate::checkers::rules::Rules;
@@ -116,6 +117,9 @@ impl Cluster<'_> {
         }
         if scenario.has_another_cluster() {
             add_other_cluster(&mut sim, scenario, &suspensions, certificates.as_ref())?;
+        }
+        if scenario.has_backups() {
+            rollback::add(&mut sim, scenario, recorder)?;
         }
         let second_processes = match scenario.has_second_processes() {
             true => second_process::add(&mut sim, scenario, recorder, &rules, &suspensions, certificates.as_ref()),
@@ -284,17 +288,7 @@ fn add_other_cluster(
     sim.host(OTHER_HOST, move || {
         let (config, names, environment) = (config.clone(), names.clone(), host.environment());
         async move {
-            let kv: Arc<dyn Kv> = Arc::new(MemoryKv::new());
-            let outside = NodeEnvironment {
-                environment: environment.clone(),
-                disk: Arc::new(MemoryDisk::new(seed)),
-                kv: Arc::new(move || Ok(Arc::clone(&kv))),
-                cpu_micros: Arc::new(|| 0),
-                log_filter: None,
-                max_descriptors: None,
-                version: None,
-                store: None,
-            };
+            let outside = plain_surroundings(environment.clone(), Arc::new(MemoryDisk::new(seed)));
             let server = Server::start(config, outside).await.expect("nothing keeps it from starting");
             server.ready().await.expect("nothing keeps it from its cluster");
             for name in names {
@@ -307,6 +301,21 @@ fn add_other_cluster(
         }
     });
     Ok(())
+}
+
+/// What a node outside of the run's cluster starts with: no faults, no metadata and no object store.
+fn plain_surroundings(environment: Environment, disk: Arc<dyn Disk>) -> NodeEnvironment {
+    let kv: Arc<dyn Kv> = Arc::new(MemoryKv::new());
+    NodeEnvironment {
+        environment,
+        disk,
+        kv: Arc::new(move || Ok(Arc::clone(&kv))),
+        cpu_micros: Arc::new(|| 0),
+        log_filter: None,
+        max_descriptors: None,
+        version: None,
+        store: None,
+    }
 }
 
 fn address(node: u64) -> String {

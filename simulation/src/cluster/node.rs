@@ -259,7 +259,10 @@ impl Node {
             cpu_micros: Arc::new(|| 0),
             max_descriptors: None,
             version: None,
-            store: self.objects.as_ref().map(|objects| objects.store_of(self.host.environment())),
+            store: self
+                .objects
+                .as_ref()
+                .map(|objects| objects.store_of_node(self.config.node(), self.host.environment())),
             log_filter: None,
         };
         let server = match Server::start(self.config.clone(), outside).await {

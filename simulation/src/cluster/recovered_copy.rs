@@ -18,10 +18,10 @@ use quipu_sdk::{
     ReadFrom, ReadRecord, ReaderConfig, Record,
 };
 use quipu_server::config::{ConfigError, Draft, ServerConfig};
-use quipu_server::{LogCopy, NodeEnvironment, RecoveryMode, Server};
-use quipu_storage::{Disk, Kv, MemoryDisk, MemoryKv};
+use quipu_server::{LogCopy, RecoveryMode, Server};
+use quipu_storage::{Disk, MemoryDisk};
 
-use super::{Cluster, PORT, with_settings};
+use super::{Cluster, PORT, plain_surroundings, with_settings};
 use crate::environment::Host;
 use crate::environment::clock::now;
 use crate::environment::tls::Identity;
@@ -143,19 +143,7 @@ impl RecoveredCopy {
         address: &str,
         config: &ServerConfig,
     ) -> Result<Restoration, Box<dyn Error>> {
-        let outside = || {
-            let kv: Arc<dyn Kv> = Arc::new(MemoryKv::new());
-            NodeEnvironment {
-                environment: self.host.environment(),
-                disk: Arc::clone(&disk),
-                kv: Arc::new(move || Ok(Arc::clone(&kv))),
-                cpu_micros: Arc::new(|| 0),
-                max_descriptors: None,
-                version: None,
-                store: None,
-                log_filter: None,
-            }
-        };
+        let outside = || plain_surroundings(self.host.environment(), Arc::clone(&disk));
         let recovered = quipu_server::recover(config, outside(), RecoveryMode::EvenIfIncomplete)?.await?;
         let server = Server::start(config.clone(), outside()).await?;
         server.ready().await.map_err(|failure| failure.reason)?;

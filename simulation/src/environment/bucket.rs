@@ -1,4 +1,4 @@
-//! An object store that is slow, fails, loses answers and returns wrong bytes.
+//! An object store that is slow, fails, loses answers, returns wrong bytes, and is sometimes not mounted.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_objects::{Bucket, Keys, MemoryBucket, Pending, Store};
+use quipu_protocol::NodeId;
 use quipu_protocol::environment::Environment;
 
 /// The store of a run.
@@ -15,25 +17,45 @@ use quipu_protocol::environment::Environment;
 pub(crate) struct Objects {
     pub(crate) bucket: MemoryBucket,
     pub(crate) is_faulty: AtomicBool,
+    /// The node on which the share is not mounted, and the directory that it sees instead.
+    unmounted_on: Mutex<Option<NodeId>>,
+    mount_point: MemoryBucket,
 }
 
 /// The way from one host to it.
 struct Link {
     objects: Arc<Objects>,
     environment: Environment,
+    /// `None` for a client.
+    node: Option<NodeId>,
 }
 
 impl Objects {
-    pub(crate) fn store_of(self: &Arc<Self>, environment: Environment) -> Store {
-        Store::new(
-            Arc::new(Link { objects: Arc::clone(self), environment: environment.clone() }),
-            Keys::default(),
-            environment,
-        )
+    /// The store as a client with `keys` sees it.
+    pub(crate) fn store_of_client(self: &Arc<Self>, keys: Keys, environment: Environment) -> Store {
+        let link = Link { objects: Arc::clone(self), environment: environment.clone(), node: None };
+        Store::new(Arc::new(link), keys, environment)
+    }
+
+    pub(crate) fn store_of_node(self: &Arc<Self>, node: NodeId, environment: Environment) -> Store {
+        let link = Link { objects: Arc::clone(self), environment: environment.clone(), node: Some(node) };
+        Store::new(Arc::new(link), Keys::default(), environment)
+    }
+
+    /// Shows `node` an empty directory instead of the store. `None` mounts it again, which hides that directory.
+    pub(crate) fn unmount_on(&self, node: Option<NodeId>) {
+        tracing::debug!(?node, "the node without the store changes");
+        *self.unmounted_on.lock() = node;
+        self.mount_point.0.lock().clear();
     }
 }
 
 impl Link {
+    fn bucket(&self) -> &MemoryBucket {
+        let is_unmounted = self.node.is_some() && *self.objects.unmounted_on.lock() == self.node;
+        if is_unmounted { &self.objects.mount_point } else { &self.objects.bucket }
+    }
+
     fn strikes(&self, one_in: u64) -> bool {
         self.objects.is_faulty.load(Ordering::Relaxed) && self.environment.random.below(one_in) == 0
     }
@@ -51,7 +73,7 @@ impl Link {
     ) -> Pending<'a, T> {
         Box::pin(async move {
             self.travel().await?;
-            let answer = operation(&self.objects.bucket).await;
+            let answer = operation(self.bucket()).await;
             self.travel().await.and(answer)
         })
     }
@@ -59,6 +81,7 @@ impl Link {
 
 impl Bucket for Link {
     fn put(&self, name: String, data: Bytes) -> Pending<'_, ()> {
+        tracing::debug!(node = ?self.node, name, "writes an object");
         self.request(|bucket| bucket.put(name, data))
     }
 
@@ -71,10 +94,12 @@ impl Bucket for Link {
     }
 
     fn delete(&self, name: String) -> Pending<'_, ()> {
+        tracing::debug!(node = ?self.node, name, "deletes an object");
         self.request(|bucket| bucket.delete(name))
     }
 
     fn list(&self, directory: String) -> Pending<'_, BTreeSet<String>> {
+        tracing::debug!(node = ?self.node, directory, "lists objects");
         self.request(|bucket| bucket.list(directory))
     }
 }

@@ -271,6 +271,11 @@ impl Scenario {
         self.faults.iter().any(|fault| fault.kind.spoils())
     }
 
+    /// Returns true if a client makes backups, prunes them and changes their key.
+    pub(crate) fn has_backups(&self) -> bool {
+        self.clients.iter().flat_map(|client| &client.jobs).any(|job| matches!(job, Job::Archive { .. }))
+    }
+
     /// Returns true if a log has an archive, and the nodes have an object store.
     pub(crate) fn has_archive(&self) -> bool {
         self.clients

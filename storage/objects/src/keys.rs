@@ -64,6 +64,10 @@ impl Keys {
         self.0.first().map_or(KeyId::PLAIN, Key::id)
     }
 
+    pub(crate) fn ids(&self) -> Vec<KeyId> {
+        self.0.iter().map(Key::id).collect()
+    }
+
     pub(crate) fn has(&self, id: KeyId) -> bool {
         id == KeyId::PLAIN || self.0.iter().any(|key| key.id() == id)
     }
@@ -94,13 +98,16 @@ impl Keys {
         if !object.starts_with(ENCRYPTED) || object.len() < DATA_AT {
             return Err(StoreError::Damaged(name.to_owned()));
         }
-        let lacking = if self.0.is_empty() { StoreError::NoKey } else { StoreError::WrongKey };
-        let key =
-            self.0.iter().find(|key| object.starts_with(&key.header())).ok_or_else(|| lacking(name.to_owned()))?;
-        let (key, mut object) = (key.derive(&object[SALT_AT..DATA_AT]), Vec::from(object));
-        let data = key.open_in_place(nonce(), Aad::from(name), &mut object[DATA_AT..]);
-        let length = data.map_err(|_| StoreError::Damaged(name.to_owned()))?.len();
-        Ok(Bytes::from(object).slice(DATA_AT..DATA_AT + length))
+        let name = name.to_owned();
+        if let Some(key) = self.0.iter().find(|key| object.starts_with(&key.header())) {
+            return key.open(&name, object).ok_or(StoreError::Damaged(name));
+        }
+        if self.0.is_empty() {
+            return Err(StoreError::NoKey(name));
+        }
+        // The damage may be in the id of the key.
+        let has_its_key = self.0.iter().any(|key| key.open(&name, object.clone()).is_some());
+        Err(if has_its_key { StoreError::Damaged(name) } else { StoreError::WrongKey(name) })
     }
 
     /// Returns true if `object` is plain although there are keys.
@@ -122,6 +129,14 @@ impl Key {
 
     fn header(&self) -> Vec<u8> {
         [ENCRYPTED, &self.id().0.to_be_bytes()].concat()
+    }
+
+    /// Returns `None` unless this key has encrypted `object` under that `name`.
+    fn open(&self, name: &str, object: Bytes) -> Option<Bytes> {
+        let key = self.derive(&object[SALT_AT..DATA_AT]);
+        let mut object = Vec::from(object);
+        let length = key.open_in_place(nonce(), Aad::from(name), &mut object[DATA_AT..]).ok()?.len();
+        Some(Bytes::from(object).slice(DATA_AT..DATA_AT + length))
     }
 
     fn derive(&self, salt: &[u8]) -> LessSafeKey {
@@ -153,7 +168,8 @@ mod tests {
         for at in 0..object.len() {
             let mut changed = object.to_vec();
             changed[at] ^= 1;
-            assert!(keys(&[1]).open("a", changed.into()).is_err() && keys(&[1]).open("a", object.slice(..at)).is_err());
+            assert_eq!(keys(&[1]).open("a", changed.into()), Err(StoreError::Damaged("a".into())), "byte {at}");
+            assert!(keys(&[1]).open("a", object.slice(..at)).is_err());
         }
     }
 

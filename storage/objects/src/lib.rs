@@ -16,4 +16,4 @@ pub use bucket::{Bucket, MAX_OBJECT_BYTES, MemoryBucket, Pending};
 pub use error::StoreError;
 pub use keys::{KeyId, Keys};
 pub use location::{Cloud, Location, no_cloud};
-pub use store::Store;
+pub use store::{READS_OF_DAMAGED, Store};

@@ -19,6 +19,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest wait for a listing, which takes a request for each thousand names.
 const LIST_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// Number of reads after which an object counts as damaged. A store may return wrong bytes for an intact one.
+pub const READS_OF_DAMAGED: usize = 5;
+
 /// An object store with its keys. Clones are handles to the same one.
 #[derive(Clone, derive_more::Debug)]
 #[debug("Store")]
@@ -37,6 +40,11 @@ impl Store {
     /// The key with which it encrypts.
     pub fn key(&self) -> KeyId {
         self.keys.first()
+    }
+
+    /// All its keys, beginning with that one. Empty if it does not encrypt.
+    pub fn keys(&self) -> Vec<KeyId> {
+        self.keys.ids()
     }
 
     /// Returns true if it can decrypt objects of that key.
@@ -87,6 +95,14 @@ impl Store {
         }
         let data = self.compute(name, move |keys, name| keys.open(&name, object)).await?;
         self.put(name, data).await.map(|_| true)
+    }
+
+    /// Returns true if an object exists, and is not encrypted with the first key.
+    pub async fn needs_rekey(&self, name: &str) -> Result<bool, StoreError> {
+        match self.download(name).await {
+            Err(StoreError::Missing(_)) => Ok(false),
+            object => Ok(!self.keys.is_current(&object?)),
+        }
     }
 
     /// See [`Bucket::has`].

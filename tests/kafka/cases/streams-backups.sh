@@ -48,7 +48,7 @@ main() {
   start producer feed_topic $input
   await "the first results" has_records $output 100
   for ((number = 0; number < backups; number++)); do
-    ids+=("$("$quipu" backup create --json | grep -oP '"id":"\K[^"]+')")
+    ids+=("$("$quipu" backup create --max-pause-ms 800 --json | grep -oP '"id":"\K[^"]+')")
   done
   end_feed
   stop streams

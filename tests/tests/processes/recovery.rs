@@ -21,6 +21,13 @@ pub(crate) async fn recover(node: &Node) {
     node.start().serves().await;
 }
 
+/// Like [`recover`], for a node whose logs have old records in `store`.
+pub(crate) async fn recover_with_store(node: &Node, store: &str) {
+    let setting = format!("--set=archive.store={store}");
+    let _ = recover_with(node, &["--accept-data-loss", &setting]).await.exits_with(0);
+    node.start().serves().await;
+}
+
 /// Replaces the directory `to` by a copy of `from`.
 async fn copy(from: &Path, to: &Path) {
     if to.exists() {

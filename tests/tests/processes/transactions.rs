@@ -247,14 +247,14 @@ async fn no_aborted_record_appears_after_compaction_tiering_a_backup_or_a_recove
         cluster.client().alter_log(log, change).await.expect("is altered");
         crate::archive::archive(cluster, log.as_str(), |it| it.end == 12).await;
     }
-    cluster.quipu(["backup", "create", "--store", store]).succeeds().await;
+    cluster.quipu(["backup", "create", "--store", store, "--max-pause-ms", "800"]).succeeds().await;
     cluster.quipu(["restore", "--store", store, "--prefix", "all-"]).succeeds().await;
     cluster.quipu(["restore", "bob", "--store", store, "--prefix", "cut-", "--until-offset", "4"]).succeeds().await;
     reads(cluster, "cut-bob", "0\n1\n").await;
     assert_eq!(balance(&replica(cluster, &"all-ann".parse().expect("a name")).await).await, -2);
 
     cluster.kill_all();
-    crate::recovery::recover(cluster.node(1)).await;
+    crate::recovery::recover_with_store(cluster.node(1), store).await;
     eventually("the open transaction is aborted", async || {
         let described = cluster.quipu(["transaction", "describe", "teller"]).run().await;
         described.text().contains("is aborted").then_some(()).ok_or(described.to_string())

@@ -57,6 +57,7 @@ impl Machine for Catalog {
                 self.import(import).map_or_else(Outcome::Error, |()| Outcome::Done(true))
             }
             Some(Command::SetOwner(change)) => Outcome::Done(self.set_owner(&change)),
+            Some(Command::SetStore(change)) => Outcome::Done(self.set_store(change)),
             Some(Command::ReportBackup(report)) => Outcome::Done(self.add_backup(report)),
             Some(Command::AllocateProducers(request)) => self.allocate_producers(request),
             Some(Command::ReplaceReplica(damaged)) => self.replace_replica(&damaged),
@@ -294,7 +295,7 @@ impl Catalog {
             Ok(config) => config,
             Err(error) => return Outcome::Error(error),
         };
-        let changed = self.logs.get_mut(&id).is_some_and(|log| std::mem::replace(&mut log.config, config) != config);
+        let changed = self.logs.get_mut(&id).is_some_and(|log| log.set_config(config));
         if changed {
             self.changed(Affected::One(id));
         }
@@ -387,7 +388,7 @@ impl Catalog {
         if kind == GroupKind::ReaderGroups {
             self.coordinators.insert(id);
         }
-        let log = CatalogLog { kind, name, config, founders, wanted, moving: None };
+        let log = CatalogLog { kind, name, config, founders, wanted, moving: None, was_tiered: false };
         self.loads.add(&log);
         self.logs.insert(id, Box::new(log));
         id

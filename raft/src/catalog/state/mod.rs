@@ -9,6 +9,7 @@ mod placement;
 mod policy;
 mod recovery;
 mod restore;
+mod store;
 mod topics;
 mod zones;
 
@@ -38,6 +39,7 @@ pub use moves::Move;
 pub(super) use origins::MAX_ORIGINS;
 pub use origins::{Origin, Survived};
 pub use policy::Policy;
+pub(crate) use store::StoreId;
 pub use topics::Topic;
 pub use zones::Zone;
 
@@ -81,6 +83,7 @@ pub struct Catalog {
     /// Numbers up to this one may have been issued by the original of a restore.
     pub(super) numbered_after: u64,
     backups: Vec<quipu_protocol::v1::BackupReport>,
+    store: Option<StoreId>,
     pub(super) time: Timestamp,
     pub(super) version: u64,
     /// Not part of the state.
@@ -141,6 +144,8 @@ pub struct CatalogLog {
     pub wanted: Vec<Place>,
     /// The move in progress.
     pub moving: Option<Box<Move>>,
+    /// True if an earlier configuration had a local retention.
+    pub was_tiered: bool,
 }
 
 /// A replica and its node.
@@ -179,6 +184,7 @@ impl Default for Catalog {
             next_producer: 1,
             numbered_after: 0,
             backups: Vec::new(),
+            store: None,
             time: Timestamp::default(),
             version: 0,
             changes: Changes::default(),
@@ -415,6 +421,7 @@ impl Catalog {
             next_producer: self.next_producer,
             numbered_after: self.numbered_after,
             backups: self.backups.clone(),
+            store: self.store.map_or(0, StoreId::get),
             time: self.time.get(),
             version: self.version,
             access: self.access.to_stored(),
@@ -445,6 +452,7 @@ impl Catalog {
             next_producer: snapshot.next_producer,
             numbered_after: snapshot.numbered_after,
             backups: snapshot.backups,
+            store: StoreId::new(snapshot.store),
             time: Timestamp::new(snapshot.time),
             version: snapshot.version,
             policy: Policy::default().with(snapshot.policy.unwrap_or_default()).map_err(|error| bad(error.message))?,
@@ -537,6 +545,17 @@ impl CatalogLog {
         self.kind == GroupKind::ReaderGroups || self.name.is_audit()
     }
 
+    /// Returns false if the log has certainly no records in the object store.
+    pub(crate) fn may_have_objects(&self) -> bool {
+        self.was_tiered || self.config.is_tiered()
+    }
+
+    /// Returns true if the configuration was another one.
+    fn set_config(&mut self, config: LogConfig) -> bool {
+        self.was_tiered = self.may_have_objects();
+        std::mem::replace(&mut self.config, config) != config
+    }
+
     fn to_stored(&self, id: LogId, owner: Option<&UserName>) -> stored::Log {
         let members = |places: &[Place]| places.iter().copied().map(Place::to_stored).collect();
         stored::Log {
@@ -546,6 +565,7 @@ impl CatalogLog {
             founders: members(&self.founders),
             wanted: members(&self.wanted),
             moving: self.moving.as_deref().map(Move::to_stored),
+            was_tiered: self.was_tiered,
             kind: self.kind.to_stored().into(),
             owner: owner.map(UserName::to_string).unwrap_or_default(),
         }
@@ -561,6 +581,7 @@ impl CatalogLog {
             founders: places(log.founders),
             wanted: places(log.wanted),
             moving: log.moving.map(Move::from_stored).map(Box::new),
+            was_tiered: log.was_tiered,
         })
     }
 }

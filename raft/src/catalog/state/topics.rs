@@ -296,7 +296,7 @@ impl Catalog {
         for id in &topic.partitions {
             let Some(log) = self.logs.get_mut(id) else { continue };
             loads.add(log);
-            log.config = config;
+            log.set_config(config);
             self.changed(Affected::One(*id));
         }
         let mut placement = placement.into_iter();

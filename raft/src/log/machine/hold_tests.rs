@@ -55,6 +55,7 @@ impl Story {
     pub(super) fn trim(&mut self, to: u64, on_holds: OnHolds, past_before: u64) -> Result<(u64, String), String> {
         let names = |holds: Vec<Hold>| holds.into_iter().map(|hold| hold.cursor).collect::<Vec<_>>().join(" ");
         match self.run(Command::Trim(stored::Trim {
+            deletable: None,
             to,
             on_holds: on_holds.into(),
             past_before,

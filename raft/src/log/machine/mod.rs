@@ -195,6 +195,13 @@ impl LogMachine {
         let has_lapsed = |hold: &Hold| hold.offset < past_before || is_abandoned(hold);
         let is_in_the_way = |hold: &&Hold| hold.offset < to && (hold.is_checkpoint || !has_lapsed(hold));
         let in_the_way: Vec<Hold> = holds.iter().filter(is_in_the_way).cloned().collect();
+        if let Some(deletable) = &trim.deletable {
+            let spared =
+                self.checkpoints.holds_except(&deletable.ids).filter(|hold| hold.offset < to).collect::<Vec<_>>();
+            if !spared.is_empty() {
+                return LogReply::Held(spared);
+            }
+        }
         match trim.on_holds() {
             stored::OnHolds::Refuse if !in_the_way.is_empty() => return LogReply::Held(in_the_way),
             stored::OnHolds::Stop => to = in_the_way.iter().map(|hold| hold.offset).fold(to, Offset::min),

@@ -59,6 +59,7 @@ impl LogMachine {
             stable_end: self.stable_end().get(),
             end: self.end.get(),
             checksum: oldest_open.map_or(self.history.checksum.0, |open| open.checksum_before),
+            end_checksum: self.history.checksum.0,
             appended_at: self.history.appended_at.get(),
             trimmed_at: self.history.trimmed_at.get(),
             bytes,

@@ -201,7 +201,7 @@ impl LogMachine {
         let Some(to) = self.start_within(retention, now, kv, key)? else { return Ok(None) };
         let past_before = self.over_before(to, retention.bytes, most, kv, key)?;
         let on_holds = stored::OnHolds::Stop.into();
-        Ok(Some(stored::Trim { to: to.get(), on_holds, past_before: past_before.get(), deleted_users: Vec::new() }))
+        Ok(Some(stored::Trim { to: to.get(), on_holds, past_before: past_before.get(), ..stored::Trim::default() }))
     }
 
     /// Returns true if an entry has to record the log's time, where `most` is the retention age.

@@ -9,6 +9,7 @@ use quipu_protocol::batch::BatchError;
 use crate::group::ProposeError;
 use crate::log::ReadError;
 use crate::node::checkpoints::CheckpointError;
+use crate::node::errors::CatalogError;
 use crate::types::CheckpointRefusal;
 
 /// Error of an operation on an archive. Each may be repeated.
@@ -20,11 +21,27 @@ pub enum ArchiveError {
     /// The node has no object store.
     #[error("node {0} has no object store: set archive.store on all nodes")]
     NoStore(NodeId),
-    /// The store lacks the newest object of the log, and is probably not the right one.
+    /// The store lacks the object with this name, which identifies it.
     #[error(
-        "the store lacks {0}: check that it is mounted, and the same on all nodes. If the object is lost, trim the log past it"
+        "the object store is not that of the cluster, since it lacks {0}: check that it is mounted, and that archive.store \
+         is right. If it was lost as a whole, see `quipu tier adopt`"
     )]
     OtherStore(String),
+    /// The object with this name, which identifies the store, has other bytes than were written.
+    #[error("the object {0}, which identifies the store, is damaged: `quipu tier adopt` writes a new one")]
+    DamagedIdentity(String),
+    /// This node does not see the store as another one does.
+    #[error("{0}")]
+    Differs(String),
+    /// Too few nodes see the store as this one does.
+    #[error("too few nodes see the object store as this one does: {0}")]
+    Unconfirmed(String),
+    /// A request does not fit the objects of its log. Nothing was changed.
+    #[error("{0}")]
+    Refused(String),
+    /// The catalog's leader does not answer.
+    #[error(transparent)]
+    Catalog(#[from] CatalogError),
     /// Batches or an index are not well-formed.
     #[error("{0}")]
     Invalid(String),
@@ -47,11 +64,11 @@ impl ArchiveError {
         Self::Invalid(reason.to_string())
     }
 
-    /// Returns true if data do not exist. That is a loss only if the newest archive names them.
+    /// Returns true if chunks do not exist. That is a loss only if the newest archive names them.
     pub(super) fn is_missing(&self) -> bool {
         match self {
             Self::Chunks(error) => matches!(**error, CheckpointError::ChunkMissing(_)),
-            other => matches!(other, Self::Store(StoreError::Missing(_)) | Self::Invalid(_)),
+            other => matches!(other, Self::Invalid(_)),
         }
     }
 }

@@ -15,6 +15,8 @@ use quipu_protocol::Digest;
 use quipu_protocol::chunk_list::{ChunkList, ChunkRef, ChunkSize, Level};
 
 use super::error::ArchiveError;
+use crate::log::Archive;
+use crate::node::checkpoints::CheckpointError;
 
 /// Size at which a page ends at the latest.
 const PAGE_BYTES: usize = 128 << 10;
@@ -32,14 +34,39 @@ pub(super) struct Extent {
 }
 
 #[derive(Default)]
-pub(super) struct Index {
+pub(crate) struct Index {
     pub(super) extents: Vec<Extent>,
     /// Its root, lists and pages.
     pub(super) chunks: BTreeSet<Digest>,
 }
 
 impl Index {
-    pub(super) fn add_page(&mut self, page: Bytes) -> Result<(), ArchiveError> {
+    /// Reads the index of `archive`. `chunk` returns the chunk with a hash.
+    pub(crate) async fn load<F>(archive: &Archive, chunk: impl Fn(Digest) -> F) -> Result<Self, ArchiveError>
+    where
+        F: Future<Output = Result<Bytes, CheckpointError>>,
+    {
+        let mut index = Self::default();
+        let Some((_, root)) = archive.root() else { return Ok(index) };
+        let lists = ChunkList::decode(&chunk(root.hash).await?, Level::Root, root.bytes);
+        let mut left = archive.pages as usize;
+        index.chunks.insert(root.hash);
+        for list in lists.map_err(ArchiveError::invalid)?.entries {
+            index.chunks.insert(list.hash);
+            if left == 0 {
+                continue;
+            }
+            let chunks = ChunkList::decode(&chunk(list.hash).await?, Level::List, list.bytes);
+            for page in chunks.map_err(ArchiveError::invalid)?.entries.into_iter().take(left) {
+                index.add_page(chunk(page.hash).await?)?;
+                index.chunks.insert(page.hash);
+                left -= 1;
+            }
+        }
+        Ok(index)
+    }
+
+    fn add_page(&mut self, page: Bytes) -> Result<(), ArchiveError> {
         for stored::Extent { span, hashes, object } in
             stored::ArchivePage::decode(page).map_err(ArchiveError::invalid)?.extents
         {

@@ -9,18 +9,23 @@
 //! [checkpoints](super::checkpoints).
 //!
 //! Invariants:
-//! - An archive is proposed only after a majority has fsynced its chunks, and the store has confirmed its objects.
+//! - An archive is proposed only after a majority has fsynced its chunks, and has found its objects in the store.
 //! - A replica purges archived entries only after it has fsynced all chunks itself.
 //! - An extent that cannot be read is an error, never a gap.
 
 mod cache;
 mod error;
+mod findings;
+mod gaps;
+mod identity;
 mod import;
 mod index;
 mod keys;
+mod objects;
 mod pace;
 mod pass;
 mod read;
+mod status;
 mod sweep;
 mod writer;
 
@@ -32,7 +37,7 @@ use futures_util::future::join3;
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use quipu_objects::Store;
-use quipu_protocol::{LogId, v1};
+use quipu_protocol::LogId;
 
 use crate::log::{ArchiveAccess, Due, LogReplica, Work};
 use crate::node::catalog_client::CatalogClient;
@@ -42,7 +47,11 @@ use crate::node::context::NodeContext;
 use crate::node::table::ReplicaTable;
 
 pub use error::ArchiveError;
+pub(crate) use findings::{Findings, Obstacle};
+pub(crate) use identity::{Witnesses, check_identity};
 pub use import::ImportedRecords;
+pub(crate) use index::Index;
+pub(crate) use objects::{LostObject, StoredObject, find_missing, find_unreadable, ranges_of};
 pub use pace::GrowthCredit;
 
 /// Pause between two looks at the logs that this node leads.
@@ -72,6 +81,8 @@ pub struct Archives {
     delayed: Mutex<BTreeMap<LogId, Duration>>,
     #[new(default)]
     pace: Mutex<crate::RateLimiter>,
+    #[new(default)]
+    findings: Findings,
 }
 
 /// The last pass of a log has failed.
@@ -105,24 +116,6 @@ impl Archives {
     /// Begins no pass of `log` for some seconds, unless that has just been done.
     pub fn delay_passes(&self, log: LogId) {
         self.delayed.lock().entry(log).or_insert(self.context.clock().monotonic() + BACKUP_DELAY);
-    }
-
-    /// Backlog and failures of the logs that this node leads.
-    pub fn status(&self) -> v1::ArchiveStatus {
-        let mut status = v1::ArchiveStatus { has_store: self.has_store(), ..Default::default() };
-        for (id, (_, work)) in self.due() {
-            match work {
-                Work::Compact { bytes, .. } => status.compaction_lag_bytes += bytes,
-                Work::Upload { bytes, .. } => status.upload_lag_bytes += bytes,
-                Work::Tidy => {}
-            }
-            let reason = self.failures.lock().get(&id).map(|failure| failure.reason.clone());
-            if let Some(reason) = reason {
-                status.failing_logs += 1;
-                (status.failing_log, status.failure) = (self.catalog.log_name(id), reason);
-            }
-        }
-        status
     }
 
     fn due(&self) -> BTreeMap<LogId, (LogReplica, Work)> {
@@ -188,11 +181,18 @@ impl Archives {
         &self.context.config().archive
     }
 
-    fn store(&self) -> Result<&Store, ArchiveError> {
+    pub(crate) fn findings(&self) -> &Findings {
+        &self.findings
+    }
+
+    pub(crate) fn store(&self) -> Result<&Store, ArchiveError> {
         self.options().store.as_ref().ok_or(ArchiveError::NoStore(self.context.config().node))
     }
 
-    async fn compute<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> Result<T, ArchiveError> {
+    pub(crate) async fn compute<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ArchiveError> {
         self.context.environment().tasks.compute("archive", job).await.ok_or(ArchiveError::Overtaken)
     }
 }

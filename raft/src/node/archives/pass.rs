@@ -124,12 +124,6 @@ impl<'a> Pass<'a, '_> {
 
     async fn upload(&mut self, mut offsets: Range<Offset>) -> Result<(), ArchiveError> {
         self.keep(Offset::ZERO..offsets.start).await?;
-        // The empty mount point of a share would accept the records too.
-        if let Some(newest) = self.writer.extents.last().and_then(|extent| extent.object.clone())
-            && !self.owner.store()?.has(&newest).await?
-        {
-            return Err(ArchiveError::OtherStore(newest));
-        }
         let mut bytes = 0;
         while bytes < OBJECTS_PER_PASS * self.writer.extent_bytes()
             && let Some(portion) = self.read(&mut offsets).await?

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use quipu_protocol::chunk_list::{ChunkList, Level};
+use quipu_objects::StoreError;
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::{LogId, Offset, Timestamp, point};
 use quipu_storage::journal::ReplicaKey;
@@ -14,7 +14,8 @@ use super::Archives;
 use super::cache::Cache;
 use super::error::ArchiveError;
 use super::index::{Extent, Index};
-use crate::log::{Archive, ExtentSource, ReadError};
+use super::objects::StoredObject;
+use crate::log::{Archive, ExtentSource, LogView, ReadError};
 
 /// Longest wait of a reader, whose other logs may wait too. The load continues for its next attempt.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,6 +55,11 @@ impl ExtentSource for Archives {
             match self.context.clock().timeout(READ_TIMEOUT, self.find(key.group, &archive, from, since)).await {
                 Ok(Ok(found)) => Ok(found),
                 Ok(Err(ArchiveError::Read(error))) => Err(error),
+                Ok(Err(ArchiveError::Store(
+                    ref error @ (StoreError::Missing(ref name)
+                    | StoreError::Damaged(ref name)
+                    | StoreError::WrongKey(ref name)),
+                ))) => Err(self.explain(key.group, name, error)),
                 Ok(Err(error)) if error.is_missing() && self.is_newest(key, &archive).await => Err(ReadError::storage(
                     ArchiveError::Invalid(format!("records from offset {from} on are lost: {error}")),
                 )),
@@ -74,14 +80,7 @@ impl Archives {
         from: Offset,
         since: Option<Timestamp>,
     ) -> Result<Option<Bytes>, ArchiveError> {
-        let Some((_, root)) = archive.root() else { return Ok(None) };
-        let (archives, archive) = (Arc::clone(self), archive.clone());
-        let load = async move {
-            let index = archives.load_index(log, &archive).await?;
-            let bytes = index.extents.len() as u64 * INDEX_BYTES_PER_EXTENT;
-            Ok((Arc::new(index), bytes))
-        };
-        let index = self.caches.indexes.get(&self.context, (log, root.hash), load).await?;
+        let index = self.cached_index(log, archive).await?;
         let mut later = index.extents[index.extents.partition_point(|it| it.span.end <= from.get())..].iter();
         let Some(extent) = later.find(|it| since.is_none_or(|since| it.span.newest >= since.get())) else {
             return Ok(None);
@@ -96,6 +95,37 @@ impl Archives {
             }
         }
         Ok(Some(batches))
+    }
+
+    /// The objects of a log with records that are not trimmed, in the order of their offsets.
+    pub(crate) async fn objects_of(self: &Arc<Self>, log: &LogView) -> Result<Vec<StoredObject>, ArchiveError> {
+        let archive = log.archive();
+        if archive.stored_bytes == 0 {
+            return Ok(Vec::new());
+        }
+        let index = self.cached_index(log.key().group, &archive).await?;
+        Ok(index.objects_from(log.range().start()))
+    }
+
+    async fn cached_index(self: &Arc<Self>, log: LogId, archive: &Archive) -> Result<Arc<Index>, ArchiveError> {
+        let Some((_, root)) = archive.root() else { return Ok(Arc::default()) };
+        let (archives, archive) = (Arc::clone(self), archive.clone());
+        let load = async move {
+            let index = archives.load_index(log, &archive).await?;
+            let bytes = index.extents.len() as u64 * INDEX_BYTES_PER_EXTENT;
+            Ok((Arc::new(index), bytes))
+        };
+        self.caches.indexes.get(&self.context, (log, root.hash), load).await
+    }
+
+    /// Converts the `error` of the object `name`. Only the watch of the tiers calls an object lost.
+    fn explain(&self, log: LogId, name: &str, error: &StoreError) -> ReadError {
+        if let Some(offsets) = self.findings.lost_around(log, name) {
+            return ReadError::Lost { offsets };
+        }
+        self.findings.suspect(log, name);
+        let problem = self.findings.store_problem();
+        ReadError::unavailable(problem.unwrap_or_else(|| format!("{error}, and this node is looking for the cause")))
     }
 
     async fn cached(self: &Arc<Self>, log: LogId, extent: &Extent) -> Result<Bytes, ArchiveError> {
@@ -119,24 +149,7 @@ impl Archives {
     }
 
     pub(super) async fn load_index(&self, log: LogId, archive: &Archive) -> Result<Index, ArchiveError> {
-        let mut index = Index::default();
-        let Some((_, root)) = archive.root() else { return Ok(index) };
-        let lists = ChunkList::decode(&self.checkpoints.chunk(log, root.hash).await?, Level::Root, root.bytes);
-        let mut left = archive.pages as usize;
-        index.chunks.insert(root.hash);
-        for list in lists.map_err(ArchiveError::invalid)?.entries {
-            index.chunks.insert(list.hash);
-            if left == 0 {
-                continue;
-            }
-            let chunks = ChunkList::decode(&self.checkpoints.chunk(log, list.hash).await?, Level::List, list.bytes);
-            for page in chunks.map_err(ArchiveError::invalid)?.entries.into_iter().take(left) {
-                index.add_page(self.checkpoints.chunk(log, page.hash).await?)?;
-                index.chunks.insert(page.hash);
-                left -= 1;
-            }
-        }
-        Ok(index)
+        Index::load(archive, |hash| self.checkpoints.chunk(log, hash)).await
     }
 
     /// Returns true if a majority confirms that no pass has replaced `archive`.

@@ -34,6 +34,11 @@ impl Archives {
         format!("{}/{log}", self.directory())
     }
 
+    /// Returns false for an object of the cluster from which this one was recovered.
+    pub(crate) fn is_own(&self, object: &str) -> bool {
+        object.strip_prefix(&self.directory()).is_some_and(|rest| rest.starts_with('/'))
+    }
+
     fn directory(&self) -> String {
         format!("logs/{}", self.context.peers().cluster().unwrap_or_default())
     }
@@ -61,7 +66,12 @@ impl Archives {
             name.split_once('-').and_then(|(id, _)| id.parse().ok()).is_some_and(|id: u64| id <= pass.get())
         };
         unused.retain(|name| has_ended(name) && !used.contains(name));
+        let has_looked = needs_listing || !unused.is_empty();
         self.delete(&directory, unused).await?;
+        if has_looked {
+            // Otherwise the objects would stay in the right store for ever.
+            self.check_store().await?;
+        }
         log.run_upload(Action::Swept(pass.get())).await??;
         Ok(())
     }
@@ -89,6 +99,7 @@ impl Archives {
 
     async fn delete_deleted_logs(&self) -> Result<(), ArchiveError> {
         let store = self.store()?;
+        self.check_store().await?;
         for name in store.list(&self.directory()).await? {
             if let Ok(log) = name.parse().map(LogId::new)
                 && self.catalog.view(|it| it.is_deleted(log)) == Some(true)

@@ -12,8 +12,10 @@ use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::{CheckpointId, Digest, LogConfig, point};
 
 use super::error::ArchiveError;
+use super::identity::Witnesses;
 use super::index::{self, Extent, Index};
 use super::{Archives, CHECK_INTERVAL};
+use crate::catalog::StoreId;
 use crate::log::{Archive, LogReplica};
 use crate::node::checkpoints::{CheckpointError, Room};
 
@@ -41,6 +43,12 @@ pub(super) struct ArchiveWriter<'a> {
     pub(super) extents: Vec<Extent>,
     /// True while the pass yields to appends.
     pub(super) is_paced: bool,
+    /// True if new extents become objects.
+    uses_store: bool,
+    /// Set before the first object is written.
+    store: Option<StoreId>,
+    /// Names of the objects of this pass.
+    objects: Vec<String>,
     /// The batches of the next extent.
     open: Option<(Span, Vec<u8>)>,
     /// Each with the position of its extent.
@@ -50,10 +58,24 @@ pub(super) struct ArchiveWriter<'a> {
 impl<'a> ArchiveWriter<'a> {
     pub(super) async fn begin(owner: &'a Archives, log: &'a LogReplica) -> Result<Self, ArchiveError> {
         let config = log.settings();
-        if config.is_tiered() {
+        Self::begin_with(owner, log, config, config.is_tiered()).await
+    }
+
+    /// Begins a pass that writes objects, even if the log has no local retention any more.
+    pub(super) async fn begin_in_store(owner: &'a Archives, log: &'a LogReplica) -> Result<Self, ArchiveError> {
+        Self::begin_with(owner, log, log.settings(), true).await
+    }
+
+    async fn begin_with(
+        owner: &'a Archives,
+        log: &'a LogReplica,
+        config: LogConfig,
+        uses_store: bool,
+    ) -> Result<Self, ArchiveError> {
+        if uses_store {
             owner.store()?;
         }
-        let id = log.run_checkpoint(Action::BeginPass(config.is_tiered())).await??;
+        let id = log.run_checkpoint(Action::BeginPass(uses_store)).await??;
         point!("pass-begun");
         Ok(Self {
             owner,
@@ -63,6 +85,9 @@ impl<'a> ArchiveWriter<'a> {
             before: log.archive(),
             extents: Vec::new(),
             is_paced: false,
+            uses_store,
+            store: None,
+            objects: Vec::new(),
             open: None,
             unconfirmed: VecDeque::new(),
         })
@@ -71,7 +96,7 @@ impl<'a> ArchiveWriter<'a> {
     /// Size of a new extent, unless one batch is larger.
     pub(super) fn extent_bytes(&self) -> u64 {
         let bytes = self.owner.options().step_bytes;
-        if self.config.is_tiered() { bytes } else { bytes.min(MAX_CHUNK_BYTES as u64) }
+        if self.uses_store { bytes } else { bytes.min(MAX_CHUNK_BYTES as u64) }
     }
 
     /// Adds an extent of the last archive.
@@ -111,6 +136,9 @@ impl<'a> ArchiveWriter<'a> {
     pub(super) async fn finish(&mut self, old: &Index) -> Result<stored::Archive, ArchiveError> {
         self.close_extent().await?;
         self.confirm_all_but(0).await?;
+        if let Some(store) = self.store {
+            self.owner.confirm_present(&self.witnesses(), store, &self.objects).await?;
+        }
         let extents = self.extents.clone();
         let (archive, mut chunks) = self.owner.compute(move || index::encode(&extents)).await?;
         chunks.retain(|(hash, _)| !old.chunks.contains(hash));
@@ -149,19 +177,8 @@ impl<'a> ArchiveWriter<'a> {
     async fn close_extent(&mut self) -> Result<(), ArchiveError> {
         let Some((span, data)) = self.open.take() else { return Ok(()) };
         let data = Bytes::from(data);
-        if self.config.is_tiered() {
-            self.confirm_all_but(MAX_UNCONFIRMED - 1).await?;
-            let name = format!("{}/{}-{}", self.owner.directory_of(self.log.key().group), self.id, span.start);
-            self.extents.push(Extent { span, hashes: Vec::new(), object: Some(name.clone()) });
-            let store = self.owner.store()?.clone();
-            let upload = self
-                .owner
-                .context
-                .environment()
-                .tasks
-                .start("archive-upload", async move { store.put(&name, data).await });
-            self.unconfirmed.push_back((self.extents.len() - 1, upload));
-            return Ok(());
+        if self.uses_store {
+            return self.begin_upload(span, data).await;
         }
         let count = data.len().div_ceil(if self.is_paced { PACED_CHUNK_BYTES } else { MAX_CHUNK_BYTES });
         let cut = move || {
@@ -173,6 +190,26 @@ impl<'a> ArchiveWriter<'a> {
         }
         self.extents.push(Extent { span, hashes: chunks.into_iter().map(|(hash, _)| hash).collect(), object: None });
         Ok(())
+    }
+
+    async fn begin_upload(&mut self, span: Span, data: Bytes) -> Result<(), ArchiveError> {
+        if self.store.is_none() {
+            self.store = Some(self.owner.prepare_writes(&self.witnesses()).await?);
+        }
+        self.confirm_all_but(MAX_UNCONFIRMED - 1).await?;
+
+        let name = format!("{}/{}-{}", self.owner.directory_of(self.log.key().group), self.id, span.start);
+        self.extents.push(Extent { span, hashes: Vec::new(), object: Some(name.clone()) });
+        self.objects.push(name.clone());
+        let store = self.owner.store()?.clone();
+        let tasks = &self.owner.context.environment().tasks;
+        let upload = tasks.start("archive-upload", async move { store.put(&name, data).await });
+        self.unconfirmed.push_back((self.extents.len() - 1, upload));
+        Ok(())
+    }
+
+    fn witnesses(&self) -> Witnesses {
+        Witnesses::of(&self.log.membership())
     }
 
     async fn confirm_all_but(&mut self, count: usize) -> Result<(), ArchiveError> {

@@ -67,6 +67,9 @@ impl Components {
         self.context.spawn("planner", Arc::clone(&self.placement).run());
         self.checkpoints.spawn_tasks();
         self.context.spawn("archives", Arc::clone(self.replicas.archives()).run());
+        if self.replicas.archives().has_store() {
+            self.context.spawn("tier-watch", self.tiers().watch());
+        }
         self.context.spawn("transactions", Arc::clone(&self.transactions).run());
         // Kafka's clients ask about the peers, and with TLS the audit log needs a route to each of them.
         if !self.context.config().bootstrap.kafka_address.is_empty() || self.context.peers().environment().tls.is_some()

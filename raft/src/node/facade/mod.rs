@@ -51,6 +51,7 @@ use crate::node::repair::Repair;
 use crate::node::replicas::{LogHandle, QueueTimeout, Replicas, WakeLane};
 use crate::node::reports::Reports;
 use crate::node::table::{LogState, ReplicaTable};
+use crate::node::tiers::Tiers;
 use crate::node::transactions::Transactions;
 
 pub use access::LocalAccessRules;
@@ -154,6 +155,11 @@ impl Components {
             repair,
         }
     }
+
+    /// It has no state of its own: its findings are with the archives.
+    fn tiers(&self) -> Tiers {
+        Tiers::new(self.context.clone(), self.catalog.clone(), self.replicas.clone())
+    }
 }
 
 impl RaftNode {
@@ -176,6 +182,11 @@ impl RaftNode {
         let parts = Arc::new(Components::new(context));
         parts.spawn_tasks();
         Ok(Self { _owner: Arc::new(AbortOnDrop(Arc::clone(&parts))), parts })
+    }
+
+    /// Checks and repairs of the records in the object store.
+    pub fn tiers(&self) -> Tiers {
+        self.parts.tiers()
     }
 
     /// Uploads and reads of checkpoints.

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use futures_util::{Stream, StreamExt as _};
 use quipu_formats::peer::peers_server::Peers as PeersRpc;
 use quipu_formats::peer::{
-    self, CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchChunkReply, FetchChunkRequest,
-    FetchReply, FetchRequest, Fetched, Frame, HelloReply, HelloRequest, JoinReply, JoinRequest, LocateReply,
-    LocateRequest, ProposeReply, ProposeRequest, RelayMessage, SecureChunksReply, SecureChunksRequest, StatusReply,
-    StatusRequest, TransactReply, TransactRequest, fetch_reply, join_reply, propose_reply, refusal as refused,
-    status_reply,
+    self, CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, ConfirmStoreReply, ConfirmStoreRequest,
+    FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, Fetched, Frame, HelloReply, HelloRequest, JoinReply,
+    JoinRequest, LocateReply, LocateRequest, ProposeReply, ProposeRequest, RelayMessage, SecureChunksReply,
+    SecureChunksRequest, StatusReply, StatusRequest, TransactReply, TransactRequest, fetch_reply, join_reply,
+    propose_reply, refusal as refused, status_reply,
 };
 use quipu_protocol::transport::CertifiedNode;
 use quipu_protocol::{Index, LogId, NodeId, ReplicaId};
@@ -208,6 +208,19 @@ impl PeersRpc for PeersService {
             Ok((is_complete, low_space)) => SecureChunksReply { is_complete, low_space, refusal: None },
             Err(refusal) => SecureChunksReply { is_complete: false, low_space: None, refusal: Some(refusal) },
         }))
+    }
+
+    async fn confirm_store(
+        &self,
+        request: Request<ConfirmStoreRequest>,
+    ) -> Result<Response<ConfirmStoreReply>, Status> {
+        let ConfirmStoreRequest { from, to, claim } = of_its_sender(request, |it| &it.from)?;
+        let confirmed = async {
+            self.admit(from.as_ref(), to)?;
+            let checked = Box::pin(self.parts.tiers().check_claim(&claim.unwrap_or_default())).await;
+            checked.map_err(|error| refusal(refused::Reason::NotNow, error.to_string()))
+        };
+        Ok(Response::new(ConfirmStoreReply { refusal: confirmed.await.err() }))
     }
 
     async fn control(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frames>, Status> {

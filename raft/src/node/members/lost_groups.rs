@@ -153,6 +153,7 @@ mod tests {
             founders: (1..).take(N).map(place).collect(),
             wanted: replicas.iter().map(|(replica, _)| place(*replica)).collect(),
             moving: None,
+            was_tiered: false,
         };
         is_lost(&log, &replicas.map(|(_, standing)| standing))
     }

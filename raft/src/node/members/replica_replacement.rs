@@ -125,6 +125,7 @@ mod tests {
             founders: (1..).take(wanted.len()).map(place).collect(),
             wanted: wanted.iter().copied().map(place).collect(),
             moving: None,
+            was_tiered: false,
         }
     }
 

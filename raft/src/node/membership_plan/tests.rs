@@ -84,6 +84,7 @@ impl Group {
                 .map(|(replica, node)| Place { replica: *replica, node: *node })
                 .collect(),
             moving: Some(Box::new(moving)),
+            was_tiered: false,
         };
         next_step(&self.wanted, Some(&log), &self.status, &set(following))
     }

@@ -1,4 +1,4 @@
-//! Finds out how much of each log a data directory has. Reads every entry and every chunk.
+//! Finds out how much of each log a data directory has. Reads every entry and every chunk, and lists the objects.
 //!
 //! A directory cannot know the entries that it missed while its node was down or cut off. Only a
 //! comparison with other directories shows them.
@@ -11,10 +11,12 @@ use quipu_protocol::{LogId, LogName, Offset, Writers};
 use quipu_storage::journal::{ReplicaKey, ReplicaState};
 
 use super::Recovery;
-use crate::catalog::{Catalog, CatalogLog, Survived};
+use crate::catalog::{Catalog, CatalogLog, StoreId, Survived};
 use crate::group::Membership;
 use crate::log::LogMachine;
 use crate::machine::{Machine as _, Shared};
+use crate::node::archives::{Index, check_identity, find_missing, ranges_of};
+use crate::node::checkpoints::CheckpointError;
 use crate::node::repair::has_corrupt_entries;
 
 /// The part of a log that a data directory has.
@@ -35,7 +37,7 @@ pub struct LogCopy {
 /// State of a data directory's replica of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Completeness {
-    /// It was a voter, and has the chunks of its checkpoints.
+    /// It was a voter, has the chunks of its checkpoints, and the store has its objects.
     #[display("complete")]
     Complete,
     /// It had not finished copying the log from the others.
@@ -51,6 +53,17 @@ pub enum Completeness {
     /// It lacks chunks of a checkpoint, or of its archive.
     #[display("checkpoint or archive incomplete")]
     LacksChunks,
+    /// The object store has lost some of its records.
+    #[display("store lacks {count} offsets, the first at {first}")]
+    LacksObjects {
+        /// The first lost offset.
+        first: Offset,
+        /// Number of the lost offsets.
+        count: u64,
+    },
+    /// It has records in an object store that this configuration does not name, or cannot use.
+    #[display("object store not usable")]
+    StoreUnusable,
     /// It has damaged entries.
     #[display("damaged")]
     Damaged,
@@ -64,12 +77,12 @@ impl Recovery {
     pub(super) async fn examine_logs(&self, catalog: &Catalog) -> io::Result<Vec<LogCopy>> {
         let mut logs = Vec::new();
         for id in catalog.names().values() {
-            logs.push(self.examine(*id, &catalog.logs()[id]).await?);
+            logs.push(self.examine(*id, &catalog.logs()[id], catalog.store()).await?);
         }
         Ok(logs)
     }
 
-    async fn examine(&self, id: LogId, log: &CatalogLog) -> io::Result<LogCopy> {
+    async fn examine(&self, id: LogId, log: &CatalogLog, store: Option<StoreId>) -> io::Result<LogCopy> {
         let copy = |completeness, survived| LogCopy {
             name: log.name.clone(),
             id,
@@ -107,10 +120,41 @@ impl Recovery {
         } else if !self.chunks.has_all_of(id, state.checkpoints()).await? {
             Completeness::LacksChunks
         } else {
-            Completeness::Complete
+            self.examine_tier(id, &state, store).await
         };
         let cursors_of = state.cursors().named("", "").filter_map(|(_, cursor)| cursor.of).collect();
         Ok(LogCopy { cursors_of, ..copy(completeness, Some(Survived { committed_end, end: end(&state) })) })
+    }
+
+    /// Looks for the objects of a log whose replica is complete otherwise.
+    async fn examine_tier(&self, log: LogId, state: &LogMachine, store: Option<StoreId>) -> Completeness {
+        let archive = state.checkpoints().archive();
+        if archive.stored_bytes == 0 {
+            return Completeness::Complete;
+        }
+        let chunk = |hash| async move {
+            let chunk = self.chunks.on_disk(move |chunks| chunks.read(log, hash)).await?;
+            chunk.ok_or(CheckpointError::ChunkMissing(hash))
+        };
+        let Ok(index) = Index::load(archive, chunk).await else { return Completeness::LacksChunks };
+        let (Some(store), Some(id)) = (&self.context.config().archive.store, store) else {
+            return Completeness::StoreUnusable;
+        };
+        let found = async {
+            check_identity(store, id).await?;
+            find_missing(store, id, index.objects_from(state.range().start())).await
+        };
+        let ranges = match found.await {
+            Ok(lost) => ranges_of(&lost),
+            Err(error) => {
+                tracing::warn!(%log, %error, "cannot look for the objects of a log");
+                return Completeness::StoreUnusable;
+            }
+        };
+        let count = ranges.iter().map(|range| range.count()).sum();
+        ranges
+            .first()
+            .map_or(Completeness::Complete, |first| Completeness::LacksObjects { first: first.start(), count })
     }
 
     /// The replica of `group` that `catalog` assigns to this node.

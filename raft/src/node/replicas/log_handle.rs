@@ -131,7 +131,7 @@ impl LogHandle {
     }
 
     /// Follows the replica if it has fallen asleep or woken up. Returns true if it has.
-    async fn renew(&mut self) -> bool {
+    pub(crate) async fn renew(&mut self) -> bool {
         let key = self.view().key();
         if !self.is_outdated() || self.replicas.table.state(key).is_none() {
             return false;

@@ -19,8 +19,9 @@ use super::{Transactions, unreachable};
 use crate::catalog::Catalog;
 use crate::coordinator::{CoordinatorError, REST_PER_PAUSE};
 
-/// Longest pause of each attempt, in ms. It grows only if the cluster is too slow for the first ones.
+/// Longest pause of each attempt, in ms, as far as the caller allows it.
 const PAUSES_MS: [u64; 12] = [50, 50, 50, 50, 50, 50, 50, 50, 100, 200, 400, MAX_PAUSE_MS];
+const DEFAULT_PAUSE_MS: u64 = 50;
 const MAX_PAUSE_MS: u64 = 800;
 
 /// A coordinator, and the node that leads it.
@@ -28,12 +29,15 @@ type Leader = (LogId, NodeId);
 
 impl Transactions {
     /// Fixes which transactions are committed now, and returns that with the offsets of all consumer groups.
+    /// Commits wait for at most `max_pause_ms`; 0 stands for the default.
     ///
     /// # Errors
     /// If a coordinator does not answer, or not in time. The call may be repeated.
-    pub async fn cut(&self) -> Result<CutTransactionsResponse, v1::Error> {
+    pub async fn cut(&self, max_pause_ms: u64) -> Result<CutTransactionsResponse, v1::Error> {
         let clock = self.context.clock();
+        let max_pause_ms = if max_pause_ms == 0 { DEFAULT_PAUSE_MS } else { max_pause_ms.min(MAX_PAUSE_MS) };
         for pause_ms in PAUSES_MS {
+            let pause_ms = pause_ms.min(max_pause_ms);
             let time = clock.wall().get();
             let leaders = self.coordinator_leaders().await?;
             let began = clock.monotonic();
@@ -44,7 +48,10 @@ impl Transactions {
             let paused = clock.monotonic().saturating_sub(began).min(Duration::from_millis(pause_ms));
             clock.sleep(self.context.environment().random.jittered(paused * 2 * (REST_PER_PAUSE + 1))).await;
         }
-        Err(v1::Error::unavailable(format!("the coordinators need more than {MAX_PAUSE_MS} ms to pause their commits")))
+        Err(v1::Error::unavailable(format!(
+            "the coordinators need more than {max_pause_ms} ms to pause their commits: allow more with --max-pause-ms, up \
+             to {MAX_PAUSE_MS}"
+        )))
     }
 
     /// All coordinators that exist now, in their order.

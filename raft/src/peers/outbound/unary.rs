@@ -1,4 +1,5 @@
-//! Unary calls to a peer: hello, join, propose, status, fetch, confirm down, compare, locate, transact, and those for chunks.
+//! Unary calls to a peer: hello, join, propose, status, fetch, confirm down, compare, locate, transact, confirm
+//! store, and those for chunks.
 //!
 //! Most are rare and small, and work before either side has a cluster. Therefore each call
 //! contains an introduction, and the calls share a connection apart from the streams.
@@ -9,10 +10,10 @@ use std::time::Duration;
 use quipu_formats::peer::peers_client::PeersClient;
 use quipu_formats::peer::refusal::Reason;
 use quipu_formats::peer::{
-    CompareReply, CompareRequest, ConfirmDownRequest, ElectionState, FetchChunkRequest, FetchRequest, FetchedEntry,
-    HelloRequest, Introduction, JoinReply, JoinRequest, LastEntry, LocateRequest, LocatedReplica, NodeReport,
-    ProposeReply, ProposeRequest, Refusal, SecureChunksRequest, StatusRequest, TransactReply, TransactRequest,
-    fetch_reply, propose_reply, secure_chunks_request, status_reply,
+    CompareReply, CompareRequest, ConfirmDownRequest, ConfirmStoreRequest, ElectionState, FetchChunkRequest,
+    FetchRequest, FetchedEntry, HelloRequest, Introduction, JoinReply, JoinRequest, LastEntry, LocateRequest,
+    LocatedReplica, NodeReport, ProposeReply, ProposeRequest, Refusal, SecureChunksRequest, StatusRequest, StoreClaim,
+    TransactReply, TransactRequest, fetch_reply, propose_reply, secure_chunks_request, status_reply,
 };
 use quipu_protocol::transport::{self, ChannelOptions};
 use quipu_protocol::{ClusterId, Digest, Index, LogId, NodeId, Term, v1};
@@ -210,6 +211,19 @@ impl Peers {
         let reply = self.within(&address, deadline, client.secure_chunks(request)).await?;
         let secured = reply.low_space.map_or(Ok(reply.is_complete), Err);
         reply.refusal.map_or(Ok(secured), |refusal| Err(self.refused(&address, refusal)))
+    }
+
+    /// Succeeds if `node` finds `claim` true.
+    pub(crate) async fn confirm_store(
+        &self,
+        node: NodeId,
+        claim: StoreClaim,
+        deadline: Duration,
+    ) -> Result<(), UnaryError> {
+        let (address, mut client) = self.client_of(node)?;
+        let request = ConfirmStoreRequest { from: Some(self.me()), to: node.get(), claim: Some(claim) };
+        let reply = self.within(&address, deadline, client.confirm_store(request)).await?;
+        reply.refusal.map_or(Ok(()), |refusal| Err(self.refused(&address, refusal)))
     }
 
     /// Ends the pauses of the links to `node`, which has just sent a message. Requests for votes

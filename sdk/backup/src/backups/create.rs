@@ -1,6 +1,6 @@
 //! One run: chooses a base, lets [`rounds`](super::rounds) copy the cluster, and writes the manifest.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quipu_sdk::{Client, LogPattern};
@@ -26,6 +26,8 @@ pub struct CreateOptions {
     pub is_full: bool,
     /// Reads from busy nodes as fast as a resync session, which delays their appends.
     pub is_fast: bool,
+    /// Longest time for which the commits of transactions wait, up to 800 ms. 0 for 50 ms.
+    pub max_pause_ms: u64,
 }
 
 /// Result of [`Backups::create`].
@@ -70,14 +72,16 @@ impl Backups {
         let copier = Copier::new(&backups, client, &id, logs.unwrap_or_default(), options.is_fast);
         let run = Run { backups: &backups, client, copier: &copier, id: &id, header };
         run.begin(keeper.as_deref()).await?;
-        let (manifest, first_names) = run.copy(options.pattern.as_ref()).await?;
+        let (manifest, mut first_logs) = run.copy(options).await?;
         run.finish(&manifest).await?;
 
-        let names = manifest.logs.iter().map(|log| log.name.clone()).collect();
+        for log in &manifest.logs {
+            first_logs.remove(&log.id);
+        }
         Ok(Created {
             backup: manifest.summary(id.clone()),
             written_bytes: copier.written_bytes(),
-            deleted: &first_names - &names,
+            deleted: first_logs.into_values().collect(),
             diverged: copier.diverged(),
         })
     }
@@ -103,7 +107,7 @@ impl Backups {
             }
             let mut logs = base.logs;
             for log in &mut logs {
-                log.tail.clear();
+                log.reopen();
             }
             logs.retain(|log| log.all_parts().all(|part| damage.of(part).is_none()));
             return Ok(Some(Base { keeper: if is_complete { name } else { marker_of(&name) }, logs }));
@@ -133,10 +137,11 @@ impl Run<'_> {
         }
     }
 
-    /// Returns the manifest, and the names of the logs that existed at the start.
-    async fn copy(&self, pattern: Option<&LogPattern>) -> Result<(Manifest, BTreeSet<String>), BackupError> {
-        let rounds = Rounds { backups: self.backups, client: self.client, copier: self.copier, pattern };
-        let (content, first_names) = tokio::select! {
+    /// Returns the manifest, and the ids and names of the logs that existed at the start.
+    async fn copy(&self, options: &CreateOptions) -> Result<(Manifest, BTreeMap<u64, String>), BackupError> {
+        let (pattern, max_pause_ms) = (options.pattern.as_ref(), options.max_pause_ms);
+        let rounds = Rounds { backups: self.backups, client: self.client, copier: self.copier, pattern, max_pause_ms };
+        let (content, first_logs) = tokio::select! {
             biased;
             copied = rounds.run() => copied?,
             error = self.keep_saving_progress() => return Err(error),
@@ -146,7 +151,7 @@ impl Run<'_> {
         if pattern.is_none() {
             manifest.state = self.client.backup_calls().export_cluster().await?.state;
         }
-        Ok((manifest, first_names))
+        Ok((manifest, first_logs))
     }
 
     async fn keep_saving_progress(&self) -> BackupError {

@@ -5,7 +5,7 @@
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use prost::Message;
-use quipu_objects::{KeyId, StoreError};
+use quipu_objects::{KeyId, READS_OF_DAMAGED, StoreError};
 
 use super::{AT_ONCE, Backups};
 use crate::error::BackupError;
@@ -13,9 +13,6 @@ use crate::names::{self, DATA, MANIFESTS};
 use crate::sealed;
 
 const IDENTITY: &str = "backups/identity";
-
-/// Number of reads after which an object counts as damaged.
-const READS_OF_DAMAGED: usize = 5;
 
 #[derive(Clone, PartialEq, Message)]
 struct Identity {
@@ -34,13 +31,18 @@ impl Backups {
             Some(identity) => identity,
             None => self.establish_identity().await?,
         };
+        self.check_has_former_key(&identity)?;
+        Ok(Self { store: self.store.encrypting_with(KeyId(identity.key)), ..self.clone() })
+    }
+
+    fn check_has_former_key(&self, identity: &Identity) -> Result<(), BackupError> {
         if identity.former_key.is_some_and(|key| !self.store.has_key(KeyId(key))) {
             return Err(BackupError::Invalid(
                 "`quipu backup rekey` has not finished, and the key file lacks the former key: add it as a further line"
                     .to_owned(),
             ));
         }
-        Ok(Self { store: self.store.encrypting_with(KeyId(identity.key)), ..self.clone() })
+        Ok(())
     }
 
     /// Returns true if the store still has the key with which this handle writes.
@@ -55,22 +57,24 @@ impl Backups {
     /// Fails while the key is being changed. That change could bring back a manifest whose parts a prune deletes.
     pub(super) async fn check_key_is_settled(&self) -> Result<(), BackupError> {
         if self.identity().await?.is_some_and(|identity| identity.former_key.is_some()) {
-            return Err(BackupError::Invalid(
-                "the key of the store is being changed: wait for `quipu backup rekey`, or run it again".to_owned(),
-            ));
+            return Err(BackupError::KeyIsChanging);
         }
         Ok(())
     }
 
-    /// Encrypts all objects with the first key, including the old records of logs. Returns the number of changed ones.
+    /// Encrypts all backups with the first key. Returns the number of changed objects.
     ///
     /// A backup that runs meanwhile fails. So does a prune, until this call has succeeded.
     pub async fn rekey(&self) -> Result<u64, BackupError> {
         let key = self.store.key().0;
         let before = match self.identity().await {
             Err(BackupError::Store(StoreError::NotEncrypted(_))) => Identity { key: KeyId::PLAIN.0, former_key: None },
-            identity => identity?.unwrap_or(Identity { key, former_key: None }),
+            identity => match identity? {
+                Some(identity) => identity,
+                None => self.establish_identity().await?,
+            },
         };
+        self.check_has_former_key(&before)?;
         if before.former_key.is_some() && before.key != key {
             return Err(BackupError::Invalid(
                 "a change to another key has not finished: run `quipu backup rekey` with its key file first".to_owned(),
@@ -79,8 +83,9 @@ impl Backups {
         self.write_identity(&Identity { key, former_key: before.former_key.or(Some(before.key)) }).await?;
 
         let mut changed = 0;
-        for directory in self.directories().await? {
-            changed += self.rekey_directory(&directory).await?;
+        // The parts come before their manifests.
+        for directory in [DATA, MANIFESTS] {
+            changed += self.rekey_directory(directory).await?;
         }
         if !self.has_same_key().await? {
             return Err(BackupError::Overtaken("another command has changed the key meanwhile".to_owned()));
@@ -89,24 +94,15 @@ impl Backups {
         Ok(changed)
     }
 
-    /// The directories with encrypted objects. The parts come before their manifests.
-    async fn directories(&self) -> Result<Vec<String>, BackupError> {
-        let mut directories = vec![DATA.to_owned(), MANIFESTS.to_owned()];
-        for cluster in self.store.list("logs").await? {
-            let logs = self.store.list(&format!("logs/{cluster}")).await?;
-            directories.extend(logs.into_iter().map(|log| format!("logs/{cluster}/{log}")));
-        }
-        Ok(directories)
+    /// Returns true if a cluster also keeps old records of its logs in this store. Only its nodes change their key.
+    pub async fn is_shared_with_tiers(&self) -> Result<bool, BackupError> {
+        Ok(!self.store.list("stores").await?.is_empty())
     }
 
     async fn rekey_directory(&self, directory: &str) -> Result<u64, BackupError> {
-        let has_backups = [DATA, MANIFESTS].contains(&directory);
         let mut objects = self.store.list(directory).await?;
-        objects.retain(|name| !name.contains('~') && (!has_backups || names::is_ours(name)));
-        let rekey = |name: String| async move {
-            let name = format!("{directory}/{name}");
-            if has_backups { self.rekey_unless_damaged(&name).await } else { self.store.rekey(&name).await }
-        };
+        objects.retain(|name| !name.contains('~') && names::is_ours(name));
+        let rekey = |name: String| async move { self.rekey_unless_damaged(&format!("{directory}/{name}")).await };
         let mut outcomes = stream::iter(objects).map(rekey).buffer_unordered(AT_ONCE);
         let mut changed = 0;
         while let Some(is_changed) = outcomes.try_next().await? {
@@ -117,10 +113,14 @@ impl Backups {
 
     /// A damaged object of one backup must not keep the others under the former key. It is read again first, since the
     /// store may have returned wrong bytes for an intact one.
+    ///
+    /// The keys of the identity are at hand, and all backups have one of these. So an object with another key is of a
+    /// run that an earlier change of the key has made fail.
     async fn rekey_unless_damaged(&self, name: &str) -> Result<bool, StoreError> {
         for _ in 0..READS_OF_DAMAGED {
             match self.store.rekey(name).await {
                 Err(StoreError::Damaged(_)) => {}
+                Err(StoreError::WrongKey(_)) => {}
                 outcome => return outcome,
             }
         }

@@ -7,6 +7,7 @@ mod inventory;
 mod listing;
 mod point;
 mod prune;
+mod refill;
 mod restore;
 mod rounds;
 mod selection;

@@ -12,6 +12,7 @@
 //! repeated. It keeps what the first step has copied.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quipu_protocol::v1;
@@ -24,7 +25,11 @@ use crate::error::BackupError;
 use crate::manifest::Manifest;
 
 /// Number of rounds after which a run gives up.
-const MAX_ROUNDS: usize = 20;
+const MAX_ROUNDS: u32 = 20;
+
+/// The pause before a round grows by this much. All pauses together outlast the time for which the nodes refuse to
+/// delay the passes of a log again.
+const PAUSE_PER_ROUND: Duration = Duration::from_millis(50);
 
 /// Number of logs whose states are requested at a time.
 const EXPORTS_AT_ONCE: usize = 64;
@@ -37,30 +42,35 @@ pub(super) struct Rounds<'a> {
     pub(super) client: &'a Client,
     pub(super) copier: &'a Copier<'a>,
     pub(super) pattern: Option<&'a LogPattern>,
+    pub(super) max_pause_ms: u64,
 }
 
 impl Rounds<'_> {
-    /// Returns the content of the backup, and the names of the logs that existed at its start.
-    pub(super) async fn run(&self) -> Result<(Manifest, BTreeSet<String>), BackupError> {
-        let mut first_names = None;
+    /// Returns the content of the backup, and the ids and names of the logs that existed at its start.
+    pub(super) async fn run(&self) -> Result<(Manifest, BTreeMap<u64, String>), BackupError> {
+        let mut first_logs = None;
         let mut rounds = 0;
         loop {
             rounds += 1;
-            match self.round(&mut first_names).await {
-                Err(BackupError::Overtaken(_)) if rounds < MAX_ROUNDS => {}
-                content => return Ok((content?, first_names.unwrap_or_default())),
+            match self.round(&mut first_logs).await {
+                Err(BackupError::Overtaken(_)) if rounds < MAX_ROUNDS => {
+                    self.backups.environment.clock.sleep(PAUSE_PER_ROUND * (rounds - 1)).await;
+                }
+                content => return Ok((content?, first_logs.unwrap_or_default())),
             }
         }
     }
 
-    async fn round(&self, first_names: &mut Option<BTreeSet<String>>) -> Result<Manifest, BackupError> {
+    async fn round(&self, first_logs: &mut Option<BTreeMap<u64, String>>) -> Result<Manifest, BackupError> {
         let before = Listing::read(self.client, self.pattern).await?;
-        let is_first = first_names.is_none();
-        first_names.get_or_insert_with(|| before.logs.iter().map(|log| log.name.to_string()).collect());
+        let is_first = first_logs.is_none();
+        first_logs.get_or_insert_with(|| before.logs.iter().map(|log| (log.id.get(), log.name.to_string())).collect());
         self.copier.keep_only(&before.logs);
         self.catch_up(&before.logs, is_first).await?;
 
-        let v1::CutTransactionsResponse { time, cut, groups } = self.client.backup_calls().cut_transactions().await?;
+        let request = v1::CutTransactionsRequest { max_pause_ms: self.max_pause_ms };
+        let v1::CutTransactionsResponse { time, cut, groups } =
+            self.client.backup_calls().cut_transactions(request).await?;
         let cut = Cut::new(cut.unwrap_or_default(), &groups);
 
         // Listed again: a transaction in the cut may have written to a new log.

@@ -37,6 +37,9 @@ pub(super) struct CreateArguments {
     /// Read faster from busy nodes, at the cost of their latency. Implied by --follow.
     #[arg(long)]
     fast: bool,
+    /// Longest time for which the commits of transactions may wait. A slow or widely spread cluster needs more.
+    #[arg(long, value_name = "MS", env = "QUIPU_BACKUP_MAX_PAUSE_MS", default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=800))]
+    max_pause_ms: u64,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -50,10 +53,10 @@ impl CreateArguments {
         client: &Client,
         environment: &Environment,
     ) -> Result<(), Failure> {
-        let (clock, mut options) = (
-            &environment.clock,
-            CreateOptions { pattern: self.pattern, is_full: self.full, is_fast: self.fast || self.follow },
-        );
+        let clock = &environment.clock;
+        let is_fast = self.fast || self.follow;
+        let mut options =
+            CreateOptions { pattern: self.pattern, is_full: self.full, is_fast, max_pause_ms: self.max_pause_ms };
         let (mut older, mut recent, mut thinned_at) = (Vec::new(), Vec::new(), clock.monotonic());
         let mut is_first = true;
         loop {
@@ -123,7 +126,7 @@ fn print(Created { backup, written_bytes, deleted, diverged }: &Created, json: b
     }
     if !diverged.is_empty() {
         crate::report(&format!(
-            "copied again, because they no longer have the records of the last backup, as after a rollback of the nodes: {}",
+            "copied again, because they no longer have the records of the last backup, as after a rollback of the nodes or an accepted loss: {}",
             some_of(diverged)
         ));
     }

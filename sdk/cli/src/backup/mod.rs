@@ -17,6 +17,7 @@ use crate::connection::ConnectionArguments;
 use crate::failure::Failure;
 
 pub(crate) use restore::RestoreArguments;
+pub(crate) use store::StoreArguments;
 
 /// Back a running cluster up to a directory or an object store, and manage the backups.
 #[derive(Debug, Args)]
@@ -24,7 +25,7 @@ pub(crate) struct BackupArguments {
     #[command(subcommand)]
     command: BackupCommand,
     #[command(flatten)]
-    store: store::StoreArguments,
+    store: StoreArguments,
 }
 
 #[derive(Debug, Subcommand)]
@@ -57,7 +58,7 @@ enum BackupCommand {
         id: Option<String>,
     },
     Prune(prune::PruneArguments),
-    /// Encrypt all objects of the store with the first key of the key file, and write new ones with it.
+    /// Encrypt all backups of the store with the first key of the key file, and write new ones with it.
     Rekey,
 }
 
@@ -86,7 +87,13 @@ impl BackupArguments {
                 Err(Failure::Usage("rekey needs --key-file".to_owned()))
             }
             BackupCommand::Rekey => {
-                let objects = counted(open()?.0.rekey().await?, "object", "objects");
+                let (backups, _) = open()?;
+                let objects = counted(backups.rekey().await?, "object", "objects");
+                if backups.is_shared_with_tiers().await? {
+                    crate::report(
+                        "the store also has old records of logs. They keep their key until `quipu tier rekey`",
+                    );
+                }
                 Ok(writeln!(output::for_people(), "encrypted {objects} with the first key")?)
             }
         }

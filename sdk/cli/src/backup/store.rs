@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::transfer_bar;
 
 #[derive(Debug, Args)]
-pub(super) struct StoreArguments {
+pub(crate) struct StoreArguments {
     /// A directory, or s3://, gs:// or az:// with a bucket and a prefix.
     #[arg(long, env = "QUIPU_BACKUP_STORE", default_value = "quipu-backups", global = true)]
     pub(super) store: String,
@@ -23,7 +23,7 @@ pub(super) struct StoreArguments {
 
 impl StoreArguments {
     /// Returns the backups, and the bar that shows their progress. A missing directory is created if `is_new`.
-    pub(super) fn open(
+    pub(crate) fn open(
         &self,
         is_new: bool,
         cloud: Cloud,

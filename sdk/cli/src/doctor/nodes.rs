@@ -11,7 +11,7 @@ use super::finding::Severity::{Problem, Warning};
 use super::site::{Site, filled};
 use super::survey::{Outage, Survey};
 use crate::escape::command_line;
-use crate::status::{cut_links, disks, security};
+use crate::status::{archives, cut_links, disks, security};
 
 const MAX_SKEW_MS: u64 = 1_000;
 const MAX_FSYNC_MS: u64 = 50;
@@ -20,13 +20,25 @@ const FSYNC_SAMPLES: usize = 30;
 const MIN_SYNCING_MS: u64 = 5_000;
 
 type Check = fn(&NodeStatus, &Survey, &Site) -> Option<Finding>;
-const CHECKS: [Check; 11] =
-    [outage, cut_link, full_disk, replicas, slow_disk, damage, archive, clock, certificate, authority, plaintext];
+const CHECKS: [Check; 12] = [
+    outage,
+    cut_link,
+    full_disk,
+    replicas,
+    slow_disk,
+    damage,
+    store,
+    archive,
+    clock,
+    certificate,
+    authority,
+    plaintext,
+];
 
 pub(super) fn check(survey: &Survey, site: &Site) -> Vec<Finding> {
     let each =
         CHECKS.iter().flat_map(|check| survey.status.nodes.iter().filter_map(move |node| check(node, survey, site)));
-    each.chain(differences(survey, site)).collect()
+    each.chain(tiers(survey)).chain(differences(survey, site)).collect()
 }
 
 fn outage(node @ NodeStatus { id, address, .. }: &NodeStatus, survey: &Survey, site: &Site) -> Option<Finding> {
@@ -152,6 +164,30 @@ fn damage(node @ NodeStatus { id, .. }: &NodeStatus, _: &Survey, site: &Site) ->
             "quipu status",
         )),
     }
+}
+
+fn store(NodeStatus { id, archive, .. }: &NodeStatus, _: &Survey, _: &Site) -> Option<Finding> {
+    let finding = Problem.of("store", id, format!("node {id} cannot use the object store"));
+    let reason = format!("It can neither read nor upload old records: {}.", archive.store_problem);
+    (!archive.store_problem.is_empty()).then(|| finding.advice(reason, "quipu tier check --quick"))
+}
+
+/// Names lost records, and nodes that could not read each other's uploads.
+fn tiers(survey: &Survey) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (log, loss) in archives::losses(&survey.status.nodes) {
+        findings.push(Problem.of("lost-records", &log, loss).advice(
+            "Readers fail there. Without a backup of these records, see quipu tier accept-loss.",
+            command_line("tier refill", &[&log], "--store BACKUPS"),
+        ));
+    }
+    if let Some(mismatch) = archives::mismatch(&survey.status.nodes) {
+        findings.push(Problem.of("store-settings", "", mismatch).advice(
+            "Records stay on the nodes unless a majority can read them. Give all nodes the same store and keys.",
+            "quipu status --json",
+        ));
+    }
+    findings
 }
 
 fn archive(NodeStatus { id, archive, .. }: &NodeStatus, _: &Survey, _: &Site) -> Option<Finding> {

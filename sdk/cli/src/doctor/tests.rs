@@ -111,6 +111,23 @@ fn risks_of_nodes_are_found() {
 }
 
 #[test]
+fn nodes_that_cannot_read_each_others_uploads_are_found() {
+    let with_keys = |keys: [&'static [u64]; 3]| {
+        move |survey: &mut Survey| {
+            for (node, keys) in survey.status.nodes.iter_mut().zip(keys) {
+                node.archive.has_store = true;
+                node.archive.keys = keys.to_vec();
+            }
+        }
+    };
+    check(with_keys([&[], &[], &[]]), "");
+    check(with_keys([&[1, 2], &[2, 1], &[1, 2]]), "");
+    check(with_keys([&[1], &[1], &[]]), "node 3 has no archive.key_file, and node 1 has one $ quipu status --json");
+    check(with_keys([&[1], &[2, 1], &[1, 2]]), "of node 1 lacks the first key of node 2 $ quipu status --json");
+    check(|it| it.status.nodes[1].archive.has_store = true, "and node 2 has one $ quipu status --json");
+}
+
+#[test]
 fn risks_of_data_are_found() {
     check(|it| log(it).0.config.replicas = Some(1), "1 copy $ quipu topic alter t --replicas 3");
     check(|it| it.status.zone_risks.count = 2, "one zone: 2 logs $ quipu rebalance");

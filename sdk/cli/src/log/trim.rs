@@ -4,7 +4,7 @@ use std::io::{IsTerminal as _, Write as _};
 
 use clap::Args;
 use quipu_output::{self as output, counted};
-use quipu_sdk::{ByteCount, Checkpoint, Client, Hold, Offset};
+use quipu_sdk::{ByteCount, Checkpoint, Client, Hold, Offset, TrimError, Trimmed};
 
 use super::delete::ask;
 use crate::failure::Failure;
@@ -41,10 +41,11 @@ pub(crate) struct TrimArguments {
 pub(super) async fn run(arguments: TrimArguments, client: &Client) -> Result<(), Failure> {
     let (log, to) = (arguments.name.parse::<LogArgument>()?, Offset::new(arguments.to));
     let (range, ended_holds) = if arguments.force {
-        if !arguments.yes {
-            confirm_lost_checkpoints(&log, to, client).await?;
-        }
-        let trimmed = client.trim_past_holds(&log, to).await?;
+        let trimmed = if arguments.yes {
+            client.trim_past_holds(&log, to).await?
+        } else {
+            trim_after_asking(&log, to, client).await?
+        };
         (trimmed.range, trimmed.ended_holds)
     } else {
         (client.trim(&log, to).await?, Vec::new())
@@ -71,14 +72,25 @@ pub(super) async fn run(arguments: TrimArguments, client: &Client) -> Result<(),
     Ok(())
 }
 
-/// Names the checkpoints that a forced trim to `to` would delete, and fails unless the user agrees.
-async fn confirm_lost_checkpoints(log: &LogArgument, to: Offset, client: &Client) -> Result<(), Failure> {
+/// A forced trim that deletes only checkpoints to which the user has agreed.
+async fn trim_after_asking(log: &LogArgument, to: Offset, client: &Client) -> Result<Trimmed, Failure> {
     let end = client.describe_log(log).await?.range.end();
     let mut lost = client.checkpoints(log).list().await?;
     lost.retain(|checkpoint| checkpoint.offset < to.min(end));
-    if lost.is_empty() {
-        return Ok(());
+    if !lost.is_empty() {
+        confirm(log, to, &lost)?;
     }
+    let ids: Vec<_> = lost.iter().map(|checkpoint| checkpoint.id).collect();
+    match client.trim_past_holds_and(log, to, &ids).await {
+        Err(TrimError::RecordsHeld { .. }) => {
+            Err(Failure::Refused(format!("{log} has got another checkpoint meanwhile: repeat the command")))
+        }
+        trimmed => Ok(trimmed?),
+    }
+}
+
+/// Names the checkpoints that would be `lost`, and fails unless the user agrees.
+fn confirm(log: &LogArgument, to: Offset, lost: &[Checkpoint]) -> Result<(), Failure> {
     let count = counted(lost.len() as u64, "checkpoint", "checkpoints");
     let list: Vec<String> = lost.iter().map(describe).collect();
     let loss = format!(

@@ -1,6 +1,6 @@
 //! `quipu status`: state of the nodes.
 
-mod archives;
+pub(crate) mod archives;
 pub(crate) mod disks;
 mod groups;
 pub(crate) mod security;
@@ -221,6 +221,8 @@ fn problems(status: &ClusterStatus) -> Vec<String> {
             named.extend(node.largest_logs.iter().map(|usage| &usage.log));
         }
     }
+    problems.extend(archives::mismatch(&status.nodes));
+    problems.extend(archives::losses(&status.nodes).into_iter().map(|(_, loss)| loss));
     // Each log once, even if several nodes report it.
     let is_large = |usage: &&DiskUsage| usage.hold.is_some() && usage.bytes >= LARGE_HOLD_BYTES;
     let large = status.nodes.iter().flat_map(|node| &node.largest_logs).filter(is_large);

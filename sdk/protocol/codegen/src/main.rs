@@ -24,7 +24,7 @@ use prost_types::FileDescriptorSet;
 
 use self::services::Services;
 
-const API: [&str; 19] = [
+const API: [&str; 20] = [
     "quipu/v1/log_config.proto",
     "quipu/v1/error.proto",
     "quipu/v1/archive.proto",
@@ -42,6 +42,7 @@ const API: [&str; 19] = [
     "quipu/v1/topics.proto",
     "quipu/v1/consumer_groups.proto",
     "quipu/v1/backups.proto",
+    "quipu/v1/tiers.proto",
     "quipu/v1/inspection.proto",
     "quipu/v1/transactions.proto",
 ];
@@ -125,6 +126,7 @@ fn api_config() -> Config {
         .boxed(".quipu.v1.Error.kind.log_exists")
         // Part of types of the SDK.
         .message_attribute(".quipu.v1.GroupProblems", "#[derive(Eq)]")
+        .message_attribute(".quipu.v1.ArchiveStatus", "#[derive(Eq)]")
         .message_attribute(".quipu.v1.TransactionalProducer", "#[derive(PartialOrd, Ord)]")
         // Secrets and their verifiers must not reach a log.
         .skip_debug([".quipu.v1.ScramCredentials", ".quipu.v1.RedeemJoinTokenRequest"]);

@@ -33,6 +33,11 @@ impl Marker {
         Self { producer, commits: false, timestamp: header.max_timestamp }.spanning(header.base_offset, header.span)
     }
 
+    /// Encodes a batch that takes `count` offsets from `start` on, whose records are lost.
+    pub fn for_gap(start: Offset, count: u32, timestamp: Timestamp) -> Bytes {
+        Self { producer: (0, 0), commits: false, timestamp }.spanning(start, count)
+    }
+
     /// Returns true if an encoded marker is that of a commit.
     pub fn is_commit(batch: &[u8]) -> bool {
         batch.strip_suffix(&AFTER_KEY).and_then(<[u8]>::last) == Some(&1)

@@ -12,7 +12,7 @@ pub struct Error {
     /// Kind, for programs. Unset if the client does not know the kind yet.
     #[prost(
         oneof = "error::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 20, 21, 22, 23, 24, 25, 70, 71, 72, 73, 40, 50, 51, 52, 60, 80, 90, 91, 92, 93, 94, 95, 100"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 70, 71, 72, 73, 40, 50, 51, 52, 60, 80, 90, 91, 92, 93, 94, 95, 100"
     )]
     pub kind: ::core::option::Option<error::Kind>,
 }
@@ -55,6 +55,8 @@ pub mod error {
         NoSuchReplica(super::NoSuchReplica),
         #[prost(message, tag = "18")]
         NotAccepted(super::NotAccepted),
+        #[prost(message, tag = "19")]
+        RecordsLost(super::RecordsLost),
         #[prost(message, tag = "20")]
         NoSpace(super::NoSpace),
         #[prost(message, tag = "21")]
@@ -611,6 +613,14 @@ pub struct Damaged {
     #[prost(uint64, tag = "1")]
     pub node: u64,
 }
+/// The object store has lost the records from `start` to before `end`. Those after them can be read.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordsLost {
+    #[prost(uint64, tag = "1")]
+    pub start: u64,
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
+}
 /// The node has no replica of this log.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NoSuchReplica {
@@ -758,8 +768,9 @@ pub struct ArchiveSummary {
     #[prost(message, optional, tag = "4")]
     pub compaction: ::core::option::Option<KeyCompaction>,
 }
-/// Key compaction and uploads of the logs that a node leads.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+/// Key compaction and uploads of the logs that a node leads, and what the node knows of the object store.
+#[derive(Eq)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ArchiveStatus {
     /// True if the node has an object store.
     #[prost(bool, tag = "1")]
@@ -778,6 +789,29 @@ pub struct ArchiveStatus {
     pub failing_log: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
     pub failure: ::prost::alloc::string::String,
+    /// Ids of the keys in the node's key file. The first one encrypts.
+    #[prost(fixed64, repeated, tag = "7")]
+    pub keys: ::prost::alloc::vec::Vec<u64>,
+    /// Reason why the node cannot use the cluster's store; empty if it could at its last attempt.
+    #[prost(string, tag = "8")]
+    pub store_problem: ::prost::alloc::string::String,
+    /// Number of offsets whose objects are lost, in the logs with a replica on the node.
+    #[prost(uint64, tag = "9")]
+    pub lost_offsets: u64,
+    /// The first 20 ranges of them, without those of logs that the caller may not see.
+    #[prost(message, repeated, tag = "10")]
+    pub lost: ::prost::alloc::vec::Vec<LostRecords>,
+}
+/// Consecutive offsets of a log whose objects are missing or damaged in the store.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LostRecords {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub start: u64,
+    /// Offset after the last one.
+    #[prost(uint64, tag = "3")]
+    pub end: u64,
 }
 /// Allows an action on the logs of a pattern.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2504,6 +2538,11 @@ pub struct ReadChunkResponse {
     #[prost(bytes = "bytes", tag = "1")]
     pub data: ::prost::bytes::Bytes,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckpointIds {
+    #[prost(uint64, repeated, tag = "1")]
+    pub ids: ::prost::alloc::vec::Vec<u64>,
+}
 /// The client of `Checkpoints`.
 pub mod checkpoints_client {
     use crate::grpc;
@@ -3435,6 +3474,9 @@ pub struct TrimRequest {
     /// See AppendRequest.
     #[prost(uint64, tag = "3")]
     pub log_id: u64,
+    /// If set, even a forced trim is rejected as RecordsHeld if it would delete other checkpoints than these.
+    #[prost(message, optional, tag = "51")]
+    pub deletable: ::core::option::Option<CheckpointIds>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TrimResponse {
@@ -6917,6 +6959,9 @@ pub struct ExportLogResponse {
     /// User against whose quota the log counts; empty for none.
     #[prost(string, tag = "13")]
     pub owner: ::prost::alloc::string::String,
+    /// Like `checksum`, up to `end`.
+    #[prost(fixed64, tag = "14")]
+    pub end_checksum: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExportedCursor {
@@ -6930,7 +6975,11 @@ pub struct ExportedCursor {
     pub committed_at: i64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CutTransactionsRequest {}
+pub struct CutTransactionsRequest {
+    /// Longest time for which commits wait, up to 800 ms. 0 for 50 ms, which are tried first in any case.
+    #[prost(uint64, tag = "1")]
+    pub max_pause_ms: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CutTransactionsResponse {
     /// Everything that was acknowledged before this time is before the cut. In ms since 1970, by the node's clock.
@@ -7402,6 +7451,329 @@ pub mod backups_server {
                         .unary(
                             service,
                             |service, request| Box::pin(service.import_log(request)),
+                        )
+                }
+                _ => exchange.unimplemented(),
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckTierRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub log_id: u64,
+    /// Objects that end at this offset or before it are skipped.
+    #[prost(uint64, tag = "3")]
+    pub from: u64,
+    /// Read each object, and check its hash. Otherwise it only has to exist.
+    #[prost(bool, tag = "4")]
+    pub reads: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RekeyTierRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub log_id: u64,
+    /// See CheckTierRequest.
+    #[prost(uint64, tag = "3")]
+    pub from: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckTierResponse {
+    /// `from` of the next request. Unset after the last object.
+    #[prost(uint64, optional, tag = "1")]
+    pub next: ::core::option::Option<u64>,
+    /// Number of the checked objects, and the size of their batches.
+    #[prost(uint64, tag = "2")]
+    pub objects: u64,
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    /// In the order of their offsets.
+    #[prost(message, repeated, tag = "4")]
+    pub lost: ::prost::alloc::vec::Vec<LostObject>,
+    /// Number of objects that RekeyTier has changed.
+    #[prost(uint64, tag = "5")]
+    pub rekeyed: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LostObject {
+    /// First offset of its first batch.
+    #[prost(uint64, tag = "1")]
+    pub start: u64,
+    /// Its first offset that is not trimmed.
+    #[prost(uint64, tag = "2")]
+    pub kept_from: u64,
+    /// Offset after its last record.
+    #[prost(uint64, tag = "3")]
+    pub end: u64,
+    /// True if it exists, with other bytes than were written.
+    #[prost(bool, tag = "4")]
+    pub is_damaged: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RefillTierRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub log_id: u64,
+    /// The `start` of a LostObject.
+    #[prost(uint64, tag = "3")]
+    pub start: u64,
+    /// Whole batches, one after the other.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub batches: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RefillTierResponse {
+    /// False if the log has no such object, or if that had other batches. Nothing was changed then.
+    #[prost(bool, tag = "1")]
+    pub is_refilled: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcceptLossRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub log_id: u64,
+    /// The `kept_from` of a LostObject, and the `end` of the same or a later one. All objects in between must be lost.
+    #[prost(uint64, tag = "3")]
+    pub start: u64,
+    #[prost(uint64, tag = "4")]
+    pub end: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcceptLossResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriteStoreIdentityRequest {
+    /// Declares a store without a readable identity to be the cluster's. The objects that it lacks count as lost then.
+    /// Without this, the call ends a change of the key, under the conditions of RekeyTier.
+    #[prost(bool, tag = "1")]
+    pub adopts: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriteStoreIdentityResponse {}
+/// The client of `Tiers`.
+pub mod tiers_client {
+    use crate::grpc;
+    /// Each call may be repeated.
+    #[derive(Clone, Debug)]
+    pub struct TiersClient(grpc::Client);
+    impl TiersClient {
+        /// Creates a client that sends its calls over `transport`.
+        pub fn new(transport: impl grpc::Transport) -> Self {
+            Self(transport.into_client())
+        }
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
+        #[must_use]
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(self.0.max_decoding_message_size(limit))
+        }
+        /// Looks for lost objects among some of a log's. Does not wake the log.
+        pub fn check_tier(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckTierRequest>,
+        ) -> grpc::Answer<'_, super::CheckTierResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::CheckTierRequest>,
+            ) -> grpc::Answer<'_, super::CheckTierResponse> {
+                client.unary("/quipu.v1.Tiers/CheckTier", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+        /// Encrypts some objects of a log with the first key of the nodes, and then checks them. All nodes have to run, and
+        /// to have the same first key.
+        pub fn rekey_tier(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RekeyTierRequest>,
+        ) -> grpc::Answer<'_, super::CheckTierResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::RekeyTierRequest>,
+            ) -> grpc::Answer<'_, super::CheckTierResponse> {
+                client.unary("/quipu.v1.Tiers/RekeyTier", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+        /// Writes a lost object again, if the batches are exactly those that it had.
+        pub fn refill_tier(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RefillTierRequest>,
+        ) -> grpc::Answer<'_, super::RefillTierResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::RefillTierRequest>,
+            ) -> grpc::Answer<'_, super::RefillTierResponse> {
+                client.unary("/quipu.v1.Tiers/RefillTier", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+        /// Gives up lost records. Readers skip their offsets from then on.
+        pub fn accept_loss(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AcceptLossRequest>,
+        ) -> grpc::Answer<'_, super::AcceptLossResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::AcceptLossRequest>,
+            ) -> grpc::Answer<'_, super::AcceptLossResponse> {
+                client.unary("/quipu.v1.Tiers/AcceptLoss", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+        /// Gives the cluster's store a new identity, with the first key of the nodes.
+        pub fn write_store_identity(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WriteStoreIdentityRequest>,
+        ) -> grpc::Answer<'_, super::WriteStoreIdentityResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::WriteStoreIdentityRequest>,
+            ) -> grpc::Answer<'_, super::WriteStoreIdentityResponse> {
+                client.unary("/quipu.v1.Tiers/WriteStoreIdentity", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+    }
+}
+/// The server of `Tiers`.
+pub mod tiers_server {
+    use crate::grpc;
+    /// Each call may be repeated.
+    pub trait Tiers: Send + Sync + 'static {
+        /// Looks for lost objects among some of a log's. Does not wake the log.
+        fn check_tier(
+            &self,
+            request: tonic::Request<super::CheckTierRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CheckTierResponse>, tonic::Status>,
+        > + Send;
+        /// Encrypts some objects of a log with the first key of the nodes, and then checks them. All nodes have to run, and
+        /// to have the same first key.
+        fn rekey_tier(
+            &self,
+            request: tonic::Request<super::RekeyTierRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CheckTierResponse>, tonic::Status>,
+        > + Send;
+        /// Writes a lost object again, if the batches are exactly those that it had.
+        fn refill_tier(
+            &self,
+            request: tonic::Request<super::RefillTierRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::RefillTierResponse>, tonic::Status>,
+        > + Send;
+        /// Gives up lost records. Readers skip their offsets from then on.
+        fn accept_loss(
+            &self,
+            request: tonic::Request<super::AcceptLossRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AcceptLossResponse>, tonic::Status>,
+        > + Send;
+        /// Gives the cluster's store a new identity, with the first key of the nodes.
+        fn write_store_identity(
+            &self,
+            request: tonic::Request<super::WriteStoreIdentityRequest>,
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::WriteStoreIdentityResponse>,
+                tonic::Status,
+            >,
+        > + Send;
+    }
+    /// Passes calls to an implementation of [`Tiers`].
+    #[derive(Debug)]
+    pub struct TiersServer<T> {
+        service: std::sync::Arc<T>,
+        max_message_bytes: Option<usize>,
+    }
+    impl<T> TiersServer<T> {
+        /// Creates a server of `service`.
+        pub fn new(service: T) -> Self {
+            Self {
+                service: service.into(),
+                max_message_bytes: None,
+            }
+        }
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
+        #[must_use]
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
+            }
+        }
+    }
+    impl<T> Clone for TiersServer<T> {
+        fn clone(&self) -> Self {
+            Self {
+                service: self.service.clone(),
+                ..*self
+            }
+        }
+    }
+    impl<T> tonic::server::NamedService for TiersServer<T> {
+        const NAME: &'static str = "quipu.v1.Tiers";
+    }
+    impl<T: Tiers> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for TiersServer<T> {
+        type Response = grpc::http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = grpc::HttpAnswer;
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
+            std::task::Poll::Ready(Ok(()))
+        }
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
+            let service = self.service.clone();
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
+            match exchange.request.uri().path() {
+                "/quipu.v1.Tiers/CheckTier" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.check_tier(request)),
+                        )
+                }
+                "/quipu.v1.Tiers/RekeyTier" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.rekey_tier(request)),
+                        )
+                }
+                "/quipu.v1.Tiers/RefillTier" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.refill_tier(request)),
+                        )
+                }
+                "/quipu.v1.Tiers/AcceptLoss" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.accept_loss(request)),
+                        )
+                }
+                "/quipu.v1.Tiers/WriteStoreIdentity" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.write_store_identity(request),
+                            ),
                         )
                 }
                 _ => exchange.unimplemented(),

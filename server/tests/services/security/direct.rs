@@ -128,6 +128,11 @@ async fn every_call_without_the_permission_is_denied_and_audited() {
         export_times ExportTimesRequest { log: LOG }
         import_records ImportRecordsRequest { log: LOG }
         import_log ImportLogRequest { log: LOG }
+        check_tier CheckTierRequest { log: LOG }
+        rekey_tier RekeyTierRequest { log: LOG }
+        refill_tier RefillTierRequest { log: LOG }
+        accept_loss AcceptLossRequest { log: LOG }
+        write_store_identity WriteStoreIdentityRequest {}
         count_bytes CountBytesRequest { log: LOG }
         list_sessions ListSessionsRequest {}
         join_group JoinReaderGroupRequest { pattern: LOG }

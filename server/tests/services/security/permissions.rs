@@ -62,7 +62,11 @@ const ALLOWED: [(&[Action], &str); 12] = [
     (&[Create], "Cluster/CreateLog Topics/CreateTopic"),
     (&[Alter], "Cluster/AlterLog Placement/LeadLog Topics/AlterTopic"),
     (&[Delete], "Records/Trim Cluster/DeleteLog Checkpoints/DeleteCheckpoint Topics/DeleteTopic"),
-    (&[], "Access/Grant Access/Revoke Backups/ImportRecords Backups/ImportLog Transactions/AppendInTransaction"),
+    (
+        &[],
+        "Access/Grant Access/Revoke Backups/ImportRecords Backups/ImportLog Transactions/AppendInTransaction \
+         Tiers/CheckTier Tiers/RekeyTier Tiers/RefillTier Tiers/AcceptLoss",
+    ),
 ];
 
 #[tokio::test]

@@ -8,10 +8,10 @@ use futures_util::{Stream, StreamExt as _};
 use quipu_formats::peer::peers_client::PeersClient;
 use quipu_formats::peer::peers_server::Peers;
 use quipu_formats::peer::{
-    CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchChunkReply, FetchChunkRequest, FetchReply,
-    FetchRequest, Frame, HelloReply, HelloRequest, JoinReply, JoinRequest, LocateReply, LocateRequest, ProposeReply,
-    ProposeRequest, RelayMessage, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, TransactReply,
-    TransactRequest,
+    CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, ConfirmStoreReply, ConfirmStoreRequest,
+    FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, Frame, HelloReply, HelloRequest, JoinReply,
+    JoinRequest, LocateReply, LocateRequest, ProposeReply, ProposeRequest, RelayMessage, SecureChunksReply,
+    SecureChunksRequest, StatusReply, StatusRequest, TransactReply, TransactRequest,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -143,4 +143,5 @@ relay! {
     locate(LocateRequest) -> LocateReply, repeatable: Yes;
     fetch_chunk(FetchChunkRequest) -> FetchChunkReply, repeatable: Yes;
     secure_chunks(SecureChunksRequest) -> SecureChunksReply, repeatable: Yes;
+    confirm_store(ConfirmStoreRequest) -> ConfirmStoreReply, repeatable: Yes;
 }

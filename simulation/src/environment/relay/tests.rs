@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use futures_util::Stream;
 use quipu_formats::peer::peers_server::Peers;
 use quipu_formats::peer::{
-    CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, FetchChunkReply, FetchChunkRequest, FetchReply,
-    FetchRequest, Frame, HelloReply, HelloRequest, Introduction, JoinReply, JoinRequest, LocateReply, LocateRequest,
-    Piece, ProposeReply, ProposeRequest, RelayMessage, SecureChunksReply, SecureChunksRequest, StatusReply,
-    StatusRequest, TransactReply, TransactRequest, frame,
+    CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, ConfirmStoreReply, ConfirmStoreRequest,
+    FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, Frame, HelloReply, HelloRequest, Introduction,
+    JoinReply, JoinRequest, LocateReply, LocateRequest, Piece, ProposeReply, ProposeRequest, RelayMessage,
+    SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, TransactReply, TransactRequest, frame,
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
@@ -103,6 +103,10 @@ impl Peers for Echo {
     }
 
     async fn fetch_chunk(&self, _: Request<FetchChunkRequest>) -> Result<Response<FetchChunkReply>, Status> {
+        Err(Status::unimplemented("not asked"))
+    }
+
+    async fn confirm_store(&self, _: Request<ConfirmStoreRequest>) -> Result<Response<ConfirmStoreReply>, Status> {
         Err(Status::unimplemented("not asked"))
     }
 

@@ -1,15 +1,24 @@
-//! Backups of the log, prunes and a restore. All run at once, and are interrupted at random moments.
+//! Backups of the log, prunes, changes of their key, and a restore. All run at once, and are interrupted at random moments.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quipu_backup::{BackupError, Backups, CreateOptions, RestoreOptions};
-use quipu_objects::StoreError;
+use quipu_objects::{Keys, MemoryBucket, Store, StoreError};
 use quipu_sdk::ReaderConfig;
 
 use super::Workload;
 use crate::environment::clock::now;
 use crate::scenario::names::ARCHIVED;
+
+/// Each letter stands for one key of the backups.
+const KEYS: &str = "abc";
+
+fn keys_of(letters: &str) -> Keys {
+    let lines: String = letters.chars().map(|letter| format!("{letter}{}=\n", "A".repeat(42))).collect();
+    lines.parse().expect("32 bytes in Base64")
+}
 
 impl Workload<'_> {
     pub(super) async fn back_up(&self) {
@@ -17,7 +26,44 @@ impl Workload<'_> {
             self.context.pause(1_000).await;
             let options =
                 CreateOptions { pattern: Some(ARCHIVED.parse().expect("a good pattern")), ..CreateOptions::default() };
-            self.unless_killed(self.backups().create(&self.context.client, &options)).await;
+            if let Some(created) = self.unless_killed(self.backups().create(&self.context.client, &options)).await {
+                self.created.lock().insert(created.backup.id);
+            }
+        }
+    }
+
+    /// Gives the backups one key after the other. After each change, they have to be readable with that key alone.
+    pub(super) async fn change_keys(&self) {
+        for key in KEYS.chars().cycle().skip(1) {
+            self.context.pause(4_000).await;
+            while self.created.lock().is_empty() {
+                self.context.pause(500).await;
+            }
+            let backups = self.backups_with(&format!("{key}{KEYS}"));
+            while self.unless_killed(backups.rekey()).await.is_none() {}
+            self.context.shared.recorder.mark(now(), "backup-key-changed");
+            // A backup that began under the former key may end meanwhile.
+            self.context.pause(2_000).await;
+            self.check_readable_with(key).await;
+        }
+    }
+
+    /// Verifies the successful backups in a copy of the store that has no faults.
+    async fn check_readable_with(&self, key: char) {
+        let objects = self.context.shared.objects.bucket.0.lock().clone();
+        let mut ids = self.created.lock().clone();
+        ids.retain(|id| objects.contains_key(&format!("backups/{id}")));
+        let environment = self.context.environment.clone();
+        let store = Store::new(Arc::new(MemoryBucket(objects.into())), keys_of(&key.to_string()), environment.clone());
+        let backups = Backups::new(store, environment);
+        for id in ids {
+            let problem = match backups.verify(Some(&id)).await {
+                Ok(mut entries) => entries.pop().and_then(|entry| entry.problem),
+                Err(error) => Some(error),
+            };
+            if let Some(problem) = problem {
+                self.violated("backups-have-one-key", format!("backup {id}: {problem}"));
+            }
         }
     }
 
@@ -53,6 +99,7 @@ impl Workload<'_> {
         *self.restored.lock() = Some(String::new());
         let id = loop {
             if let Some(created) = self.unless_killed(backups.create(client, &options)).await {
+                self.created.lock().insert(created.backup.id.clone());
                 break created.backup.id;
             }
         };
@@ -76,9 +123,13 @@ impl Workload<'_> {
     }
 
     fn backups(&self) -> Backups {
+        self.backups_with(KEYS)
+    }
+
+    fn backups_with(&self, keys: &str) -> Backups {
         let environment = &self.context.environment;
-        Backups::new(self.context.shared.objects.store_of(environment.clone()), environment.clone())
-            .with_part_bytes(2_000)
+        let store = self.context.shared.objects.store_of_client(keys_of(keys), environment.clone());
+        Backups::new(store, environment.clone()).with_part_bytes(2_000)
     }
 
     async fn unless_killed<T>(&self, work: impl Future<Output = Result<T, BackupError>>) -> Option<T> {

@@ -3,13 +3,14 @@
 //! Each record follows from its offset. So every read can be judged at once, without a history.
 
 mod backups;
+mod mishaps;
 mod reads;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::{join, join5};
+use futures_util::future::{join, join3, join5};
 use parking_lot::Mutex;
 use quipu_protocol::Timestamp;
 use quipu_sdk::{
@@ -41,6 +42,10 @@ struct Workload<'a> {
     trimmed: Mutex<u64>,
     /// Id of the backup that is restored, and therefore not pruned. Empty while it is made.
     restored: Mutex<Option<String>>,
+    /// Ids of the backups that have reported success.
+    created: Mutex<BTreeSet<String>>,
+    /// First offsets of the objects that were taken out of the store at some time.
+    hidden: Mutex<BTreeSet<u64>>,
 }
 
 pub(super) async fn run(context: &Context, is_tiered: bool, keys: u64, trims: bool) {
@@ -58,6 +63,8 @@ pub(super) async fn run(context: &Context, is_tiered: bool, keys: u64, trims: bo
         end: Mutex::default(),
         trimmed: Mutex::default(),
         restored: Mutex::default(),
+        created: Mutex::default(),
+        hidden: Mutex::default(),
     };
     let work = async {
         let hold_or_trim = async { if trims { it.trim().await } else { it.hold().await } };
@@ -66,10 +73,16 @@ pub(super) async fn run(context: &Context, is_tiered: bool, keys: u64, trims: bo
                 it.switch_to(config_of(!is_tiered)).await;
             }
         };
-        join5(join(it.append(), switch), join(it.read(), it.resync()), hold_or_trim, it.back_up(), it.prune()).await;
+        let backups = join3(it.back_up(), it.prune(), it.change_keys());
+        let mishaps = join(it.unmount(), it.hide_objects());
+        join5(join(it.append(), switch), join(it.read(), it.resync()), hold_or_trim, backups, mishaps).await;
     };
     context.shared.objects.is_faulty.store(true, Ordering::Relaxed);
-    join(until_finish(context, Box::pin(work)), Box::pin(it.restore())).await;
+    let work = async {
+        until_finish(context, Box::pin(work)).await;
+        context.shared.objects.unmount_on(None);
+    };
+    join(work, Box::pin(it.restore())).await;
     context.shared.objects.is_faulty.store(false, Ordering::Relaxed);
     if it.may_have_gaps && is_tombstone(it.end().saturating_sub(1)) {
         // The last record has to outlive its time as a tombstone.

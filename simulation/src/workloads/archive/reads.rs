@@ -94,6 +94,7 @@ impl Workload<'_> {
     fn check_error(&self, error: &ReadError) {
         let is_wrong = match error {
             ReadError::Damaged { .. } | ReadError::Corrupt { .. } | ReadError::NotContiguous { .. } => true,
+            ReadError::Lost { offsets } => !self.was_hidden(*offsets),
             ReadError::BelowStart { start, .. } => start.get() > *self.trimmed.lock(),
             _ => false,
         };

@@ -561,6 +561,44 @@ pub struct FetchChunkReply {
     pub refusal: ::core::option::Option<Refusal>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConfirmStoreRequest {
+    #[prost(message, optional, tag = "1")]
+    pub from: ::core::option::Option<Introduction>,
+    #[prost(uint64, tag = "2")]
+    pub to: u64,
+    #[prost(message, optional, tag = "3")]
+    pub claim: ::core::option::Option<StoreClaim>,
+}
+/// Statements about the object store, which a node checks with its own access and its own keys.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoreClaim {
+    /// It can read the identity of the store with this id. 0 for no such statement.
+    #[prost(fixed64, tag = "1")]
+    pub store: u64,
+    /// It can read objects that are written with this key. 0 stands for none, which only nodes without keys accept.
+    #[prost(fixed64, tag = "2")]
+    pub key: u64,
+    /// It also encrypts with that key.
+    #[prost(bool, tag = "3")]
+    pub is_first_key: bool,
+    /// These objects exist, and those do not. At most 64 together with `named`.
+    #[prost(string, repeated, tag = "4")]
+    pub present: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "5")]
+    pub absent: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// It leads this log, whose newest archive names these objects.
+    #[prost(uint64, tag = "6")]
+    pub log: u64,
+    #[prost(string, repeated, tag = "7")]
+    pub named: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmStoreReply {
+    /// Unset if the claim is true.
+    #[prost(message, optional, tag = "1")]
+    pub refusal: ::core::option::Option<Refusal>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SecureChunksRequest {
     #[prost(message, optional, tag = "1")]
     pub from: ::core::option::Option<Introduction>,
@@ -1393,6 +1431,19 @@ pub mod peers_client {
             }
             call(&mut self.0, request.into_request())
         }
+        /// Checks that the node sees the object store as the caller does.
+        pub fn confirm_store(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConfirmStoreRequest>,
+        ) -> grpc::Answer<'_, super::ConfirmStoreReply> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ConfirmStoreRequest>,
+            ) -> grpc::Answer<'_, super::ConfirmStoreReply> {
+                client.unary("/quipu.peer.v1.Peers/ConfirmStore", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
         /// Small and urgent messages of all groups: votes, pre-votes, heartbeats and leadership
         /// transfers. Both streams begin with an Introduction in each direction. Requests then
         /// go one way and replies the other, in any order.
@@ -1516,6 +1567,13 @@ pub mod peers_server {
             request: tonic::Request<super::SecureChunksRequest>,
         ) -> impl Future<
             Output = Result<tonic::Response<super::SecureChunksReply>, tonic::Status>,
+        > + Send;
+        /// Checks that the node sees the object store as the caller does.
+        fn confirm_store(
+            &self,
+            request: tonic::Request<super::ConfirmStoreRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ConfirmStoreReply>, tonic::Status>,
         > + Send;
         /// The responses of `control`.
         type ControlStream: grpc::Stream<Item = Result<super::Frame, tonic::Status>>
@@ -1684,6 +1742,13 @@ pub mod peers_server {
                         .unary(
                             service,
                             |service, request| Box::pin(service.secure_chunks(request)),
+                        )
+                }
+                "/quipu.peer.v1.Peers/ConfirmStore" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.confirm_store(request)),
                         )
                 }
                 "/quipu.peer.v1.Peers/Control" => {

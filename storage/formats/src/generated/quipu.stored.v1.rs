@@ -133,6 +133,9 @@ pub struct Trim {
     /// Users that do not exist any more. Their holds do not stop the trim.
     #[prost(string, repeated, tag = "52")]
     pub deleted_users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// See quipu.v1.TrimRequest.
+    #[prost(message, optional, tag = "53")]
+    pub deletable: ::core::option::Option<::quipu_protocol::v1::CheckpointIds>,
 }
 /// Ends the hold of a cursor. Changes nothing if it has none.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -422,7 +425,7 @@ pub struct CatalogCommand {
     pub rules: u32,
     #[prost(
         oneof = "catalog_command::Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 100, 101, 102, 103, 20, 70, 80, 81, 82, 83, 84"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 100, 101, 102, 103, 20, 70, 80, 81, 82, 83, 84, 85"
     )]
     pub command: ::core::option::Option<catalog_command::Command>,
 }
@@ -475,6 +478,8 @@ pub mod catalog_command {
         ReportBackup(::quipu_protocol::v1::BackupReport),
         #[prost(message, tag = "84")]
         SetOwner(super::SetOwner),
+        #[prost(message, tag = "85")]
+        SetStore(super::SetStore),
     }
 }
 /// First command of the catalog, with the nodes that bootstrapped the cluster. Each
@@ -745,6 +750,9 @@ pub struct Catalog {
     pub numbered_after: u64,
     #[prost(message, repeated, tag = "18")]
     pub backups: ::prost::alloc::vec::Vec<::quipu_protocol::v1::BackupReport>,
+    /// Id of the object store; 0 before the first upload.
+    #[prost(fixed64, tag = "19")]
+    pub store: u64,
 }
 /// A cluster from which another one was recovered.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -788,6 +796,9 @@ pub struct Log {
     /// Unset if there is none.
     #[prost(message, optional, tag = "6")]
     pub moving: ::core::option::Option<Move>,
+    /// An earlier configuration had a local retention.
+    #[prost(bool, tag = "7")]
+    pub was_tiered: bool,
     /// Content of the group.
     #[prost(enumeration = "LogKind", tag = "70")]
     pub kind: i32,
@@ -1988,6 +1999,15 @@ pub struct SetOwner {
     pub log: u64,
     #[prost(string, tag = "2")]
     pub owner: ::prost::alloc::string::String,
+}
+/// Gives the cluster's object store a new id, if it still has the former one.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetStore {
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    /// 0 for none.
+    #[prost(fixed64, tag = "2")]
+    pub former: u64,
 }
 /// Begins a restore.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quipu_sdk::{LogConfig, Offset, PartitionOffset, ReaderConfig, TopicConfig};
 use quipu_tests::postgres::{Commits, Installation, Site};
-use quipu_tests::{Cluster, Command};
+use quipu_tests::{Cluster, Command, LossyDisk, Secured, not_tested};
 
 use super::{compacted_to, files, fill, offsets, quipu};
 
@@ -25,7 +25,7 @@ async fn new_cluster_has_records_positions_and_checkpoints_and_higher_numbers() 
     client.cursor(&orders, &cursor).commit(Offset::new(900)).await.expect("is committed");
     client.checkpoints(&orders).put(Offset::new(800), b"state").await.expect("is stored");
     let beyond_the_end =
-        PartitionOffset { topic: "clicks".into(), partition: 1, offset: 1_200, metadata: String::new() };
+        PartitionOffset { topic: "clicks".into(), partition: 1, offset: 1_200, metadata: "stream time".into() };
     client.seek_consumer_group(&group, &[beyond_the_end]).await.expect("is committed");
     quipu(&old, store, ["backup", "create"]).succeeds().await;
     let later = client.acquire_writer(&orders, "after the backup").await.expect("is acquired").epoch;
@@ -58,8 +58,47 @@ async fn new_cluster_has_records_positions_and_checkpoints_and_higher_numbers() 
         client.describe_consumer_group(&group).await.expect("answers").expect("exists").partitions[0].offset,
         Some(1_000)
     );
+    let cut = client.backup_calls().cut_transactions(Default::default()).await.expect("is made");
+    assert_eq!(cut.groups[0].offsets[0].metadata, "stream time");
     assert!(client.describe_writer(&orders).await.expect("answers").epoch > later);
     new.quipu(["checkpoint", "get", "orders"]).succeeds().await.prints("state");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_log_counts_against_the_quota_of_its_owner() {
+    let cluster = Secured::start(1).await;
+    let store = &cluster.path("store");
+    let secret = cluster.user_with_secret("ann", "create", "*").await;
+    cluster.succeeds(cluster.quipu(["user", "quota", "ann", "--logs", "1"])).await;
+    let create = |log| cluster.quipu_as("ann", &secret, ["log", "create", log]);
+    cluster.succeeds(create("orders")).await;
+    cluster.succeeds(cluster.quipu(["backup", "create", "--store", store])).await;
+    cluster.succeeds(cluster.quipu(["log", "delete", "orders", "--yes"])).await;
+
+    cluster.succeeds(cluster.quipu(["restore", "orders", "--store", store])).await;
+
+    cluster.fails(create("second")).await.mentions("quota");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_that_does_not_fit_the_disks_creates_nothing() {
+    if !LossyDisk::can_be_mounted() {
+        not_tested("no file system can be mounted here (that takes root and /dev/fuse)");
+        return;
+    }
+    let small = Cluster::of(1)
+        .on_lossy_disk(32 << 20)
+        .setting("storage.low_space_bytes", 20 << 20)
+        .setting("log.max_batch_bytes", 1 << 20)
+        .setting("journal.segment_bytes", 2 << 20);
+    let (old, new) = tokio::join!(Cluster::start(1), small.start());
+    let store = &old.directory().join("store");
+    fill(&old, &old.create("orders").await, 0..13_000).await;
+    quipu(&old, store, ["backup", "create"]).succeeds().await;
+
+    quipu(&new, store, ["restore"]).is_refused().await.mentions("the nodes have room for");
+
+    new.quipu(["log", "describe", "orders"]).is_refused().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -168,6 +168,41 @@ async fn log_that_was_rolled_back_is_copied_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn transaction_that_a_rollback_has_aborted_leaves_the_next_backup() {
+    let cluster = &Cluster::start(1).await;
+    let store = &cluster.directory().join("store");
+    let snapshot = cluster.directory().join("snapshot");
+    let logs = &accounts(cluster).await;
+    let mut first = teller(cluster, "first", LONG).await;
+    let mut second = teller(cluster, "second", LONG).await;
+    let committed = transfer(&mut first, logs, 1).await;
+    // It keeps the marker of the first one behind the last stable offset.
+    let _open = transfer(&mut second, logs, 2).await;
+    cluster.node(1).terminates().await;
+    copy_directory(cluster.node(1).data_directory(), &snapshot).await;
+    cluster.start_all().await;
+    within(committed.commit()).await.expect("is committed");
+    eventually("the marker arrives", async || {
+        let read = cluster.quipu(["read", "bob"]).succeeds().await;
+        if read.text() == "0\n1\n" { Ok(()) } else { Err(read.to_string()) }
+    })
+    .await;
+    back_up(cluster, store).await;
+
+    cluster.node(1).terminates().await;
+    std::fs::remove_dir_all(cluster.node(1).data_directory()).expect("is removed");
+    copy_directory(&snapshot, cluster.node(1).data_directory()).await;
+    cluster.start_all().await;
+    // A new producer with the same id aborts the open transaction.
+    teller(cluster, "first", LONG).await;
+    appends(cluster, "bob", "3\n").await;
+    back_up(cluster, store).await;
+
+    quipu(cluster, store, ["restore", "bob", "--prefix", "copy-"]).succeeds().await;
+    reads(cluster, "copy-bob", "3\n").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn erased_value_is_in_no_backup_after_its_compaction() {
     let cluster = &Cluster::start(1).await;
     let store = &cluster.directory().join("store");

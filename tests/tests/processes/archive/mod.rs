@@ -3,8 +3,10 @@
 mod backups;
 mod compaction;
 mod consistency;
+mod losses;
 mod points;
 mod stores;
+mod tier_keys;
 mod tiering;
 
 use std::ops::Range;
@@ -15,7 +17,9 @@ use quipu_tests::{Cluster, Command, eventually, within};
 
 /// The command line, with `store` as that of its backups.
 fn quipu<const N: usize>(cluster: &Cluster, store: &Path, arguments: [&str; N]) -> Command {
-    cluster.quipu(arguments).variable("QUIPU_BACKUP_STORE", store.to_str().expect("text"))
+    let command = cluster.quipu(arguments).variable("QUIPU_BACKUP_STORE", store.to_str().expect("text"));
+    // The quick build on a busy machine needs longer than the default.
+    command.variable("QUIPU_BACKUP_MAX_PAUSE_MS", "800")
 }
 
 /// Makes a backup of the whole cluster, and returns its id.

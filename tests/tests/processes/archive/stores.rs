@@ -85,8 +85,14 @@ async fn store_is_written_with_one_key_until_that_is_changed() {
 
     fs::remove_file(store.join("backups/identity")).expect("is removed");
     with_keys(cluster, "b", create()).is_refused().await.mentions("the key file lacks");
-    // This change fails at the first part, whose key it lacks.
     with_keys(cluster, "b", quipu(cluster, store, ["backup", "rekey"])).is_refused().await;
+
+    // A link to itself cannot be read, and so interrupts the change.
+    let part = files(&store.join("data")).pop().expect("a part");
+    let aside = cluster.directory().join("aside");
+    fs::rename(&part, &aside).and_then(|()| std::os::unix::fs::symlink(&part, &part)).expect("is replaced");
+    with_keys(cluster, "ba", quipu(cluster, store, ["backup", "rekey"])).run().await.mentions("cannot read");
+    fs::rename(&aside, &part).expect("is back");
     with_keys(cluster, "ba", quipu(cluster, store, ["backup", "prune"])).is_refused().await.mentions("being changed");
     with_keys(cluster, "ba", quipu(cluster, store, ["backup", "rekey"])).succeeds().await;
 

@@ -8,14 +8,14 @@ use quipu_tests::{Cluster, ClusterShape, Minio, eventually};
 
 use super::{archive, files, fill, offsets};
 
-fn with_store(nodes: u16, store: &str) -> ClusterShape {
+pub(super) fn with_store(nodes: u16, store: &str) -> ClusterShape {
     Cluster::of(nodes)
         .variables([("QUIPU_ARCHIVE_STORE".to_owned(), store.to_owned())])
         .internal("archive.step_bytes", 200_000)
         .internal("log.floor_step_bytes", 1)
 }
 
-fn tiered() -> LogConfig {
+pub(super) fn tiered() -> LogConfig {
     LogConfig { local_retention_bytes: Some(200_000), ..LogConfig::default() }
 }
 
@@ -26,16 +26,18 @@ async fn has_at_most(directory: &Path, count: usize) {
     .await;
 }
 
-async fn reports_a_failure(cluster: &Cluster) {
-    eventually("the status names the failure", async || {
+pub(super) async fn reports_a_failure(cluster: &Cluster) {
+    status_with(cluster, "behind with uploads").await;
+    status_with(cluster, "cannot archive 1 log").await;
+}
+
+/// Waits until `quipu status` prints `part`, and returns all that it has printed.
+pub(super) async fn status_with(cluster: &Cluster, part: &str) -> String {
+    eventually("the status names the problem", async || {
         let status = cluster.quipu(["status"]).succeeds().await;
-        ["behind with uploads", "cannot archive 1 log"]
-            .iter()
-            .all(|it| status.text().contains(it))
-            .then_some(())
-            .ok_or(status.to_string())
+        if status.text().contains(part) { Ok(status.text().to_owned()) } else { Err(status.to_string()) }
     })
-    .await;
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -80,12 +82,12 @@ async fn retention_and_trims_reach_the_store_and_spare_another_cluster_there() {
     has_at_most(&own, 0).await;
     assert_eq!(offsets(&other, "events", ReaderConfig::default()).await, Vec::from_iter(0..8_000));
 
-    for object in files(store.path()) {
+    for object in files(&store.path().join("logs")) {
         fs::write(object, "QPO1 wrong").expect("is written");
     }
     other.node(1).kill().start().serves().await;
     let read = other.quipu(["read", "events", "--from", "start", "--timeout", "5"]).run().await;
-    assert!(read.mentions("is damaged").bytes().is_empty());
+    assert!(read.mentions("has lost the records").bytes().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -113,9 +115,46 @@ async fn empty_mount_point_gets_no_records_and_a_read_names_the_cause() {
     fs::rename(&store, &aside).and_then(|()| fs::create_dir(&store)).expect("is replaced");
     fill(&cluster, &log, 1_000..2_000).await;
     reports_a_failure(&cluster).await;
-    cluster.quipu(["read", "events", "--timeout", "5"]).run().await.mentions("is missing in the store");
+    cluster.quipu(["read", "events", "--timeout", "5"]).run().await.mentions("check that it is mounted");
+    let status = status_with(&cluster, "cannot use the object store").await;
+    assert!(!status.contains("has lost"), "{status}");
     fs::rename(&aside, &store).expect("has stayed empty");
     archive(&cluster, "events", |it| it.end == 2_000).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn first_upload_of_a_log_notices_an_empty_mount_point() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [store, aside] = ["store", "aside"].map(|name| directory.path().join(name));
+    let cluster = with_store(1, store.to_str().expect("text")).start().await;
+    fill(&cluster, &cluster.create_with("first", tiered()).await, 0..500).await;
+    archive(&cluster, "first", |it| it.end > 0).await;
+    cluster.quipu(["log", "alter", "first", "--local-retention-bytes", "none"]).succeeds().await;
+    cluster.node(1).terminates().await;
+    fs::rename(&store, &aside).and_then(|()| fs::create_dir(&store)).expect("is replaced");
+    cluster.start_all().await;
+
+    fill(&cluster, &cluster.create_with("second", tiered()).await, 0..1_000).await;
+
+    status_with(&cluster, "second: the object store is not that of the cluster").await;
+    assert!(files(&store).is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn records_stay_on_nodes_that_do_not_share_their_directory() {
+    let cluster = Cluster::of(3).internal("archive.step_bytes", 200_000).prepare();
+    for node in cluster.nodes() {
+        let own = cluster.directory().join(format!("store-{}", node.id()));
+        node.add_flags(&["--set", &format!("archive.store={}", own.display())]);
+    }
+    cluster.start_all().await;
+
+    fill(&cluster, &cluster.create_with("events", tiered()).await, 0..1_000).await;
+
+    status_with(&cluster, "too few nodes see the object store as this one does").await;
+    cluster.quipu(["doctor"]).run().await.shows("differ in archive.store").shows("cannot archive 1 log");
+    cluster.leader_of("events").await.kill().erase_data();
+    assert_eq!(offsets(&cluster, "events", ReaderConfig::default()).await, Vec::from_iter(0..1_000));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,8 +3,11 @@
 //! If all nodes go back to a snapshot of their machines, a log gets other records at the same offsets. So each copy
 //! keeps a [`History`]: the checksum that the log had at one offset. The batches from there on must lead to the checksum
 //! that the log has now. Otherwise the copy begins again.
+//!
+//! The parts also depend on markers after them, which have committed their transactions. So the checksum has to pass
+//! through the one that the log had at its end, too.
 
-use quipu_protocol::batch::{BatchHeader, LogChecksum};
+use quipu_protocol::batch::{self, BatchHeader, LogChecksum};
 use quipu_protocol::v1;
 use quipu_sdk::{LogSummary, Offset, OffsetRange, ReadError};
 
@@ -13,6 +16,7 @@ use super::{Copier, MAX_EXPORTS, outrun, reference};
 use crate::error::BackupError;
 use crate::manifest::{History, SavedLog, size};
 use crate::names::run_of;
+use crate::records::invalid_batch;
 
 /// Number of small parts at the end of a log that are copied again, as one.
 const SMALL_PARTS: usize = 16;
@@ -57,6 +61,7 @@ impl Copier<'_> {
         let offsets = OffsetRange::new(Offset::new(next), Offset::new(end));
         let mut reader = self.client.backup_calls().batches(reference(log), offsets, bytes, has_earlier, !self.is_fast);
         let mut open = OpenPart::new(next);
+        let has_ends_to_confirm = self.change(log, |saved| !saved.unconfirmed_ends.is_empty());
         while open.end < end {
             let (header, batch) = match reader.next().await {
                 Ok(Some(batch)) => batch,
@@ -76,9 +81,44 @@ impl Copier<'_> {
             }
             open.push(&header, &batch);
             history = history.and_then(|history| advanced(history, &header, &batch, gaps_end));
+            if has_ends_to_confirm {
+                self.change(log, |saved| saved.unconfirmed_ends.retain(|end| Some(*end) != history));
+            }
         }
         self.add_part(log, &mut open, history, reader.gaps_end().get()).await?;
-        Ok(self.change(log, |saved| saved.next() == end && saved.gaps_end <= end && self.confirm_history(saved)))
+
+        let is_complete = self.change(log, |saved| saved.next() == end && saved.gaps_end <= end);
+        if !is_complete || !self.confirm_unstable_ends(log).await? {
+            return Ok(false);
+        }
+        Ok(self.change(log, |saved| self.confirm_history(saved)))
+    }
+
+    /// Confirms the ends after the last stable offset through which the log's checksum passes. Returns false if the
+    /// exported state is outdated.
+    async fn confirm_unstable_ends(&self, log: &LogSummary) -> Result<bool, BackupError> {
+        let mut history = self.change(log, |saved| present_history(saved));
+        let last_end = self.change(log, |saved| saved.unconfirmed_ends.iter().map(|end| end.offset).max());
+        let end = last_end.unwrap_or(0).min(self.change(log, |saved| saved.state.end));
+        while history.offset < end {
+            let request = v1::ExportRecordsRequest { from: history.offset, end, ..Default::default() };
+            let page = match self.client.backup_calls().export_records(reference(log), request).await {
+                Err(ReadError::BelowStart { .. } | ReadError::UnknownLog { .. }) => return Ok(false),
+                page => page?,
+            };
+            let gaps_end = page.compaction.unwrap_or_default().gaps_end;
+            let before = history.offset;
+            for batch in batch::split(page.batches) {
+                let (header, batch) = batch.map_err(invalid_batch)?;
+                let Some(later) = advanced(history, &header, &batch, gaps_end) else { return Ok(false) };
+                history = later;
+                self.change(log, |saved| saved.unconfirmed_ends.retain(|end| *end != history));
+            }
+            if history.offset == before {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     async fn add_part(
@@ -102,7 +142,7 @@ impl Copier<'_> {
     fn confirm_history(&self, log: &mut SavedLog) -> bool {
         let present = present_history(log);
         let is_confirmed = match log.history {
-            Some(history) => history == present,
+            Some(history) => history == present && log.unconfirmed_ends.is_empty(),
             // Key compaction has overtaken the copy. This run has read its own parts from the present history.
             None => !self.has_inherited_parts(log),
         };
@@ -144,6 +184,7 @@ impl Copier<'_> {
         }
         if log.parts.is_empty() {
             log.gaps_end = 0;
+            log.unconfirmed_ends.clear();
             log.compaction = compaction;
             log.history = Some(present_history(log));
         }

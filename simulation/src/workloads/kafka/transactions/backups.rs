@@ -32,8 +32,9 @@ impl Workload<'_> {
         let context = self.client.context;
         let store = Store::new(Arc::new(MemoryBucket::default()), Keys::default(), context.environment.clone());
         let backups = Backups::new(store, context.environment.clone()).with_part_bytes(2_000);
-        let options =
-            CreateOptions { pattern: Some(TOPIC.parse().expect("a good pattern")), ..CreateOptions::default() };
+        let pattern = Some(TOPIC.parse().expect("a good pattern"));
+        // Some simulated networks are slow.
+        let options = CreateOptions { pattern, max_pause_ms: 800, ..CreateOptions::default() };
         let mut last = None;
         while context.is_working() {
             context.pause(2_000).await;

@@ -1,0 +1,79 @@
+//! Brings the lost objects of a log's tier back from backups.
+//!
+//! The nodes know the hash of each object, and accept only the batches that it had. So any backup may be tried: one
+//! of another history, or of another log, changes nothing.
+
+use bytes::Bytes;
+use quipu_sdk::{Client, LogRef, LostObject};
+
+use super::{Backups, Progress};
+use crate::error::BackupError;
+use crate::manifest::SavedLog;
+
+impl Backups {
+    /// Writes the `lost` objects of `log` again, from the newest backup that has each. Returns those that none has.
+    pub async fn refill(
+        &self,
+        client: &Client,
+        log: LogRef<'_>,
+        mut lost: Vec<LostObject>,
+    ) -> Result<Vec<LostObject>, BackupError> {
+        let mut ids = self.ids().await?;
+        while !lost.is_empty()
+            && let Some(id) = ids.pop()
+        {
+            let manifest = match self.manifest(&id).await {
+                // The other backups have the same key.
+                Err(error) if error.is_unreadable() && !error.is_about_keys() => None,
+                manifest => manifest?,
+            };
+            let logs = manifest.into_iter().flat_map(|manifest| manifest.logs);
+            // A restore may have given the name a prefix.
+            for saved in logs.filter(|saved| log.name().as_str().ends_with(&saved.name)) {
+                lost = self.refill_from(&saved, client, log, lost).await?;
+            }
+        }
+        Ok(lost)
+    }
+
+    /// Returns the objects that `saved` cannot bring back.
+    async fn refill_from(
+        &self,
+        saved: &SavedLog,
+        client: &Client,
+        log: LogRef<'_>,
+        lost: Vec<LostObject>,
+    ) -> Result<Vec<LostObject>, BackupError> {
+        let mut left = Vec::new();
+        for object in lost {
+            let batches = match self.batches_of(saved, &object).await {
+                Err(error) if error.is_unreadable() => Bytes::new(),
+                batches => batches?,
+            };
+            let bytes = batches.len() as u64;
+            if bytes > 0 && client.tiers().refill(log, object.start, batches).await? {
+                (self.report)(Progress::Bytes(bytes));
+            } else {
+                left.push(object);
+            }
+        }
+        Ok(left)
+    }
+
+    /// The batches of `saved` that have the offsets of `object`.
+    async fn batches_of(&self, saved: &SavedLog, object: &LostObject) -> Result<Bytes, BackupError> {
+        let mut batches = Vec::new();
+        if saved.tail_end() < object.end {
+            return Ok(Bytes::new());
+        }
+        let parts = saved.parts.iter().chain(&saved.tail);
+        for part in parts.filter(|part| part.start < object.end && object.start < part.end) {
+            for (header, batch) in self.read_records(part).await?.split()? {
+                if (object.start..object.end).contains(&header.base_offset.get()) {
+                    batches.extend_from_slice(&batch);
+                }
+            }
+        }
+        Ok(batches.into())
+    }
+}
