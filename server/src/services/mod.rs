@@ -40,6 +40,7 @@ pub(crate) mod read_buffers;
 mod reader_groups;
 mod resumptions;
 pub(crate) mod resync;
+mod reused_sequences;
 mod staleness;
 mod tiers;
 pub(crate) mod topic_properties;

@@ -20,6 +20,7 @@ use quipu_raft::{
 use super::log::{Log, PendingAppend, in_memory, open_local};
 use super::permit::Permit;
 use super::read_ahead::ReadAhead;
+use super::reused_sequences::Sent;
 use super::{error_mapping, read, unless_disk_hangs};
 use crate::security::Need;
 
@@ -194,7 +195,17 @@ impl Partition {
                 ForgottenBatch::Unknown => return Err(v1::Error::invalid_argument("batch", MAY_BE_A_RETRY)),
             }
         }
-        Ok(Proposed { start, replica, outcome: log.append_for_kafka(batch, conditions)? })
+        let Some(producer) = header.producer.filter(|_| conditions.transaction.is_some()) else {
+            return Ok(Proposed { start, replica, outcome: log.append_for_kafka(batch, conditions)? });
+        };
+        let sent = Sent {
+            shared: Arc::clone(permit.shared()),
+            replica: replica.clone(),
+            producer,
+            batch: batch.bytes.clone(),
+        };
+        let outcome = log.append_for_kafka(batch, conditions)?.then(|outcome| sent.check(outcome));
+        Ok(Proposed { start, replica, outcome: outcome.boxed() })
     }
 
     /// Checks a batch. Its log checks its size.

@@ -32,11 +32,11 @@ def signed(number):
     return varint(number << 1 ^ number >> 63)
 
 
-def build(timestamps, producer=NO_PRODUCER, is_transactional=False):
+def build(timestamps, producer=NO_PRODUCER, is_transactional=False, value=b"v"):
     """Returns a batch with one record for each timestamp. `producer` is its id, its epoch and the first sequence."""
     records = b""
     for position, timestamp in enumerate(timestamps):
-        record = b"\0" + signed(timestamp - timestamps[0]) + signed(position) + signed(1) + b"k" + signed(1) + b"v\0"
+        record = b"\0" + signed(timestamp - timestamps[0]) + signed(position) + signed(1) + b"k" + signed(len(value)) + value + b"\0"
         records += signed(len(record)) + record
     attributes = TRANSACTIONAL if is_transactional else 0
     count = len(timestamps)

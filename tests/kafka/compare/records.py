@@ -20,6 +20,8 @@ class Producer:
     # For each partition, the next sequence and the last stored batches.
     sequences: dict = field(default_factory=dict)
     stored: dict = field(default_factory=dict)
+    # The partitions whose last batch belongs to a transaction that has ended.
+    ended: set = field(default_factory=set)
 
     def begin_epoch(self, epoch):
         self.epoch = epoch

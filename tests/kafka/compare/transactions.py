@@ -78,12 +78,22 @@ def produce(client, chance):
     if sender.version.adds_explicitly and chance.random() < 0.9:
         fields = {f"V3AndBelow{name}": value for name, value in sender.fields.items()}
         topics = [{"Name": client.name, "Partitions": chance.choices([[partition], [partition, 7]], [19, 1])[0]}]
-        client.call(sender.place, "AddPartitionsToTxn", chance.randint(1, 3), V3AndBelowTopics=topics, **fields)
+        added = client.call(sender.place, "AddPartitionsToTxn", chance.randint(1, 3), V3AndBelowTopics=topics, **fields)
+        if not errors_in(added) and partition in producer.ended and chance.random() < 0.1:
+            return reuse_sequences(client, sender, partition)
     times, sequence = records.timestamps(client, chance), producer.sequences.get(partition, 0)
     batch = batches.build(times, (producer.id, sender.epoch, sequence), is_transactional=True)
     for _ in range(chance.choices([1, 2], [4, 1])[0]):
         if records.send(client, sender.version.produce, partition, batch, transactional_id=sender.id):
             producer.sequences[partition] = sequence + len(times)
+            producer.stored[partition] = [batch]
+            producer.ended.discard(partition)
+
+
+def reuse_sequences(client, sender, partition):
+    """After an abort, librdkafka gives new records the sequences of those that had no answer."""
+    client.situation = "with the sequences of an ended transaction"
+    records.send(client, sender.version.produce, partition, sender.producer.stored[partition][-1], transactional_id=sender.id)
 
 
 def send_offsets(client, chance):
@@ -102,6 +112,8 @@ def end(client, chance):
     if not sender.is_zombie and not commits and sender.state() != "Ongoing":
         client.situation = "that aborts no transaction"
     answer = client.call(sender.place, "EndTxn", sender.version.end, Committed=commits, **sender.fields)
+    if not errors_in(answer) and not sender.is_zombie:
+        sender.producer.ended.update(sender.producer.stored)
     if not errors_in(answer) and "ProducerEpoch" in answer:
         sender.on_issued(answer["ProducerId"], answer["ProducerEpoch"])
     sender.await_markers()

@@ -3,7 +3,8 @@
 //! Each batch is checked in this order:
 //!
 //! 1. Its producer is remembered or new, and its producer epoch has not ended.
-//! 2. A batch that repeats an applied one gets the first answer, even if the writer epoch has changed.
+//! 2. A batch that repeats an applied one gets the first answer, even if the writer epoch has changed. It is
+//!    refused if that one belongs to an earlier transaction.
 //! 3. Its transaction is open, and the writer epoch is current.
 //! 4. The log ends at the expected offset.
 //! 5. The cursors accept the commits that the batch carries. They are applied with the batch.
@@ -134,7 +135,9 @@ impl LogMachine {
                 return Some(BatchOutcome::NotSearched);
             }
             if let Some(range) = self.producers.find_repeated(producer, header.count) {
-                return Some(BatchOutcome::Duplicate(range));
+                let is_retry = !self.reuses_sequence(conditions, range.start());
+                // After this refusal, Kafka's clients abort and take a new epoch.
+                return Some(if is_retry { BatchOutcome::Duplicate(range) } else { BatchOutcome::UnknownProducer });
             }
         }
         if let Some(refusal) = self.refuses_transaction(header, conditions) {

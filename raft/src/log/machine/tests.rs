@@ -346,6 +346,31 @@ fn compacted_records_are_not_readable_even_after_the_start() {
 }
 
 #[test]
+fn batch_with_the_sequences_of_an_aborted_one_is_no_retry() {
+    let mut machine = LogMachine::new();
+    let sender = producer(0).expect("a producer");
+    let records = quipu_protocol::batch::in_transaction(batch(1, None), sender);
+    let abort = quipu_protocol::batch::Marker {
+        producer: (sender.id.get(), 0),
+        commits: false,
+        timestamp: Timestamp::new(NOW),
+    };
+    let mut indexes = 1..;
+    let mut send = |batch: &Bytes, number| {
+        let key = quipu_protocol::v1::TransactionKey { producer: Some(sender.into()), number, ..Default::default() };
+        let conditions = vec![stored::AppendConditions { transaction: Some(key), ..Default::default() }];
+        apply_under(&mut machine, indexes.next().expect("an index"), vec![batch.clone()], conditions).remove(0)
+    };
+
+    assert_eq!(send(&records, 1), BatchOutcome::Appended(range(0, 1)));
+    assert_eq!(send(&records, 1), BatchOutcome::Duplicate(range(0, 1)));
+    assert_eq!(send(&abort.encode(), 1), BatchOutcome::Appended(range(1, 2)));
+    assert_eq!(send(&records, 1), BatchOutcome::Duplicate(range(0, 1)), "a late retry");
+
+    assert_eq!(send(&records, 2), BatchOutcome::UnknownProducer);
+}
+
+#[test]
 fn recovery_trims_missing_records_even_of_an_open_transaction() {
     let after_recovery_at = |start| {
         let mut machine = LogMachine::new();

@@ -63,6 +63,16 @@ impl LogMachine {
         }
     }
 
+    /// Returns true if a batch has the sequences of the one at `earlier`, and still is no retry: its transaction is a
+    /// later one. After an abort, librdkafka uses the sequences of all batches without an answer again.
+    pub(super) fn reuses_sequence(&self, conditions: &AppendConditions, earlier: Offset) -> bool {
+        let Some(key) = conditions.transaction.as_ref().filter(|key| self.transactions.admits(key)) else {
+            return false;
+        };
+        let open = self.transactions.open().get(&key.producer_id());
+        open.is_none_or(|open| earlier.get() < open.first_offset)
+    }
+
     /// A marker takes an offset only if its transaction has records here.
     pub(super) fn append_marker(
         &mut self,

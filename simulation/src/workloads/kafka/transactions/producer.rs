@@ -22,6 +22,8 @@ struct Transaction<'a> {
     id: &'a str,
     number: usize,
     is_version_2: bool,
+    /// True if it has the sequences of the aborted transaction before it, as with librdkafka after lost answers.
+    reuses_sequences: bool,
     producer_id: i64,
     producer_epoch: i16,
 }
@@ -46,13 +48,15 @@ pub(super) async fn transact(workload: &Workload<'_>, id: &str) -> Option<()> {
     let init_producer_id::Response { error_code, mut producer_id, mut producer_epoch, .. } =
         coordinator.call(&request).await?;
     client.succeeded("InitProducerId", error_code)?;
+    let mut reuses_sequences = false;
     loop {
         let has_offset = client.once_in(2);
         let turn = if has_offset { Some(workload.offset_turn.lock().await) } else { None };
         let number = workload.ledger.lock().begin();
-        let it = Transaction { workload, id, number, is_version_2, producer_id, producer_epoch };
+        let it = Transaction { workload, id, number, is_version_2, reuses_sequences, producer_id, producer_epoch };
         it.add(&mut coordinator, has_offset).await?;
         let [first, second] = &mut streams;
+        let first_sequences = (first.1, second.1);
         let (one, other) = join(it.produce(0, first), it.produce(1, second)).await;
         one.and(other)?;
         if has_offset {
@@ -80,6 +84,10 @@ pub(super) async fn transact(workload: &Workload<'_>, id: &str) -> Option<()> {
         if is_version_2 {
             (producer_id, producer_epoch) = (next.producer_id, next.producer_epoch);
             (first.1, second.1) = (Sequence::new(0), Sequence::new(0));
+        }
+        reuses_sequences = !is_version_2 && !commits && client.once_in(2);
+        if reuses_sequences {
+            (first.1, second.1) = first_sequences;
         }
         client.context.pause(client.pause_ms / 4).await;
     }
@@ -135,6 +143,9 @@ impl Transaction<'_> {
             let answer = &response.responses[0].partition_responses[0];
             // A late batch finds its transaction ended.
             if answer.error_code == ErrorCode::TRANSACTION_ABORTABLE {
+                return None;
+            }
+            if self.reuses_sequences && answer.error_code == ErrorCode::UNKNOWN_PRODUCER_ID {
                 return None;
             }
             self.succeeded("Produce", answer.error_code)?;
