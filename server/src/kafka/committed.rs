@@ -18,6 +18,13 @@ use super::call::{ByPartition, Call, TopicKey, check_count, int, respond, succes
 use super::failure::{Close, Failure};
 use crate::services::{GroupHandle, MAX_OFFSET_METADATA_BYTES};
 
+/// Stands for the lack of a committed offset.
+const NO_OFFSET: i64 = -1;
+
+/// Stands for an offset that an open transaction may change. To librdkafka, it means "ask the coordinator". If its
+/// assignment has changed meanwhile, that client ignores the error, and would take [`NO_OFFSET`] for the answer.
+const UNSTABLE_OFFSET: i64 = -1_000;
+
 pub(super) async fn offset_commit(call: &Call, request: commit::Request) -> Result<commit::Response, Close> {
     let offset = |it: commit::RequestPartition| (it.partition_index, (it.committed_offset, it.committed_metadata));
     let asked = request
@@ -150,9 +157,10 @@ async fn offsets_of(
     let partition = |partition_index, log: Result<LogId, Failure>| {
         let is_unstable = log.as_ref().is_ok_and(|log| unstable.contains(log));
         let committed = log.as_ref().ok().and_then(|log| offsets.get(log)).filter(|_| !is_unstable);
+        let placeholder = if is_unstable { UNSTABLE_OFFSET } else { NO_OFFSET };
         fetch::ResponsePartition {
             partition_index,
-            committed_offset: committed.map_or(-1, |it| it.offset),
+            committed_offset: committed.map_or(placeholder, |it| it.offset),
             metadata: Some(committed.map(|it| it.metadata.clone()).unwrap_or_default()),
             error_code: match code_of(&log) {
                 _ if is_unstable => ErrorCode::UNSTABLE_OFFSET_COMMIT,
