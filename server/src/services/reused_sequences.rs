@@ -49,6 +49,10 @@ impl Sent {
         let unread = || v1::Error::outcome_unknown("the batch cannot be compared with the one that it repeats");
         let read = Box::pin(self.replica.read_as(Isolation::Uncommitted, offset, 1)).await.map_err(|_| unread())?;
         let stored = read.batches.into_iter().next().ok_or_else(unread)?.into_bytes();
+        // Most retries end here, and so wait for no other user's decompression.
+        if have_same_checksum(&self.batch, &stored).map_err(|_| unread())? {
+            return Ok(false);
+        }
 
         let (sent, limit) = (self.batch.clone(), in_memory(self.shared.settings.max_decompressed_bytes));
         let _alone = self.shared.expanding.lock().await;
@@ -58,11 +62,12 @@ impl Sent {
     }
 }
 
+fn have_same_checksum(one: &Bytes, other: &Bytes) -> Result<bool, BatchError> {
+    Ok(BatchHeader::parse(one)?.crc == BatchHeader::parse(other)?.crc)
+}
+
 /// Ignores timestamps, which some clients set again for each attempt.
 fn have_same_records(one: &Bytes, other: &Bytes, max_decompressed_bytes: usize) -> Result<bool, BatchError> {
-    if BatchHeader::parse(one)?.crc == BatchHeader::parse(other)?.crc {
-        return Ok(true);
-    }
     let timeless = |record| Record { timestamp: Timestamp::default(), ..record };
     let ones = batch::records(one, max_decompressed_bytes)?;
     let others = batch::records(other, max_decompressed_bytes)?;
