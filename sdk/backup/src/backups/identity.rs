@@ -3,6 +3,8 @@
 //! One object names the key with which all backups are written. So a command with another key file, or without one,
 //! cannot add objects that the others cannot read. Commands that only read do not need that object.
 
+use std::collections::BTreeSet;
+
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use prost::Message;
 use quipu_objects::{KeyId, READS_OF_DAMAGED, StoreError};
@@ -22,6 +24,15 @@ struct Identity {
     /// While the key is being changed: that which some objects still have.
     #[prost(fixed64, optional, tag = "2")]
     former_key: Option<u64>,
+}
+
+/// What a change of the key has done to one object.
+enum Rekeyed {
+    Changed,
+    /// It has the new key already, or it is damaged.
+    Unchanged,
+    /// The key file lacks the key of the object with this name.
+    KeyIsMissing(String),
 }
 
 impl Backups {
@@ -65,6 +76,9 @@ impl Backups {
     /// Encrypts all backups with the first key. Returns the number of changed objects.
     ///
     /// A backup that runs meanwhile fails. So does a prune, until this call has succeeded.
+    ///
+    /// # Errors
+    /// If a backup has a key that the key file lacks. All other backups have the first key nevertheless.
     pub async fn rekey(&self) -> Result<u64, BackupError> {
         let key = self.store.key().0;
         let before = match self.identity().await {
@@ -83,15 +97,46 @@ impl Backups {
         self.write_identity(&Identity { key, former_key: before.former_key.or(Some(before.key)) }).await?;
 
         let mut changed = 0;
+        let mut without_key = BTreeSet::new();
         // The parts come before their manifests.
         for directory in [DATA, MANIFESTS] {
-            changed += self.rekey_directory(directory).await?;
+            changed += self.rekey_directory(directory, &mut without_key).await?;
         }
         if !self.has_same_key().await? {
             return Err(BackupError::Overtaken("another command has changed the key meanwhile".to_owned()));
         }
         self.write_identity(&Identity { key, former_key: None }).await?;
+        self.check_no_backup_has(&without_key).await?;
         Ok(changed)
+    }
+
+    /// Fails if a backup needs one of the objects whose key is missing. The others are left from runs that an earlier
+    /// change of the key has made fail.
+    async fn check_no_backup_has(&self, without_key: &BTreeSet<String>) -> Result<(), BackupError> {
+        if without_key.is_empty() {
+            return Ok(());
+        }
+        let mut unchanged = Vec::new();
+        for id in self.ids().await? {
+            let lacks_key = match self.manifest_or_problem(&id).await? {
+                Some(Ok(manifest)) => {
+                    manifest.parts().any(|part| without_key.contains(&format!("{DATA}/{}", part.name)))
+                }
+                Some(Err(error)) => error.is_about_keys(),
+                None => false,
+            };
+            if lacks_key {
+                unchanged.push(id);
+            }
+        }
+        if unchanged.is_empty() {
+            return Ok(());
+        }
+        Err(BackupError::Invalid(format!(
+            "these backups keep a key that the key file lacks: {}. Add it as a further line and repeat the command, or \
+             delete them with `quipu backup prune --id`",
+            unchanged.join(", ")
+        )))
     }
 
     /// Returns true if a cluster also keeps old records of its logs in this store. Only its nodes change their key.
@@ -99,32 +144,37 @@ impl Backups {
         Ok(!self.store.list("stores").await?.is_empty())
     }
 
-    async fn rekey_directory(&self, directory: &str) -> Result<u64, BackupError> {
+    /// Returns the number of changed objects, and adds those whose key is missing to `without_key`.
+    async fn rekey_directory(&self, directory: &str, without_key: &mut BTreeSet<String>) -> Result<u64, BackupError> {
         let mut objects = self.store.list(directory).await?;
         objects.retain(|name| !name.contains('~') && names::is_ours(name));
         let rekey = |name: String| async move { self.rekey_unless_damaged(&format!("{directory}/{name}")).await };
         let mut outcomes = stream::iter(objects).map(rekey).buffer_unordered(AT_ONCE);
         let mut changed = 0;
-        while let Some(is_changed) = outcomes.try_next().await? {
-            changed += u64::from(is_changed);
+        while let Some(outcome) = outcomes.try_next().await? {
+            match outcome {
+                Rekeyed::Changed => changed += 1,
+                Rekeyed::Unchanged => {}
+                Rekeyed::KeyIsMissing(name) => _ = without_key.insert(name),
+            }
         }
         Ok(changed)
     }
 
     /// A damaged object of one backup must not keep the others under the former key. It is read again first, since the
     /// store may have returned wrong bytes for an intact one.
-    ///
-    /// The keys of the identity are at hand, and all backups have one of these. So an object with another key is of a
-    /// run that an earlier change of the key has made fail.
-    async fn rekey_unless_damaged(&self, name: &str) -> Result<bool, StoreError> {
+    async fn rekey_unless_damaged(&self, name: &str) -> Result<Rekeyed, StoreError> {
+        let mut outcome = Rekeyed::Unchanged;
         for _ in 0..READS_OF_DAMAGED {
             match self.store.rekey(name).await {
+                Ok(true) => return Ok(Rekeyed::Changed),
+                Ok(false) => return Ok(Rekeyed::Unchanged),
                 Err(StoreError::Damaged(_)) => {}
-                Err(StoreError::WrongKey(_)) => {}
-                outcome => return outcome,
+                Err(StoreError::WrongKey(_)) => outcome = Rekeyed::KeyIsMissing(name.to_owned()),
+                Err(error) => return Err(error),
             }
         }
-        Ok(false)
+        Ok(outcome)
     }
 
     /// Reads the identity. A damaged one counts as missing.

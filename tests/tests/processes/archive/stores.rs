@@ -100,3 +100,23 @@ async fn store_is_written_with_one_key_until_that_is_changed() {
     with_keys(cluster, "b", create()).succeeds().await;
     with_keys(cluster, "b", verify()).succeeds().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn change_of_the_key_names_each_backup_that_keeps_another_one() {
+    let cluster = &Cluster::start(1).await;
+    let store = &cluster.directory().join("store");
+    cluster.create("orders").await;
+    appends(cluster, "orders", "first\n").await;
+    let create = |keys| with_keys(cluster, keys, quipu(cluster, store, ["backup", "create", "--json"]));
+    let rekey = |keys| with_keys(cluster, keys, quipu(cluster, store, ["backup", "rekey"]));
+    let first = create("a").succeeds().await.json();
+    // The next backup gives the store another key, and shares the part of the first one.
+    fs::remove_file(store.join("backups/identity")).expect("is removed");
+    let second = create("ba").succeeds().await.json();
+
+    let [first, second] = [&first, &second].map(|created| created["id"].as_str().expect("an id"));
+    rekey("cb").is_refused().await.mentions(first).mentions(second);
+    rekey("ca").succeeds().await;
+
+    with_keys(cluster, "c", quipu(cluster, store, ["backup", "verify"])).succeeds().await;
+}
