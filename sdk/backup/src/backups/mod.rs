@@ -2,6 +2,7 @@
 
 mod copy;
 mod create;
+mod deletions;
 mod identity;
 mod inventory;
 mod listing;

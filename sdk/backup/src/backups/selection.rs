@@ -72,9 +72,17 @@ impl Backups {
             )));
         }
         rename(&mut manifest, options)?;
-        let mut selection = Selection { id, manifest, cuts: BTreeMap::new(), notes: BTreeSet::new() };
+        if let Some(pattern) = options.pattern.as_ref().filter(|_| manifest.logs.is_empty()) {
+            return Err(BackupError::Invalid(format!(
+                "no log of the backup matches {pattern}: `quipu backup list '{pattern}'` shows the backups that have one"
+            )));
+        }
 
         let mut unknown = Vec::new();
+        if let Point::Time(time) = options.until {
+            unknown = self.deleted_since(time.get(), &id, &manifest, |earlier| rename(earlier, options)).await?;
+        }
+        let mut selection = Selection { id, manifest, cuts: BTreeMap::new(), notes: BTreeSet::new() };
         let mut omitted_logs = Vec::new();
         for mut log in std::mem::take(&mut selection.manifest.logs) {
             log.parts.append(&mut log.tail);
@@ -232,10 +240,5 @@ fn rename(manifest: &mut Manifest, RestoreOptions { pattern, prefix, .. }: &Rest
     for group in &mut manifest.groups {
         group.group.insert_str(0, prefix);
     }
-    match pattern {
-        Some(pattern) if manifest.logs.is_empty() => Err(BackupError::Invalid(format!(
-            "no log of the backup matches {pattern}: `quipu backup list '{pattern}'` shows the backups that have one"
-        ))),
-        _ => Ok(()),
-    }
+    Ok(())
 }

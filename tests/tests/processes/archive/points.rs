@@ -78,6 +78,34 @@ async fn later_cursors_offsets_and_checkpoints_are_named_or_left_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn logs_cursors_and_groups_that_were_deleted_after_the_point_are_named() {
+    let cluster = &Cluster::start(1).await;
+    let store = &cluster.directory().join("store");
+    for log in ["long-gone", "orders", "out"] {
+        cluster.create(log).await;
+    }
+    cluster.quipu(["topic", "create", "clicks"]).succeeds().await;
+    cluster.quipu(["cursor", "commit", "out", "pipeline", "0"]).succeeds().await;
+    cluster.quipu(["group", "seek", "billing", "--topic", "clicks", "--to", "0"]).succeeds().await;
+    back_up(cluster, store).await;
+    cluster.quipu(["log", "delete", "long-gone", "--yes"]).succeeds().await;
+    let last_with_orders = back_up(cluster, store).await;
+    let before = &point().await;
+    cluster.quipu(["log", "delete", "orders", "--yes"]).succeeds().await;
+    cluster.quipu(["cursor", "delete", "out", "pipeline"]).succeeds().await;
+    cluster.quipu(["group", "delete", "billing"]).succeeds().await;
+    back_up(cluster, store).await;
+    back_up(cluster, store).await;
+
+    let refused = quipu(cluster, store, ["restore", "--prefix", "old-", "--until-time", before]).is_refused().await;
+
+    let refused = refused.mentions(&format!("log old-orders: it was deleted after backup {last_with_orders}"));
+    let refused = refused.mentions("cursor pipeline of old-out").mentions("group old-billing");
+    assert!(!refused.to_string().contains("long-gone"), "{refused}");
+    quipu(cluster, store, ["restore", "--prefix", "old-", "--until-time", before, "--omit-unknown"]).succeeds().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn point_inside_a_transaction_has_none_of_it() {
     let cluster = &Cluster::start(1).await;
     let store = &cluster.directory().join("store");
