@@ -10,6 +10,9 @@
 //!
 //! Sequence 7 then gets the error of 6, and not the log's OUT_OF_ORDER_SEQUENCE_NUMBER. After that one, librdkafka raises
 //! its epoch, and sends batches of other partitions again that are stored already (its issue 4953).
+//!
+//! In a transaction, sequence 7 is not confirmed even if it is stored. librdkafka would take that as the confirmation of
+//! 6 too, although the log's sequence 6 may be that of an aborted batch.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -18,7 +21,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quipu_kafka::ErrorCode;
 use quipu_protocol::Sequence;
-use quipu_protocol::batch::BatchHeader;
+use quipu_protocol::batch::{BatchHeader, BatchKind};
 
 use super::call::TopicKey;
 use super::failure::Failure;
@@ -36,13 +39,19 @@ pub(super) struct BatchId {
     /// Hash of the partition, the producer and its epoch.
     stream: u64,
     sequence: Sequence,
+    is_transactional: bool,
 }
 
 impl BatchId {
     pub(super) fn of(topic: &TopicKey, partition: i32, batch: &[u8]) -> Option<Self> {
-        let producer = BatchHeader::parse(batch).ok()?.producer?;
+        let header = BatchHeader::parse(batch).ok()?;
+        let producer = header.producer?;
         let stream = (&topic.name, topic.id, partition, producer.id.get(), producer.epoch.get());
-        Some(Self { stream: BuildHasherDefault::<DefaultHasher>::new().hash_one(stream), sequence: producer.sequence })
+        Some(Self {
+            stream: BuildHasherDefault::<DefaultHasher>::new().hash_one(stream),
+            sequence: producer.sequence,
+            is_transactional: header.kind == BatchKind::Transactional,
+        })
     }
 }
 
@@ -95,6 +104,9 @@ impl Unconfirmed {
                 let own = failure.replacing(ErrorCode::UNKNOWN_PRODUCER_ID, ErrorCode::REQUEST_TIMED_OUT).code;
                 Err(Failure::new(earlier_refusal.unwrap_or(own), "the log expects an earlier batch first"))
             }
+            Ok(_) if batch.position == Position::Later && batch.id.is_transactional && earlier_refusal.is_some() => {
+                Err(Failure::new(ErrorCode::REQUEST_TIMED_OUT, "the batch before this one has failed: repeat both"))
+            }
             other => other,
         };
         let Some(stream) = streams.get_mut(&batch.id.stream) else { return outcome };
@@ -119,12 +131,16 @@ mod tests {
     const OUT_OF_ORDER: ErrorCode = ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER;
 
     fn batch(sequence: i32) -> BatchId {
-        BatchId { stream: 1, sequence: Sequence::new(sequence) }
+        BatchId { stream: 1, sequence: Sequence::new(sequence), is_transactional: false }
     }
 
     /// Receives batches in one piece, each with the answer of its log. Returns the answers that the client gets.
     fn exchange<const N: usize>(unconfirmed: &Unconfirmed, batches: [(i32, ErrorCode); N]) -> [ErrorCode; N] {
-        let received = batches.map(|(sequence, code)| (unconfirmed.on_received(batch(sequence), Duration::ZERO), code));
+        exchange_as(unconfirmed, batches.map(|(sequence, code)| (batch(sequence), code)))
+    }
+
+    fn exchange_as<const N: usize>(unconfirmed: &Unconfirmed, batches: [(BatchId, ErrorCode); N]) -> [ErrorCode; N] {
+        let received = batches.map(|(id, code)| (unconfirmed.on_received(id, Duration::ZERO), code));
         received.map(|(batch, code)| {
             let outcome = if code == ErrorCode::NONE { Ok(()) } else { Err(Failure::new(code, "refused")) };
             Failure::of(&unconfirmed.on_outcome(batch, outcome)).code
@@ -152,6 +168,20 @@ mod tests {
             assert_eq!(exchange(&unconfirmed, [(6, code), (7, OUT_OF_ORDER)]), [code; 2]);
             assert_eq!(exchange(&unconfirmed, [(8, ErrorCode::UNKNOWN_PRODUCER_ID)]), [code]);
         }
+    }
+
+    #[test]
+    fn transactional_batch_behind_a_refused_one_is_confirmed_only_after_that() {
+        let (stored, not_leader) = (ErrorCode::NONE, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        let unconfirmed = Unconfirmed::default();
+        let send = |codes: [ErrorCode; 3]| {
+            let batch_at = |at: usize| BatchId { is_transactional: true, ..batch([6, 7, 8][at]) };
+            exchange_as(&unconfirmed, std::array::from_fn(|at| (batch_at(at), codes[at])))
+        };
+
+        let unknown = ErrorCode::REQUEST_TIMED_OUT;
+        assert_eq!(send([not_leader, stored, stored]), [not_leader, unknown, unknown]);
+        assert_eq!(send([stored; 3]), [stored; 3]);
     }
 
     #[test]

@@ -42,9 +42,10 @@ class Producer:
     def abort(self):
         self.coordinate("EndTxn", Committed=False, **self.fields)
 
-    def sends(self, value, expected, count=1, timestamp=1):
-        """Sends `count` records from sequence 0 on."""
-        batch = batches.build([timestamp] * count, (self.id, self.epoch, 0), is_transactional=True, value=value)
+    def sends(self, value, expected, count=1, timestamp=1, sequence=0, is_damaged=False):
+        batch = batches.build([timestamp] * count, (self.id, self.epoch, sequence), is_transactional=True, value=value)
+        if is_damaged:
+            batch = batch[:-1] + b"\1"
         records.send(self.client, 11, 0, batch, transactional_id=self.name)
         errors = errors_in(self.client.history[-1].answer)
         assert list(errors) == expected, f"{self.name}: {value} got {errors} instead of {expected}"
@@ -63,6 +64,16 @@ producer.begin()
 producer.abort()
 producer.begin()
 producer.sends(b"delayed past its abort", STORED)
+producer.sends(b"next", REFUSED)
+
+# librdkafka takes the confirmation of a later batch for that of all earlier ones.
+producer = Producer("overtaken")
+producer.begin()
+producer.sends(b"aborted", STORED)
+producer.abort()
+producer.begin()
+producer.sends(b"next", ["CORRUPT_MESSAGE"], is_damaged=True)
+producer.sends(b"behind it", ["REQUEST_TIMED_OUT"], sequence=1)
 producer.sends(b"next", REFUSED)
 
 producer = Producer("retried")
