@@ -56,7 +56,7 @@ pub use log::{
     LogMachine, LogOptions, LogRange, LogReplica, LogView, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS,
     MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, MAX_HOLDER_BYTES, MAX_HOLDS, Newcomers, ProducerState, REQUEST_ID_BYTES,
     ReadError, ReadResult, Retained, Retention, SeekResult, TrimError, WeakReplica, WriterLease, WriterStatus,
-    check_batch, limits_timestamps, next_producer_id,
+    allocated_at, check_batch, limits_timestamps, next_producer_id,
 };
 pub use log_store::LogStore;
 pub use machine::{CompactionPoint, LoadError, Machine, MachineError, MachineStore, Raft, Row};

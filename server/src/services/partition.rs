@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use quipu_protocol::access::Action;
-use quipu_protocol::batch::{BatchError, BatchHeader, BatchLimits, Compression, KafkaBatch};
+use quipu_protocol::batch::{BatchError, BatchHeader, BatchKind, BatchLimits, Compression, KafkaBatch};
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{LogId, LogName, Offset, OffsetRange, ProducerId, Timestamp, UserName, v1};
@@ -20,6 +20,7 @@ use quipu_raft::{
 use super::log::{Log, PendingAppend, in_memory, open_local};
 use super::permit::Permit;
 use super::read_ahead::ReadAhead;
+use super::resumptions::{Stamping, first_timestamp_of};
 use super::reused_sequences::Sent;
 use super::{error_mapping, read, unless_disk_hangs};
 use crate::security::Need;
@@ -170,22 +171,15 @@ impl Partition {
         let mut conditions = AppendConditions { newcomers, transaction, ..AppendConditions::default() };
         let header = &batch.inspected.header;
         let user = permit.caller().user().map_or("", UserName::as_str);
-        if let Some(producer) = header.producer
-            && position == Position::Oldest
-            && replica.would_resume(producer, newcomers)
-            && !permit.shared().resumptions.is_retry(self.id, producer, user)
-        {
-            // An earlier batch may be on its way to a former leader. A client repeats its batches in their order.
-            return Err(v1::Error::outcome_unknown(
-                "the partition does not know this producer: send its oldest batch again",
-            ));
-        }
-        if position != Position::Later && log.replica()?.may_have_forgotten(header) {
+        let is_searched = position != Position::Later && replica.may_have_forgotten(header);
+        let resumes = |producer| position == Position::Oldest && replica.would_resume(producer, newcomers);
+        let sought = self.check_is_repeated(header, header.producer.is_some_and(resumes), is_searched, user)?;
+        if is_searched {
             let _turn = self.turn().await;
             if permit.shared().environment.clock.monotonic() >= deadline {
                 return Err(v1::Error::outcome_unknown("the request has no time left to search for this batch"));
             }
-            let found = Box::pin(log.replica()?.find_forgotten(header, user)).await;
+            let found = Box::pin(log.replica()?.find_forgotten(&sought, user)).await;
             match found.map_err(v1::Error::unavailable)? {
                 ForgottenBatch::Stored(range) => {
                     let outcome = ready(Ok(Appended { range, duplicate: true })).boxed();
@@ -206,6 +200,36 @@ impl Partition {
         };
         let outcome = log.append_for_kafka(batch, conditions)?.then(|outcome| sent.check(outcome));
         Ok(Proposed { start, replica, outcome: outcome.boxed() })
+    }
+
+    /// Refuses the first attempt of a batch with which an unknown producer `resumes`, or which `is_searched`. Returns the
+    /// header to search for: its timestamp is not after that of any earlier attempt.
+    fn check_is_repeated(
+        &self,
+        header: &BatchHeader,
+        resumes: bool,
+        is_searched: bool,
+        user: &str,
+    ) -> Result<BatchHeader, v1::Error> {
+        let Some(producer) = header.producer else { return Ok(*header) };
+        let resumptions = &self.permit.shared().resumptions;
+        // An earlier batch may be on its way to a former leader. A client repeats its batches in their order.
+        let may_overtake = resumes && !resumptions.is_retry(self.id, producer, user);
+        let stamping = if is_searched && header.kind == BatchKind::Plain {
+            resumptions.stamping(self.id, producer, header.max_timestamp, user)
+        } else {
+            Some(Stamping::Kept)
+        };
+        match stamping {
+            Some(Stamping::Kept) if !may_overtake => Ok(*header),
+            Some(Stamping::Renewed) if !may_overtake => {
+                let now = self.permit.shared().environment.clock.wall();
+                Ok(BatchHeader { max_timestamp: first_timestamp_of(producer.id, header.max_timestamp, now), ..*header })
+            }
+            _ => Err(v1::Error::outcome_unknown(
+                "the partition does not know this producer: send its oldest batch again",
+            )),
+        }
     }
 
     /// Checks a batch. Its log checks its size.

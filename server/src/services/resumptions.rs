@@ -3,6 +3,9 @@
 //! Such a producer may continue at any sequence, but only with a retry: clients repeat their batches in order. Some
 //! clients retry on a new connection, so that the connection cannot tell.
 //!
+//! The retry also shows whether the client sets new timestamps for each attempt, as KafkaJS does. The search for a
+//! forgotten batch has to know that.
+//!
 //! When the table is full, the user with the most entries loses its oldest one. A producer without an entry is asked
 //! again.
 
@@ -10,10 +13,17 @@ use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
 use quipu_protocol::batch::Producer;
-use quipu_protocol::{LogId, ProducerEpoch, ProducerId, Sequence};
+use quipu_protocol::{LogId, ProducerEpoch, ProducerId, Sequence, Timestamp};
+use quipu_raft::allocated_at;
 
 /// Number of refusals that are remembered, of all users together.
 const MAX_REFUSALS: usize = 16_384;
+
+/// Number of a stream's batches whose timestamps are remembered. Clients repeat the oldest ones first.
+const MAX_SAMPLES: usize = 5;
+
+/// Allows for the difference between the clocks of two nodes, and for the drift of a client's.
+const CLOCK_MARGIN_MS: i64 = 60_000;
 
 /// The batches that one producer sends to one log under one epoch.
 type Stream = (ProducerId, ProducerEpoch, LogId);
@@ -22,44 +32,94 @@ type Stream = (ProducerId, ProducerEpoch, LogId);
 #[derive(Default)]
 pub(crate) struct Resumptions(Mutex<Refusals>);
 
+/// What a client does with the timestamps of a batch that it repeats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stamping {
+    Kept,
+    Renewed,
+}
+
 #[derive(Default)]
 struct Refusals {
-    /// The sequence of the batch that was refused.
-    sequences: BTreeMap<Stream, Sequence>,
-    /// Each key of `sequences` once, under the name of its user, oldest first.
+    streams: BTreeMap<Stream, Refused>,
+    /// Each key of `streams` once, under the name of its user, oldest first.
     by_user: BTreeMap<String, VecDeque<Stream>>,
+}
+
+/// The refused batches of one stream.
+#[derive(Default)]
+struct Refused {
+    /// The latest one that wanted to resume.
+    sequence: Option<Sequence>,
+    /// The newest timestamp of the first ones and of the last one, until one of them is repeated.
+    samples: VecDeque<(Sequence, Timestamp)>,
+    stamping: Option<Stamping>,
 }
 
 impl Resumptions {
     /// Returns true if the batch of `producer` is a retry after a refusal. Otherwise the caller has to refuse it.
     pub(super) fn is_retry(&self, log: LogId, producer: Producer, user: &str) -> bool {
         let mut refusals = self.0.lock();
-        let stream = (producer.id, producer.epoch, log);
-        if let Some(refused) = refusals.sequences.get_mut(&stream) {
-            if !refused.precedes(producer.sequence) {
-                return true;
-            }
-            *refused = producer.sequence;
-            return false;
+        let refused = refusals.of(log, producer, user);
+        if refused.sequence.is_some_and(|sequence| !sequence.precedes(producer.sequence)) {
+            return true;
         }
-
-        if refusals.sequences.len() >= MAX_REFUSALS {
-            refusals.make_room();
-        }
-        refusals.sequences.insert(stream, producer.sequence);
-        refusals.by_user.entry(user.to_owned()).or_default().push_back(stream);
+        refused.sequence = Some(producer.sequence);
         false
+    }
+
+    /// Notes a batch with its newest `timestamp`. Returns `None` until `producer` has repeated one: the caller has to
+    /// refuse the batch then.
+    pub(super) fn stamping(
+        &self,
+        log: LogId,
+        producer: Producer,
+        timestamp: Timestamp,
+        user: &str,
+    ) -> Option<Stamping> {
+        let mut refusals = self.0.lock();
+        let refused = refusals.of(log, producer, user);
+        if refused.stamping.is_some() {
+            return refused.stamping;
+        }
+        if let Some((_, earlier)) = refused.samples.iter().find(|(sequence, _)| *sequence == producer.sequence) {
+            refused.stamping = Some(if *earlier == timestamp { Stamping::Kept } else { Stamping::Renewed });
+            return refused.stamping;
+        }
+        if refused.samples.len() >= MAX_SAMPLES {
+            refused.samples.pop_back();
+        }
+        refused.samples.push_back((producer.sequence, timestamp));
+        None
     }
 }
 
 impl Refusals {
+    /// Adds the stream of `producer` if it is new.
+    fn of(&mut self, log: LogId, producer: Producer, user: &str) -> &mut Refused {
+        let stream = (producer.id, producer.epoch, log);
+        if !self.streams.contains_key(&stream) {
+            if self.streams.len() >= MAX_REFUSALS {
+                self.make_room();
+            }
+            self.by_user.entry(user.to_owned()).or_default().push_back(stream);
+        }
+        self.streams.entry(stream).or_default()
+    }
+
     fn make_room(&mut self) {
         let longest = self.by_user.values_mut().max_by_key(|streams| streams.len());
         if let Some(oldest) = longest.and_then(VecDeque::pop_front) {
-            self.sequences.remove(&oldest);
+            self.streams.remove(&oldest);
         }
         self.by_user.retain(|_, streams| !streams.is_empty());
     }
+}
+
+/// The earliest timestamp that a client can have set for the producer `id`, if it has set `latest` at about `now`.
+pub(super) fn first_timestamp_of(id: ProducerId, latest: Timestamp, now: Timestamp) -> Timestamp {
+    let client_is_behind_ms = now.get().saturating_sub(latest.get()).max(0);
+    Timestamp::new(allocated_at(id).get().saturating_sub(client_is_behind_ms).saturating_sub(CLOCK_MARGIN_MS))
 }
 
 #[cfg(test)]
@@ -90,12 +150,36 @@ mod tests {
     }
 
     #[test]
+    fn repetition_of_any_refused_batch_shows_how_its_client_sets_timestamps() {
+        let resumptions = Resumptions::default();
+        let sends = |id, sequence, time| resumptions.stamping(LOG, batch(id, 0, sequence), Timestamp::new(time), "ann");
+        for (id, time_of_retry, stamping) in [(1, 100, Stamping::Kept), (2, 101, Stamping::Renewed)] {
+            for sequence in [7, 6, 8, 9, 10, 11, 12] {
+                assert_eq!(sends(id, sequence, 100), None);
+            }
+            assert_eq!(sends(id, 6, time_of_retry), Some(stamping));
+            assert_eq!(sends(id, 13, 200), Some(stamping));
+        }
+    }
+
+    #[test]
+    fn search_for_a_batch_with_renewed_timestamps_begins_before_its_producer_by_either_clock() {
+        let id = ProducerId::new(1 << 60);
+        let allocated = allocated_at(id).get();
+        let now = Timestamp::new(allocated + 600_000);
+        for offset_of_client in [-3_600_000, 0, 3_600_000] {
+            let first = first_timestamp_of(id, Timestamp::new(now.get() + offset_of_client), now);
+            assert!(first.get() < allocated.min(allocated + offset_of_client), "{offset_of_client}");
+        }
+    }
+
+    #[test]
     fn crowd_of_one_user_leaves_the_refusals_of_another() {
         let resumptions = Resumptions::default();
         assert!(!resumptions.is_retry(LOG, batch(1, 0, 5), "ann"));
         crowd(&resumptions, "bob");
         assert!(resumptions.is_retry(LOG, batch(1, 0, 5), "ann"));
-        assert_eq!(resumptions.0.lock().sequences.len(), MAX_REFUSALS);
+        assert_eq!(resumptions.0.lock().streams.len(), MAX_REFUSALS);
     }
 
     #[test]

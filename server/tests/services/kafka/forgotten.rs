@@ -60,9 +60,16 @@ async fn retry_of_a_forgotten_producer_is_never_stored_twice_and_its_new_batch_i
     let mut kafka = connect(&node).await;
     let forgetting = kafka.produce(0, early[0].clone()).await;
     assert_eq!(forgetting, Err(ErrorCode::REQUEST_TIMED_OUT), "this entry advances the log's time");
-    for (offset, batch) in (0..).zip(&early) {
+    for (offset, batch) in (0..).zip(&early[..2]) {
+        let first_attempt = kafka.produce(0, batch.clone()).await;
+        assert_eq!(first_attempt, Err(ErrorCode::REQUEST_TIMED_OUT), "only a retry shows if the timestamps stay");
         assert_eq!(kafka.produce(0, batch.clone()).await, Ok(offset));
     }
+    assert_eq!(kafka.produce(0, early[2].clone()).await, Ok(2), "a timestamp in the future keeps its producer");
+    // As with KafkaJS, each attempt has new timestamps.
+    let stamped_at = |time| batch_with(&[(time, None)], in_second_epoch);
+    assert_eq!(kafka.produce(0, stamped_at(now())).await, Err(ErrorCode::REQUEST_TIMED_OUT));
+    assert_eq!(kafka.produce(0, stamped_at(now() + 300)).await, Ok(3));
     let overtaking = kafka.produce(0, batch_with(&[(long_ago, None)], replaying(2))).await;
     assert_eq!(overtaking, Err(ErrorCode::REQUEST_TIMED_OUT), "an earlier batch may be at a former leader");
     assert_eq!(kafka.produce(0, batch_with(&[(long_ago, None)], replaying(1))).await, Ok(CROWD + 4));
