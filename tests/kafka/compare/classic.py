@@ -111,6 +111,8 @@ def commit(client, chance):
 def leave(client, chance):
     if member := idle_member(client, chance):
         # An operator names only the instance.
+        if member.instance and any(other.waiting and other.instance for other in members(client)):
+            client.situation = "of an instance that waits"
         leaving = {"MemberId": chance.choices([member.id, ""], [4, 1])[0], "GroupInstanceId": member.instance}
         client.call(offsets.place(client), "LeaveGroup", chance.randint(3, 5), GroupId=client.name, Members=[leaving])
         note_effect(client, "LeaveGroup", None, {})

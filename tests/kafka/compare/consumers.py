@@ -52,6 +52,8 @@ def heartbeat(client, chance):
         client.situation = "that joins again"
     note_second_revocation(client)
     answer = send(client, member, epoch, **fields)
+    if answer["ErrorCode"] == "FENCED_MEMBER_EPOCH" and 0 < epoch < member.issued_epoch:
+        client.classify("under an earlier epoch")
     member.has_joined |= answer["ErrorCode"] == "NONE"
     if answer["ErrorCode"] == "NONE":
         note_issued(member, answer)
