@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quipu_protocol::v1::checkpoint_refused::Reason;
 use quipu_protocol::v1::error::Kind;
-use quipu_protocol::{CheckpointId, LogName, Offset};
+use quipu_protocol::{CheckpointId, LogName, Offset, OffsetRange};
 
 use super::operation::operation_error;
 use super::{CallError, Divergence, ReadError};
@@ -134,6 +134,16 @@ pub enum ResyncError {
         next: Offset,
         /// The log's start.
         start: Offset,
+    },
+    /// The object store has lost records that the state needs, and no checkpoint replaces them. Unlike a reader, a
+    /// session does not skip them once their loss is accepted.
+    #[error(
+        "cannot catch up: the records at offsets {offsets} are lost, and the log has no checkpoint from after them. \
+         Refill them, unless they were given up (`quipu tier check`), or store such a checkpoint"
+    )]
+    RecordsLost {
+        /// The lost offsets.
+        offsets: OffsetRange,
     },
     /// The state is not made of this log's records. Discard it, and begin without a position.
     #[error("the state has diverged from the log: {0}")]

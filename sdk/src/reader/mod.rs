@@ -135,7 +135,8 @@ impl Reader {
     }
 
     /// Makes this reader fail with [`ReadError::BelowStart`] if key compaction has removed a tombstone that its
-    /// caller's state may need. Among gaps, it ignores `max_records`.
+    /// caller's state may need. Among gaps, it ignores `max_records`. It also fails with [`ReadError::Lost`] at records
+    /// that were given up, unless it reads whole batches.
     pub(crate) fn for_state(self, is_empty: bool) -> Self {
         Self { safe_before: Some(Offset::new(if is_empty { u64::MAX } else { 0 })), ..self }
     }
@@ -322,6 +323,7 @@ impl Reader {
         Err(match error {
             DecodeError::Corrupt(source) => ReadError::Corrupt { address, offset, source },
             DecodeError::NotContiguous { found } => ReadError::NotContiguous { address, expected, found },
+            DecodeError::Lost { offsets } => ReadError::Lost { offsets },
         })
     }
 
@@ -412,6 +414,7 @@ impl Reader {
                 return Err(ReadError::BelowStart { offset, start: Offset::new(tombstones_from) });
             }
             *safe_before = Offset::new(compacted_end).min(*safe_before);
+            decoder.stop_at_losses();
         }
         if offset.get() < gaps_end {
             decoder.allow_gaps(Offset::new(gaps_end));

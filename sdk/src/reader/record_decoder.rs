@@ -13,8 +13,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quipu_protocol::Offset;
-use quipu_protocol::batch::{self, BatchError, BatchHeader, BatchKind, Records};
+use quipu_protocol::batch::{self, BatchError, BatchHeader, BatchKind, Marker, Records};
+use quipu_protocol::{Offset, OffsetRange};
 
 use super::ReadRecord;
 use crate::ProducerConfig;
@@ -34,6 +34,8 @@ pub(super) struct RecordDecoder {
     bytes: u64,
     /// Offsets before this one may have no record.
     gaps_end: Offset,
+    /// True if records that were lost and given up are an error.
+    stops_at_losses: bool,
 }
 
 struct CurrentBatch {
@@ -53,6 +55,7 @@ pub(crate) enum Step {
 pub(super) enum DecodeError {
     Corrupt(BatchError),
     NotContiguous { found: Offset },
+    Lost { offsets: OffsetRange },
 }
 
 impl RecordDecoder {
@@ -65,6 +68,7 @@ impl RecordDecoder {
             begun: false,
             bytes: 0,
             gaps_end: Offset::ZERO,
+            stops_at_losses: false,
         }
     }
 
@@ -106,6 +110,10 @@ impl RecordDecoder {
     /// Accepts gaps before `end`.
     pub(super) fn allow_gaps(&mut self, end: Offset) {
         self.gaps_end = self.gaps_end.max(end);
+    }
+
+    pub(super) fn stop_at_losses(&mut self) {
+        self.stops_at_losses = true;
     }
 
     pub(super) fn remove_bound(&mut self) {
@@ -156,6 +164,9 @@ impl RecordDecoder {
             let Some(batch) = self.batches.pop_front() else { return Ok(None) };
             let header = self.begin(&batch)?;
             let end = header.end();
+            if self.stops_at_losses && Marker::is_loss(&batch) {
+                return Err(DecodeError::Lost { offsets: OffsetRange::new(header.base_offset, end) });
+            }
             if header.kind == BatchKind::Control {
                 self.position = end;
                 return Ok(Some(Step::Skipped));

@@ -129,7 +129,7 @@ impl<M: StateMachine> Follower<M> {
         }
     }
 
-    /// Applies records as they are appended. Returns if the next one was trimmed.
+    /// Applies records as they are appended. Returns if the next one was trimmed or lost.
     async fn follow(&mut self) -> Result<(), ReplicaError> {
         let mut source = Source { reader: Some(self.reader()?), check: None, patience: FIRST_PATIENCE };
         loop {
@@ -140,7 +140,9 @@ impl<M: StateMachine> Follower<M> {
             };
             if own.is_empty() {
                 match self.receive(&mut source).await {
-                    Err(ReplicaError::Resync(ResyncError::Read(ReadError::BelowStart { .. }))) => return Ok(()),
+                    Err(ReplicaError::Resync(ResyncError::Read(
+                        ReadError::BelowStart { .. } | ReadError::Lost { .. },
+                    ))) => return Ok(()),
                     received => received?,
                 }
                 continue;

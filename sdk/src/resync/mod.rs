@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quipu_protocol::{CheckpointId, LogName, Offset, SessionName, point, v1};
+use quipu_protocol::{CheckpointId, LogName, Offset, OffsetRange, SessionName, point, v1};
 
 use crate::checkpoints::Transfer;
 use crate::{
@@ -101,6 +101,8 @@ pub struct ResyncSession {
     last: Option<ReadRecord>,
     /// Checkpoints with a chunk that no replica has.
     damaged: Vec<CheckpointId>,
+    /// Records that the last plan has found lost.
+    lost: Option<OffsetRange>,
     /// Bytes of the plan's checkpoint that were received.
     checkpoint_bytes: u64,
     /// Time of the first request for data of the plan.
@@ -156,7 +158,7 @@ impl Client {
     ) -> Result<ResyncSession, ResyncError> {
         let (log, origin) = (log.into(), position.map_or(Origin::Empty, Origin::At));
         Ok(ResyncSession {
-            plan: plan::make(self, log, origin, &[]).await?,
+            plan: plan::make(self, log, origin, &[], None).await?,
             client: self.clone(),
             log: log.name().clone(),
             config,
@@ -165,6 +167,7 @@ impl Client {
             origin,
             last: None,
             damaged: Vec::new(),
+            lost: None,
             checkpoint_bytes: 0,
             began: None,
             speed: Speed::default(),
@@ -247,6 +250,10 @@ impl ResyncSession {
                         return Ok(Some(ResyncEvent::CaughtUp));
                     }
                     Err(ReadError::BelowStart { .. }) => self.leave_reader(),
+                    Err(ReadError::Lost { offsets }) => {
+                        self.lost = Some(offsets);
+                        self.leave_reader();
+                    }
                     Err(error) => return Err(error.into()),
                 },
                 Step::Done => return Ok(None),
@@ -308,7 +315,9 @@ impl ResyncSession {
     async fn plan_again(&mut self) -> Result<(), ResyncError> {
         point!("resync-planned-again");
         let origin = self.position().map_or(self.origin, Origin::At);
-        let planned = plan::make(&self.client, self.log(), origin, &self.damaged).await;
+        // They may have been refilled by the next plan.
+        let lost = self.lost.take();
+        let planned = plan::make(&self.client, self.log(), origin, &self.damaged, lost).await;
         if matches!(planned, Err(ResyncError::CheckpointDamaged { .. })) {
             self.damaged.clear();
         }

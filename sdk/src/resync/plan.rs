@@ -54,12 +54,13 @@ pub(super) enum Origin {
     Unknown,
 }
 
-/// Makes a plan that uses none of the `damaged` checkpoints.
+/// Makes a plan that uses none of the `damaged` checkpoints, and none of the `lost` records.
 pub(super) async fn make(
     client: &Client,
     log: LogRef<'_>,
     origin: Origin,
     damaged: &[CheckpointId],
+    lost: Option<OffsetRange>,
 ) -> Result<ResyncPlan, ResyncError> {
     let mut start = None;
     loop {
@@ -68,11 +69,12 @@ pub(super) async fn make(
         let skipped = listed.checkpoints.extract_if(.., |it| damaged.contains(&it.id)).last();
         // A trim may overtake the plan. Each repetition needs another one.
         let has_moved = start.replace(listed.range.start()) < Some(listed.range.start());
-        match (Planner { client, name: log.name(), listed }).plan(origin).await {
+        match (Planner { client, name: log.name(), listed, lost }).plan(origin).await {
             Err(ResyncError::Read(ReadError::BelowStart { .. })) if has_moved => {}
             Err(
                 error @ (ResyncError::CannotCatchUp { .. }
                 | ResyncError::TombstonesRemoved { .. }
+                | ResyncError::RecordsLost { .. }
                 | ResyncError::CheckpointGone),
             ) => {
                 return Err(skipped.map_or(error, |it| ResyncError::CheckpointDamaged { id: it.id }));
@@ -86,6 +88,7 @@ struct Planner<'a> {
     client: &'a Client,
     name: &'a LogName,
     listed: Listed,
+    lost: Option<OffsetRange>,
 }
 
 impl Planner<'_> {
@@ -93,6 +96,7 @@ impl Planner<'_> {
         let (start, newest) = (self.listed.range.start(), self.listed.checkpoints.last().copied());
         let has_state = matches!(origin, Origin::At(position) if position.next > Offset::ZERO);
         let start = if has_state { start.max(self.listed.tombstones_from) } else { start };
+        let start = self.lost.map_or(start, |lost| start.max(lost.end()));
         let (checkpoint, next) = match (origin, newest) {
             (Origin::At(position), _) => {
                 self.compare(position).await?;
@@ -111,6 +115,9 @@ impl Planner<'_> {
             (Origin::Empty, None) => (None, Offset::ZERO),
             (Origin::Unknown, None) => return Err(ResyncError::CheckpointGone),
         };
+        if let Some(offsets) = self.lost.filter(|lost| next < lost.end()) {
+            return Err(ResyncError::RecordsLost { offsets });
+        }
         if next < start && next >= self.listed.range.start() {
             return Err(ResyncError::TombstonesRemoved { next, before: start });
         }
@@ -142,14 +149,17 @@ impl Planner<'_> {
         let Some(expected) = last_record else { return Ok(()) };
         let offset = Offset::new(next.get() - 1);
         let config = ReaderConfig { from: ReadFrom::Offset(offset), max_records: Some(1), ..ReaderConfig::default() };
-        let mut reader = Reader::new(self.client.cluster().clone(), LogRef::new(self.name, *log), config);
-        match reader.next().await? {
-            Some(record) if record.digest() == expected => Ok(()),
-            // Key compaction has removed it.
-            None if is_confirmed && reader.gaps_end() > offset => Ok(()),
-            Some(record) if record.offset > offset && is_confirmed => Ok(()),
-            _ => Err(ResyncError::Diverged(Divergence::OtherRecord { offset })),
-        }
+        let mut reader =
+            Reader::new(self.client.cluster().clone(), LogRef::new(self.name, *log), config).for_state(true);
+        // Key compaction may have removed the record, or the object store may have lost it.
+        let is_gone = match reader.next().await {
+            Ok(Some(record)) if record.digest() == expected => return Ok(()),
+            Ok(Some(record)) => record.offset > offset,
+            Ok(None) => reader.gaps_end() > offset,
+            Err(ReadError::Lost { .. }) if is_confirmed => true,
+            Err(error) => return Err(error.into()),
+        };
+        if is_gone && is_confirmed { Ok(()) } else { Err(ResyncError::Diverged(Divergence::OtherRecord { offset })) }
     }
 
     async fn count(&self, from: Offset, to: Offset) -> Result<v1::CountBytesResponse, ReadError> {

@@ -303,7 +303,8 @@ fn add_other_cluster(
     Ok(())
 }
 
-/// What a node outside of the run's cluster starts with: no faults, no metadata and no object store.
+/// The surroundings of a node that is not part of the run's cluster. Its key-value store is empty and never fails, and it
+/// has no object store.
 fn plain_surroundings(environment: Environment, disk: Arc<dyn Disk>) -> NodeEnvironment {
     let kv: Arc<dyn Kv> = Arc::new(MemoryKv::new());
     NodeEnvironment {

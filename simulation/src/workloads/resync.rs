@@ -52,6 +52,7 @@ pub(super) async fn run(context: Context, log: usize, pause_ms: u64) {
                 error @ (ResyncError::CannotCatchUp { .. }
                 | ResyncError::Diverged(_)
                 | ResyncError::TombstonesRemoved { .. }
+                | ResyncError::RecordsLost { .. }
                 | ResyncError::CheckpointGone
                 | ResyncError::CheckpointDamaged { .. }),
             )) => {

@@ -3,13 +3,14 @@
 //! Invariants:
 //! - A record is removed only for a newer one of its key before [`KeyMap::end`], or as an expired tombstone.
 //! - The last record or marker stays. Otherwise a reader would never reach the log's end.
+//! - A marker for lost records stays. Otherwise a state would be built without them, and without an error.
 
 use std::collections::HashMap;
 use std::ops::Range;
 
 use bytes::Bytes;
 use quipu_formats::stored::{self, TombstoneMark};
-use quipu_protocol::batch::{self, BatchHeader, BatchKind, RecordSummary};
+use quipu_protocol::batch::{self, BatchHeader, BatchKind, Marker, RecordSummary};
 use quipu_protocol::{Digest, Offset, Timestamp, point};
 
 /// Maximum number of marks of an archive. With more, some tombstones stay longer.
@@ -55,7 +56,8 @@ impl KeyMap {
     /// Notes the keys of the next batch.
     pub(super) fn add(&mut self, batch: &Bytes) {
         // Possible without `log.check_records`.
-        if batch::visit(batch, |record| self.add_record(record)).is_err() {
+        let is_malformed = batch::visit(batch, |record| self.add_record(record)).is_err();
+        if is_malformed || Marker::is_loss(batch) {
             self.first_without_key = Some(self.new.start);
         }
     }
@@ -85,7 +87,8 @@ impl KeyMap {
 
     /// The records of `batch` that stay, as batches of at most `max_bytes`. A batch that cannot be rewritten stays whole.
     pub(super) fn filter(&mut self, batch: &Bytes, max_bytes: usize) -> Vec<Bytes> {
-        if BatchHeader::parse_sparse(batch).is_ok_and(|it| it.kind == BatchKind::Control && it.end() < self.new.end) {
+        let is_old_marker = |header: BatchHeader| header.kind == BatchKind::Control && header.end() < self.new.end;
+        if BatchHeader::parse_sparse(batch).is_ok_and(is_old_marker) && !Marker::is_loss(batch) {
             return Vec::new();
         }
         let kept = batch::retain(batch, max_bytes, |record| self.keeps(record));

@@ -16,11 +16,11 @@
 mod cache;
 mod error;
 mod findings;
-mod gaps;
 mod identity;
 mod import;
 mod index;
 mod keys;
+mod losses;
 mod objects;
 mod pace;
 mod pass;

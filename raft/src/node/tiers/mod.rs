@@ -122,6 +122,13 @@ impl Tiers {
             return Ok(false);
         }
 
+        // The cluster from which this one was recovered may still run, with other keys.
+        if !archives.is_own(&object.name) {
+            Box::pin(archives.replace_object(log, &object.name, batches)).await?;
+            archives.findings().suspect(log.key().group, &object.name);
+            return Ok(true);
+        }
+
         let witnesses = Witnesses::of(&log.membership());
         let id = archives.prepare_writes(&witnesses).await?;
         archives.store()?.put(&object.name, batches).await?;

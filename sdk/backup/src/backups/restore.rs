@@ -331,7 +331,11 @@ fn within(
         }
         if hidden.contains_key(&base) || (header.kind == BatchKind::Control && end > offsets.end) {
             let span = header.span.min((offsets.end - base).try_into().unwrap_or(u32::MAX));
-            kept.push(Marker::in_place_of(&BatchHeader { span, ..header }));
+            if Marker::is_loss(&batch) {
+                kept.push(Marker::for_loss(header.base_offset, span, header.max_timestamp));
+            } else {
+                kept.push(Marker::in_place_of(&BatchHeader { span, ..header }));
+            }
         } else if end > offsets.end {
             let before_end = batch::retain(&batch, max_bytes, |record| record.offset.get() < offsets.end);
             kept.extend(before_end.map_err(invalid_batch)?);

@@ -239,6 +239,7 @@ fn failure(error: ResyncError, directory: &Directory) -> Failure {
         ResyncError::TombstonesRemoved { .. } => {
             Failure::Refused(format!("{error}, and remove {}", directory.position.display()))
         }
+        ResyncError::RecordsLost { .. } => Failure::Refused(format!("{error} with quipu checkpoint put")),
         ResyncError::CannotCatchUp { .. } => {
             Failure::Refused(format!("{error}. Store the state of another node with quipu checkpoint put"))
         }

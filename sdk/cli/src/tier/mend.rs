@@ -31,8 +31,8 @@ pub(crate) struct RefillArguments {
 
 /// Give up lost records, so that readers can continue after them.
 ///
-/// Readers skip these offsets from then on, without an error, and so does a resync. The records before and after them
-/// stay. This cannot be undone, and is refused unless exactly these records are lost.
+/// Readers skip these offsets from then on, without an error. A resync needs a checkpoint from after them. All other
+/// records stay. This cannot be undone, and is refused unless exactly these records are lost.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  quipu tier accept-loss events --from 4100 --to 8200")]
 pub(crate) struct AcceptLossArguments {

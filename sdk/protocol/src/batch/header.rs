@@ -299,7 +299,7 @@ pub(super) const LENGTH_FIELD: std::ops::Range<usize> = LENGTH..LEADER_EPOCH;
 /// The length field counts the bytes after it.
 const LENGTH_COUNTS_FROM: usize = LENGTH + 4;
 const FORMAT: u8 = 2;
-const NO_PRODUCER: i64 = -1;
+pub(super) const NO_PRODUCER: i64 = -1;
 
 // Attributes. Bits 3 (append time), 6 (delete horizon) and
 // those that are not assigned are refused.

@@ -3,7 +3,7 @@
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-use super::header::{put_checksum, put_producer_fields};
+use super::header::{NO_PRODUCER, producer_id_of, put_checksum, put_producer_fields};
 use super::{BatchHeader, BatchKind, Compression, HEADER_BYTES, varint};
 use crate::{Offset, Timestamp};
 
@@ -33,9 +33,14 @@ impl Marker {
         Self { producer, commits: false, timestamp: header.max_timestamp }.spanning(header.base_offset, header.span)
     }
 
-    /// Encodes a batch that takes `count` offsets from `start` on, whose records are lost.
-    pub fn for_gap(start: Offset, count: u32, timestamp: Timestamp) -> Bytes {
-        Self { producer: (0, 0), commits: false, timestamp }.spanning(start, count)
+    /// Encodes a batch that takes `count` offsets from `start` on, whose records are lost. No other marker lacks a producer.
+    pub fn for_loss(start: Offset, count: u32, timestamp: Timestamp) -> Bytes {
+        Self { producer: (NO_PRODUCER, -1), commits: false, timestamp }.spanning(start, count)
+    }
+
+    /// Returns true if an encoded batch stands in for lost records.
+    pub fn is_loss(batch: &[u8]) -> bool {
+        BatchKind::of(batch) == BatchKind::Control && producer_id_of(batch) == NO_PRODUCER
     }
 
     /// Returns true if an encoded marker is that of a commit.

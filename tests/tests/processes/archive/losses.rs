@@ -5,12 +5,12 @@ use std::fs;
 use std::ops::Range;
 use std::path::PathBuf;
 
-use quipu_sdk::{LogName, Offset, ReadError, ReaderConfig};
+use quipu_sdk::{LogName, Offset, ReadError, ReaderConfig, ResyncConfig, ResyncError, ResyncEvent, ResyncPosition};
 use quipu_tests::{Cluster, Command, eventually, metric, within};
 use tempfile::TempDir;
 
 use super::tiering::{status_with, with_store};
-use super::{archive, back_up, files, fill, offsets, quipu};
+use super::{archive, back_up, compacted_to, files, fill, offsets, quipu};
 
 const RECORDS: u64 = 1_700;
 
@@ -67,6 +67,29 @@ impl Site {
     }
 }
 
+/// Brings a state at `position` up to date. Returns the offsets of the records that it gets, and its new position.
+async fn resync(
+    cluster: &Cluster,
+    log: &str,
+    position: Option<ResyncPosition>,
+) -> Result<(Vec<u64>, Option<ResyncPosition>), ResyncError> {
+    let log: LogName = log.parse().expect("a name");
+    let config = ResyncConfig { follow: false, ..ResyncConfig::new("cache".parse().expect("a name")) };
+    let mut session = within(cluster.client().resync(&log, position, config)).await?;
+    let mut offsets = Vec::new();
+    while let Some(event) = within(session.next()).await? {
+        match event {
+            ResyncEvent::Checkpoint(mut download) => {
+                offsets.clear();
+                within(download.write_to(&mut Vec::new())).await.expect("is read");
+            }
+            ResyncEvent::Record(record) => offsets.push(record.offset.get()),
+            ResyncEvent::CaughtUp => {}
+        }
+    }
+    Ok((offsets, session.position()))
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn loss_in_the_middle_is_named_everywhere_and_refilled_from_a_backup() {
     let site = Site::start(3).await;
@@ -111,6 +134,61 @@ async fn loss_of_the_newest_object_stops_no_upload_and_its_acceptance_keeps_all_
     back_up(cluster, &site.backups()).await;
     quipu(cluster, &site.backups(), ["restore", "--prefix", "copy-"]).succeeds().await;
     assert_eq!(offsets(cluster, "copy-events", ReaderConfig::default()).await, kept);
+    site.has_no_loss().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_state_is_built_across_an_accepted_loss() {
+    let site = Site::start(1).await;
+    let cluster = &site.cluster;
+    let (_, complete) = resync(cluster, "events", None).await.expect("catches up");
+    let (file, lost) = site.objects().pop().expect("an object");
+    fs::remove_file(file).expect("is removed");
+    site.accept(&lost).succeeds().await;
+    back_up(cluster, &site.backups()).await;
+    quipu(cluster, &site.backups(), ["restore", "--prefix", "copy-"]).succeeds().await;
+    let names_the_loss = |error: ResyncError| {
+        let is_named = matches!(error, ResyncError::RecordsLost { offsets } if offsets.start().get() == lost.start);
+        assert!(is_named, "{error:?}");
+    };
+
+    names_the_loss(resync(cluster, "events", None).await.expect_err("lacks records"));
+    names_the_loss(resync(cluster, "copy-events", None).await.expect_err("lacks them too"));
+    resync(cluster, "events", complete).await.expect("has all records already");
+
+    fill(cluster, &site.log, RECORDS..RECORDS + 200).await;
+    cluster.quipu(["log", "alter", "events", "--local-retention-ms", "none"]).succeeds().await;
+    cluster
+        .quipu(["log", "alter", "events", "--cleanup-policy", "compact", "--max-compaction-lag-ms", "1"])
+        .succeeds()
+        .await;
+    compacted_to(cluster, "events", RECORDS + 200).await;
+    names_the_loss(resync(cluster, "events", None).await.expect_err("still lacks them"));
+
+    let end = Offset::new(RECORDS + 200);
+    within(cluster.client().checkpoints(&site.log).put(end, b"state")).await.expect("is stored");
+    resync(cluster, "events", None).await.expect("uses the checkpoint");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovered_cluster_refills_below_its_own_id() {
+    let site = Site::start(1).await;
+    let (cluster, node) = (&site.cluster, site.cluster.node(1));
+    back_up(cluster, &site.backups()).await;
+    let (file, _) = site.objects().swap_remove(1);
+    node.terminates().await;
+    let flags = node.arguments()[1..].iter().cloned();
+    let recover = Command::new(["recover", "--accept-data-loss"].map(OsString::from).into_iter().chain(flags));
+    recover.variable("QUIPU_ARCHIVE_STORE", site.store.path().to_str().expect("text")).succeeds().await;
+    node.start().serves().await;
+    fs::remove_file(&file).expect("is removed");
+
+    quipu(cluster, &site.backups(), ["tier", "refill"]).succeeds().await.shows("refilled 1 object of 1");
+
+    assert!(!file.exists(), "the original may have other keys");
+    cluster.quipu(["tier", "check"]).succeeds().await;
+    let read = cluster.quipu(["read", "events", "--from", "start"]).succeeds().await;
+    assert_eq!(read.text().lines().count() as u64, RECORDS);
     site.has_no_loss().await;
 }
 

@@ -1,14 +1,14 @@
-//! Gives up lost records, on an operator's request.
+//! Replaces lost objects by a pass, on an operator's request.
 //!
-//! A pass replaces their objects with one that has only markers. Readers of both protocols skip its offsets, like those
-//! of an aborted transaction.
+//! If their records are given up, the new object has only markers. Readers of both protocols skip its offsets, like those
+//! of an aborted transaction. A reader that builds a state recognizes these markers, and fails.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
 use quipu_formats::stored::{self, Span};
-use quipu_protocol::batch::Marker;
+use quipu_protocol::batch::{self, Marker};
 use quipu_protocol::{Digest, Offset, Timestamp};
 
 use super::Archives;
@@ -31,13 +31,37 @@ impl Archives {
         let _only = log.lock_for_pass().ok_or(ArchiveError::Overtaken)?;
         let _awake = log.activity().keep_awake();
         let mut writer = ArchiveWriter::begin_in_store(self, log).await?;
-        let outcome = self.replace_with_gap(log, &mut writer, offsets).await;
+        let outcome = self.replace_with_markers(log, &mut writer, offsets).await;
         // Does nothing after a commit. The next pass deletes the damaged objects.
         writer.abort().await;
         outcome
     }
 
-    async fn replace_with_gap(
+    /// Replaces the object `name` with a new one of this cluster that has `batches`. The caller has the lock for passes.
+    pub(crate) async fn replace_object(
+        &self,
+        log: &LogReplica,
+        name: &str,
+        batches: Bytes,
+    ) -> Result<(), ArchiveError> {
+        let mut pieces = Vec::new();
+        for piece in batch::split(batches) {
+            let (_, piece) = piece?;
+            pieces.push(piece);
+        }
+        let mut writer = ArchiveWriter::begin_in_store(self, log).await?;
+        let replace = async {
+            let old = self.load_index(log.key().group, &writer.before).await?;
+            let position = old.extents.iter().position(|extent| extent.object.as_deref() == Some(name));
+            let position = position.ok_or(ArchiveError::Overtaken)?;
+            replace_extents(&mut writer, &old, position..position + 1, &pieces, old.extents[position].span).await
+        };
+        let outcome = replace.await;
+        writer.abort().await;
+        outcome
+    }
+
+    async fn replace_with_markers(
         &self,
         log: &LogReplica,
         writer: &mut ArchiveWriter<'_>,
@@ -65,15 +89,7 @@ impl Archives {
         check_is_unneeded(log, offsets.end)?;
         self.check_are_lost(log, objects).await?;
 
-        for extent in &old.extents[..first] {
-            writer.keep(extent).await?;
-        }
-        writer.add(&markers, span).await?;
-        for extent in &old.extents[first + count..] {
-            writer.keep(extent).await?;
-        }
-        let archive = writer.finish(&old).await?;
-        writer.commit(stored::CommitArchive { archive: Some(archive), compacts: false, imported_start: None }).await?;
+        replace_extents(writer, &old, first..first + count, &markers, span).await?;
         let name = self.catalog.log_name(log.key().group);
         tracing::warn!(log = name, start = offsets.start, end = offsets.end, "lost records were given up");
         Ok(())
@@ -95,7 +111,26 @@ impl Archives {
     }
 }
 
-/// Fails if a hold or a checkpoint is before `end`. A state that continued from there would be wrong without a sign.
+/// Commits an archive that has `batches`, with the times of `span`, in place of the extents of `old` at `positions`.
+async fn replace_extents(
+    writer: &mut ArchiveWriter<'_>,
+    old: &Index,
+    positions: Range<usize>,
+    batches: &[Bytes],
+    span: Span,
+) -> Result<(), ArchiveError> {
+    for extent in &old.extents[..positions.start] {
+        writer.keep(extent).await?;
+    }
+    writer.add(batches, span).await?;
+    for extent in &old.extents[positions.end..] {
+        writer.keep(extent).await?;
+    }
+    let archive = writer.finish(old).await?;
+    writer.commit(stored::CommitArchive { archive: Some(archive), compacts: false, imported_start: None }).await
+}
+
+/// Fails if a hold or a checkpoint is before `end`. Its state could never catch up.
 fn check_is_unneeded(log: &LogReplica, end: u64) -> Result<(), ArchiveError> {
     let holds = log.hold_usages()?.into_iter().map(|usage| usage.hold);
     let Some(hold) = holds.filter(|hold| hold.offset.get() < end).min_by_key(|hold| hold.offset) else { return Ok(()) };
@@ -108,7 +143,7 @@ fn check_is_unneeded(log: &LogReplica, end: u64) -> Result<(), ArchiveError> {
 fn markers_for(span: Span) -> Vec<Bytes> {
     let marker = |start: u64| {
         let count = u32::try_from(span.end - start).unwrap_or(u32::MAX).min(MAX_MARKER_SPAN);
-        Marker::for_gap(Offset::new(start), count, Timestamp::new(span.newest))
+        Marker::for_loss(Offset::new(start), count, Timestamp::new(span.newest))
     };
     (span.start..span.end).step_by(MAX_MARKER_SPAN as usize).map(marker).collect()
 }
