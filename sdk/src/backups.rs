@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_protocol::batch::BatchHeader;
 use quipu_protocol::v1::backups_client::BackupsClient;
-use quipu_protocol::{ClusterId, Offset, OffsetRange, v1};
+use quipu_protocol::{ClusterId, LogPattern, Offset, OffsetRange, v1};
 
 use crate::cluster::{CallError, Channel, Cluster, MAX_MESSAGE_BYTES, Target};
 use crate::reader::read_error;
@@ -40,6 +40,14 @@ impl BackupCalls {
         self.cluster.bind().await.map_err(CallError::into_request_error)
     }
 
+    /// Calls `CheckReadable`. `None` stands for the whole cluster.
+    pub async fn check_readable(&self, pattern: Option<&LogPattern>) -> Result<(), RequestError> {
+        let request = v1::CheckReadableRequest { pattern: pattern.map(ToString::to_string).unwrap_or_default() };
+        let call = |channel| async { client(channel).check_readable(request.clone()).await };
+        self.cluster.call(Target::Any, call).await.map_err(CallError::into_request_error)?;
+        Ok(())
+    }
+
     /// Calls `ExportCluster`.
     pub async fn export_cluster(&self) -> Result<v1::ExportClusterResponse, RequestError> {
         let call = |channel| async { client(channel).export_cluster(v1::ExportClusterRequest {}).await };
@@ -53,7 +61,7 @@ impl BackupCalls {
         request: v1::ImportClusterRequest,
     ) -> Result<v1::ImportClusterResponse, RequestError> {
         let call = |channel| async { client(channel).import_cluster(request.clone()).await };
-        let answer = self.cluster.call(Target::Any, call).await;
+        let answer = self.cluster.call_within(IMPORT_TIMEOUT, Target::Any, call).await;
         Ok(answer.map_err(CallError::into_request_error)?.value)
     }
 

@@ -137,6 +137,21 @@ impl LogCheckpoints {
         self.uploads.retain(|upload| upload.offset >= start);
     }
 
+    /// If `action` commits a running upload, removes the checkpoint with the same offset and content. Returns true if
+    /// there was one.
+    pub(super) fn remove_first_copy(&mut self, action: &Action) -> bool {
+        let Action::Commit(commit) = action else { return false };
+        let Some(upload) = self.uploads.iter().find(|upload| upload.id.get() == commit.upload) else { return false };
+        let is_equal = |kept: &Checkpoint| kept.offset == upload.offset && kept.root.as_bytes()[..] == commit.root[..];
+        let Some(position) = self.kept.iter().position(is_equal) else { return false };
+        // The commit of the upload would be refused.
+        if self.kept.len() - position > commit.keep as usize {
+            return false;
+        }
+        self.kept.remove(position);
+        true
+    }
+
     /// Executes a command while the log has `range`.
     ///
     /// # Errors

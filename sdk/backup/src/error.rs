@@ -4,8 +4,8 @@ use std::error::Error;
 
 use quipu_objects::StoreError;
 use quipu_sdk::{
-    AlterLogError, CheckpointError, CreateLogError, GroupError, LogError, NameError, ReadError, RequestError,
-    TopicError,
+    AlterLogError, CheckpointError, CreateLogError, GroupError, LogError, LogPattern, NameError, PlacementError,
+    ReadError, RequestError, TopicError,
 };
 
 /// Error of an operation on backups. Each operation may be repeated, and continues where it was.
@@ -41,9 +41,27 @@ pub enum BackupError {
     /// A change of the store's key has begun, and not ended.
     #[error("the key of the store is being changed: wait for `quipu backup rekey`, or run it again")]
     KeyIsChanging,
+    /// The cluster has no log that matches the pattern of a new backup.
+    #[error("no log matches {0}")]
+    NoMatch(LogPattern),
+    /// The last verification could not read this object: it is damaged, or has a key that was not given.
+    #[error("`quipu backup verify` could not read {0}")]
+    FailedVerification(String),
     /// The backup does not say what some logs, cursors or groups had at the point of a restore. Nothing was changed.
     #[error("the backup does not have everything as of that point:\n  {}", .0.join("\n  "))]
     NotOfThatPoint(Vec<String>),
+    /// A log of the backup has more replicas than the cluster can place. Nothing was changed.
+    #[error(
+        "{log} has {replicas} replicas, and the cluster can place only {nodes}: add nodes, or restore with --replicas"
+    )]
+    TooFewNodes {
+        /// Its new name.
+        log: String,
+        /// Number of its replicas.
+        replicas: u32,
+        /// Number of nodes that may get replicas.
+        nodes: usize,
+    },
     /// Trims, key compaction, a prune or a change of the key were faster than the command.
     #[error("{0}: repeat the command")]
     Overtaken(String),
@@ -98,4 +116,14 @@ macro_rules! of_cluster {
     )*};
 }
 
-of_cluster!(AlterLogError, CheckpointError, CreateLogError, GroupError, LogError, ReadError, RequestError, TopicError);
+of_cluster!(
+    AlterLogError,
+    CheckpointError,
+    CreateLogError,
+    GroupError,
+    LogError,
+    PlacementError,
+    ReadError,
+    RequestError,
+    TopicError
+);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
-use quipu_protocol::{ClusterId, LogConfig, Timestamp, v1};
+use quipu_protocol::{ClusterId, LogConfig, Offset, OffsetRange, Timestamp, v1};
 
 /// A complete backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +21,8 @@ pub struct Backup {
     pub logs: u64,
     /// Size of its records and checkpoints, including those that other backups share.
     pub bytes: u64,
+    /// Number of offsets whose records had been given up with `quipu tier accept-loss`.
+    pub lost_offsets: u64,
 }
 
 /// A backup, or the part of one that a run has so far.
@@ -52,6 +54,9 @@ pub(crate) struct Manifest {
     /// The transactions that it has.
     #[prost(message, required, tag = "10")]
     pub(crate) cut: v1::TransactionCut,
+    /// Ids of the logs in which it lacks the offsets of groups that its user might not see. Ascending.
+    #[prost(uint64, repeated, tag = "11")]
+    pub(crate) logs_with_hidden_groups: Vec<u64>,
 }
 
 /// A topic. All its partitions are among the logs.
@@ -150,6 +155,18 @@ pub(crate) struct Part {
     /// True if it has batches of transactions, or markers.
     #[prost(bool, tag = "7")]
     pub(crate) has_transactions: bool,
+    /// Its markers for lost records.
+    #[prost(message, repeated, tag = "8")]
+    pub(crate) losses: Vec<Loss>,
+}
+
+/// Offsets whose records had been given up before they were copied.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Loss {
+    #[prost(uint64, tag = "1")]
+    pub(crate) start: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) end: u64,
 }
 
 impl Manifest {
@@ -157,7 +174,14 @@ impl Manifest {
         self.logs.iter().flat_map(SavedLog::all_parts)
     }
 
+    /// Names of the logs in which it lacks the offsets of some groups.
+    pub(crate) fn logs_without_groups(&self) -> impl Iterator<Item = &str> {
+        let lacks_groups = |log: &&SavedLog| self.logs_with_hidden_groups.binary_search(&log.id).is_ok();
+        self.logs.iter().filter(lacks_groups).map(|log| log.name.as_str())
+    }
+
     pub(crate) fn summary(&self, id: String) -> Backup {
+        let losses = self.logs.iter().flat_map(SavedLog::losses);
         Backup {
             id,
             cluster: ClusterId::new(self.cluster),
@@ -165,6 +189,7 @@ impl Manifest {
             pattern: Some(self.pattern.clone()).filter(|pattern| !pattern.is_empty()),
             logs: self.logs.len() as u64,
             bytes: size(self.parts()),
+            lost_offsets: losses.map(|loss| loss.end().since(loss.start())).fold(0, u64::saturating_add),
         }
     }
 }
@@ -172,6 +197,28 @@ impl Manifest {
 impl SavedLog {
     pub(crate) fn all_parts(&self) -> impl Iterator<Item = &Part> {
         self.parts.iter().chain(&self.tail).chain(self.checkpoints.iter().flat_map(|checkpoint| &checkpoint.parts))
+    }
+
+    /// The ranges between its start and its end whose records had been given up, ascending.
+    pub(crate) fn losses(&self) -> Vec<OffsetRange> {
+        let mut joined: Vec<Loss> = Vec::new();
+        for loss in self.parts.iter().chain(&self.tail).flat_map(|part| &part.losses) {
+            match joined.last_mut().filter(|last| last.end == loss.start) {
+                Some(last) => last.end = loss.end,
+                None => joined.push(*loss),
+            }
+        }
+        let within_log = |loss: Loss| {
+            let start = Offset::new(loss.start.max(self.state.start));
+            let end = Offset::new(loss.end.min(self.state.end));
+            (start < end).then(|| OffsetRange::new(start, end))
+        };
+        joined.into_iter().filter_map(within_log).collect()
+    }
+
+    /// Returns true if it has batches of transactions, or markers, in a part that ends after `offset`.
+    pub(crate) fn has_transactions_after(&self, offset: u64) -> bool {
+        self.parts.iter().chain(&self.tail).any(|part| part.has_transactions && part.end > offset)
     }
 
     /// The topic of which it is a partition, with its number, if that topic is among `topics`.

@@ -6,6 +6,7 @@
 //! ```
 //!
 //! The number is higher than that of every run that the store had at the start. The time is only for people.
+//! A manifest gets a new id if a later run has become complete before the cut of its own.
 
 use std::time::{Duration, SystemTime};
 

@@ -44,6 +44,11 @@ impl LogPattern {
         if name.is_audit() { self.0 == name.as_str() } else { self.matches_text(name.as_str()) }
     }
 
+    /// Returns true if the name of `topic` matches, or that of one of its `partitions`.
+    pub fn selects_topic(&self, topic: &TopicName, partitions: u32) -> bool {
+        self.matches(&topic.as_log()) || (0..partitions).any(|number| self.matches(&topic.partition(number)))
+    }
+
     /// Returns true only if every name that matches `other` also matches this pattern. May return
     /// false for unusual pairs, such as `?*` and `*`.
     pub fn covers(&self, other: &Self) -> bool {

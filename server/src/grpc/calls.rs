@@ -125,6 +125,7 @@ calls! {
 
 calls! {
     v1::backups_server::Backups {
+        check_readable(v1::CheckReadableRequest) -> v1::CheckReadableResponse;
         export_cluster(v1::ExportClusterRequest) -> v1::ExportClusterResponse;
         import_cluster(v1::ImportClusterRequest) -> v1::ImportClusterResponse;
         export_log(v1::ExportLogRequest) -> v1::ExportLogResponse;

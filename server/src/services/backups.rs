@@ -1,24 +1,50 @@
 //! Exports for backups, and imports for restores.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use prost::Message as _;
 use quipu_formats::stored;
-use quipu_protocol::{LogId, Offset, Timestamp, UserName, v1};
+use quipu_protocol::access::Action;
+use quipu_protocol::{LogId, LogPattern, Offset, Timestamp, UserName, v1};
 use quipu_raft::{ArchiveError, ImportedRecords, LogHandle};
 
 use super::directory::Directory;
 use super::log::Log;
 use super::permit::{LogRef, Permit};
 use super::{consumer_groups, error_mapping};
+use crate::security::Need;
 
-/// Maximum size of an imported state, which becomes one entry.
+/// Maximum size of the imported state of a log, which becomes one entry.
 const MAX_STATE_BYTES: usize = 3 << 20;
+
+/// Maximum size of the users and their permissions, which are exported and imported in one message.
+const MAX_CLUSTER_BYTES: usize = 60 << 20;
+
+pub(super) async fn check_readable(
+    permit: &Permit,
+    request: v1::CheckReadableRequest,
+) -> Result<v1::CheckReadableResponse, v1::Error> {
+    let pattern = super::parse_optional::<LogPattern>("pattern", &request.pattern)?;
+    let Some(pattern) = pattern.filter(|_| !permit.caller().is_unchecked()) else {
+        return Ok(v1::CheckReadableResponse {});
+    };
+    Directory::of(permit).await?.refresh().await?;
+    for topic in permit.node().topics() {
+        let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+        if !topic.is_plain_log && pattern.selects_topic(&topic.name, partitions) {
+            permit.for_need(Need::Logs(Action::Read, LogPattern::partitions_of(&topic.name))).await?;
+        }
+    }
+    Ok(v1::CheckReadableResponse {})
+}
 
 pub(super) async fn export_cluster(
     permit: &Permit,
     _: v1::ExportClusterRequest,
 ) -> Result<v1::ExportClusterResponse, v1::Error> {
     let state = permit.node().export_cluster().await.map_err(error_mapping::of_catalog)?;
+    super::check_length("users and permissions", state.encoded_len(), 0..=MAX_CLUSTER_BYTES)?;
     Ok(v1::ExportClusterResponse { state: state.encode_to_vec().into() })
 }
 
@@ -26,7 +52,7 @@ pub(super) async fn import_cluster(
     permit: &Permit,
     request: v1::ImportClusterRequest,
 ) -> Result<v1::ImportClusterResponse, v1::Error> {
-    super::check_length("state", request.state.len(), 0..=MAX_STATE_BYTES)?;
+    super::check_length("state", request.state.len(), 0..=MAX_CLUSTER_BYTES)?;
     let state =
         stored::ImportCluster::decode(request.state).map_err(|error| v1::Error::invalid_argument("state", error))?;
     permit
@@ -71,10 +97,16 @@ pub(super) async fn cut_transactions(
     let directory = Directory::of(permit).await?;
     // An offset may belong to a topic that this node does not know yet.
     directory.refresh().await?;
-    cut.groups.retain(|group| consumer_groups::sees(permit, &group.group));
-    for group in &mut cut.groups {
+    let mut with_hidden_groups = BTreeSet::new();
+    for mut group in std::mem::take(&mut cut.groups) {
         group.offsets.retain(|offset| directory.name_of(LogId::new(offset.log_id)).is_some());
+        if consumer_groups::sees(permit, &group.group) {
+            cut.groups.push(group);
+        } else {
+            with_hidden_groups.extend(group.offsets.iter().map(|offset| offset.log_id));
+        }
     }
+    cut.logs_with_hidden_groups = Vec::from_iter(with_hidden_groups);
     Ok(cut)
 }
 

@@ -182,6 +182,8 @@ permissions! {
     checkpoints::read_chunk(v1::ReadChunkRequest) -> Buffered<v1::ReadChunkResponse> =
         |it| log(&[Read], &it.log)?.waits().costs(Cost::Answer);
 
+    // Also needs `read` on all partitions of each topic that the pattern selects.
+    backups::check_readable(v1::CheckReadableRequest) -> v1::CheckReadableResponse = |it| read_all(&it.pattern)?;
     backups::export_cluster(v1::ExportClusterRequest) -> v1::ExportClusterResponse = |_| administer().urgent("users".to_owned());
     backups::import_cluster(v1::ImportClusterRequest) -> v1::ImportClusterResponse = |it|
         administer().audited(format!("backup of the time {}", it.created_at));
@@ -318,6 +320,14 @@ fn topic_change(
 
 fn any_log(actions: &'static [Action]) -> Rule {
     Need::AnyLog(actions).into()
+}
+
+/// A name stands for a topic or for a log, and an empty `pattern` for the whole cluster.
+fn read_all(pattern: &str) -> Result<Rule, v1::Error> {
+    if pattern.is_empty() {
+        return Ok(administer());
+    }
+    topic(Read, pattern).or_else(|_| Ok(Need::Logs(Read, parse("pattern", pattern)?).into()))
 }
 
 fn administer() -> Rule {

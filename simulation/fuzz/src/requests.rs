@@ -36,7 +36,7 @@ const APPEND_ONE: usize = 0;
 const APPEND: &str = "/quipu.v1.Records/Append";
 const READ: &str = "/quipu.v1.Records/Read";
 /// Later calls, so that the ones above keep their numbers.
-const MORE: [&str; 76] = [
+const MORE: [&str; 77] = [
     "/quipu.v1.Records/OffsetAt",
     "/quipu.v1.Cluster/AlterLog",
     "/quipu.v1.Cluster/DeleteLog",
@@ -113,6 +113,7 @@ const MORE: [&str; 76] = [
     "/quipu.v1.Tiers/RefillTier",
     "/quipu.v1.Tiers/AcceptLoss",
     "/quipu.v1.Tiers/WriteStoreIdentity",
+    "/quipu.v1.Backups/CheckReadable",
 ];
 const IMPORT_RECORDS: &str = "/quipu.v1.Backups/ImportRecords";
 const CREATE_TOPIC: &str = "/quipu.v1.Topics/CreateTopic";

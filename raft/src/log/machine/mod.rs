@@ -109,6 +109,7 @@ struct History {
     checksum: LogChecksum,
     appended_at: Timestamp,
     trimmed_at: Timestamp,
+    restored_at: Timestamp,
 }
 
 /// Start of a replica's copy of the log.
@@ -235,8 +236,11 @@ impl LogMachine {
         if let stored::checkpoint_command::Action::CommitArchive(commit) = action {
             return self.commit_archive(commit).map(LogReply::Checkpoint);
         }
+        // Two equal restores may run at once. The second copy of a checkpoint must not displace an older one.
+        let is_second_copy = self.restored_by != 0 && self.checkpoints.remove_first_copy(&action);
         let answer = self.checkpoints.run(&action, self.range(), self.time)?;
         if let (stored::checkpoint_command::Action::Commit(commit), Ok(_)) = (action, answer)
+            && !is_second_copy
             && let Some(oldest) = self.checkpoints.kept().first().filter(|_| commit.trim)
         {
             self.trim(&stored::Trim {
@@ -433,6 +437,7 @@ impl Machine for LogMachine {
             checksum: self.history.checksum.0,
             appended_at: self.history.appended_at.get(),
             trimmed_at: self.history.trimmed_at.get(),
+            restored_at: self.history.restored_at.get(),
             transactions: self.transactions.snapshot(),
             last_abort: self.aborted.last,
             ..stored::LogState::default()
@@ -480,6 +485,7 @@ impl Machine for LogMachine {
                 checksum: LogChecksum(state.checksum),
                 appended_at: Timestamp::new(state.appended_at),
                 trimmed_at: Timestamp::new(state.trimmed_at),
+                restored_at: Timestamp::new(state.restored_at),
             },
             times: TimeIndex::from_snapshot(state.times, Offset::new(state.end))?,
             rows: RecentRows::default(),

@@ -62,6 +62,7 @@ impl LogMachine {
             end_checksum: self.history.checksum.0,
             appended_at: self.history.appended_at.get(),
             trimmed_at: self.history.trimmed_at.get(),
+            restored_at: self.history.restored_at.get(),
             bytes,
             compaction: self.archive().compaction,
             checkpoints: self.checkpoints.kept().iter().copied().map(Into::into).collect(),
@@ -106,6 +107,7 @@ impl LogMachine {
             (Cursors::from_snapshot(&mut state)?, Writer::from_snapshot(state.writer, Offset::ZERO)?);
         let numbered_after = check_number(import.numbered_after.max(writer.status().epoch.get() + 1))?;
         (self.cursors, self.writer, self.restored_by) = (cursors, writer, import.restored_by);
+        self.history.restored_at = self.time.by_clock(self.time.now());
         self.recover(&stored::RecoverLog { numbered_after, ..Default::default() }).map(drop)
     }
 }

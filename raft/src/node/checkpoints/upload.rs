@@ -123,7 +123,8 @@ impl Checkpoints {
         }
         let config = log.settings();
         let keep = config.keep_checkpoints.unwrap_or(KEPT_CHECKPOINTS);
-        let trim = config.trim_to_checkpoint;
+        // The original may have kept earlier records, for readers whose holds are not restored.
+        let trim = config.trim_to_checkpoint && config.restoring.is_none();
         let commit = stored::CommitCheckpoint { upload: upload.get(), bytes, root: root.to_bytes(), keep, trim };
         Ok(Some(log.run_checkpoint(Action::Commit(commit)).await??))
     }

@@ -1,5 +1,6 @@
 //! The catalog's part in backups and restores.
 
+use prost::Message as _;
 use quipu_formats::peer::catalog_reply::Outcome;
 use quipu_formats::stored::{self, catalog_command::Command};
 use quipu_protocol::{LogId, Timestamp, UserName, v1};
@@ -8,6 +9,9 @@ use super::RaftNode;
 use crate::catalog::Catalog;
 use crate::node::catalog_client;
 use crate::node::errors::{CatalogError, CreateLogError};
+
+/// Size of the users in one entry of the catalog, about.
+const USERS_BYTES_PER_ENTRY: usize = 1 << 20;
 
 impl RaftNode {
     /// Users, revoked keys and defaults of topics, as the catalog's leader has them.
@@ -35,11 +39,14 @@ impl RaftNode {
             .catalog
             .view(|it| it.unissued_number_after(known, environment.clock.wall(), &*environment.random));
         import.numbered_after = number.unwrap_or(known);
-        match self.parts.catalog.change(Command::ImportCluster(import)).await? {
-            Outcome::Done(_) => Ok(()),
-            Outcome::Error(error) => Err(CreateLogError::Refused(error)),
-            other => Err(catalog_client::unexpected(&other).into()),
+        for piece in in_pieces(import) {
+            match self.parts.catalog.change(Command::ImportCluster(piece)).await? {
+                Outcome::Done(_) => {}
+                Outcome::Error(error) => return Err(CreateLogError::Refused(error)),
+                other => return Err(catalog_client::unexpected(&other).into()),
+            }
         }
+        Ok(())
     }
 
     /// The user against whose quota `log` counts, by the local copy of the catalog.
@@ -75,4 +82,22 @@ impl RaftNode {
             .catalog
             .view(|catalog| Some((catalog.logs().get(&log)?.config.restoring?, catalog.numbered_after())))?
     }
+}
+
+/// Splits `import` by its users. The first piece has everything else: a key must be revoked before its user exists.
+fn in_pieces(mut import: stored::ImportCluster) -> Vec<stored::ImportCluster> {
+    let users = import.access.as_mut().map(|rules| std::mem::take(&mut rules.users)).unwrap_or_default();
+    let mut pieces = Vec::new();
+    let mut piece = import;
+    let mut bytes = 0;
+    for user in users {
+        if bytes >= USERS_BYTES_PER_ENTRY {
+            pieces.push(std::mem::take(&mut piece));
+            bytes = 0;
+        }
+        bytes += user.encoded_len();
+        piece.access.get_or_insert_default().users.push(user);
+    }
+    pieces.push(piece);
+    pieces
 }

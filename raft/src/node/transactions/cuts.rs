@@ -84,7 +84,7 @@ impl Transactions {
             return Ok(None);
         }
         let groups = offsets.into_iter().flat_map(|reply| reply.groups).collect();
-        Ok(Some(CutTransactionsResponse { time: 0, cut, groups }))
+        Ok(Some(CutTransactionsResponse { cut, groups, ..CutTransactionsResponse::default() }))
     }
 
     async fn ask_all(&self, leaders: &[Leader], request: TransactRequest) -> Result<Vec<TransactReply>, v1::Error> {

@@ -8,7 +8,7 @@ use quipu_sdk::{Client, LogPattern};
 use super::Backups;
 use super::copy::Copier;
 use super::inventory::KnownDamage;
-use super::rounds::Rounds;
+use super::rounds::{Copied, Rounds};
 use crate::error::BackupError;
 use crate::manifest::{Backup, Manifest, SavedLog};
 use crate::names::{self, MANIFESTS, marker_of, progress_of, run_of};
@@ -41,6 +41,8 @@ pub struct Created {
     pub deleted: BTreeSet<String>,
     /// Logs that no longer have the records of the last backup, as after a rollback of all nodes. They were copied again.
     pub diverged: BTreeSet<String>,
+    /// Logs in which groups have offsets that the user may not see. The backup lacks these offsets.
+    pub without_groups: BTreeSet<String>,
 }
 
 /// The logs that a run takes over from an earlier one.
@@ -64,26 +66,34 @@ impl Backups {
         let manifests = backups.store.list(MANIFESTS).await?;
         let damage = backups.known_damage().await?;
         let last_number = manifests.iter().chain(damage.parts()).filter_map(|name| names::number_of(name)).max();
-        let number = last_number.unwrap_or(0).saturating_add(1);
-        let id = names::new_id(number, self.environment.clock.wall(), self.environment.random.next());
+        let id = self.id_after(last_number.unwrap_or(0));
 
         let base = if options.is_full { None } else { backups.base(&header, &manifests, &damage).await? };
         let (keeper, logs) = base.map(|base| (base.keeper, base.logs)).unzip();
         let copier = Copier::new(&backups, client, &id, logs.unwrap_or_default(), options.is_fast);
-        let run = Run { backups: &backups, client, copier: &copier, id: &id, header };
+        let mut run = Run { backups: &backups, client, copier: &copier, id: &id, backup_id: id.clone(), header };
         run.begin(keeper.as_deref()).await?;
-        let (manifest, mut first_logs) = run.copy(options).await?;
+        let (Copied { manifest, last_number }, mut first_logs) = run.copy(options).await?;
+        // A run that began later has ended before this one's cut. It has older records, and must not count as newer.
+        if names::number_of(&id) <= Some(last_number) {
+            run.backup_id = self.id_after(last_number);
+        }
         run.finish(&manifest).await?;
 
         for log in &manifest.logs {
             first_logs.remove(&log.id);
         }
         Ok(Created {
-            backup: manifest.summary(id.clone()),
+            backup: manifest.summary(run.backup_id),
             written_bytes: copier.written_bytes(),
             deleted: first_logs.into_values().collect(),
             diverged: copier.diverged(),
+            without_groups: manifest.logs_without_groups().map(str::to_owned).collect(),
         })
+    }
+
+    fn id_after(&self, number: u64) -> String {
+        names::new_id(number.saturating_add(1), self.environment.clock.wall(), self.environment.random.next())
     }
 
     /// The intact logs of the newest run like `new` that can be read, complete or not.
@@ -121,6 +131,8 @@ struct Run<'a> {
     client: &'a Client,
     copier: &'a Copier<'a>,
     id: &'a str,
+    /// The name of its complete manifest. Usually its own id.
+    backup_id: String,
     /// The fields that all its manifests have.
     header: Manifest,
 }
@@ -138,10 +150,10 @@ impl Run<'_> {
     }
 
     /// Returns the manifest, and the ids and names of the logs that existed at the start.
-    async fn copy(&self, options: &CreateOptions) -> Result<(Manifest, BTreeMap<u64, String>), BackupError> {
+    async fn copy(&self, options: &CreateOptions) -> Result<(Copied, BTreeMap<u64, String>), BackupError> {
         let (pattern, max_pause_ms) = (options.pattern.as_ref(), options.max_pause_ms);
         let rounds = Rounds { backups: self.backups, client: self.client, copier: self.copier, pattern, max_pause_ms };
-        let (content, first_logs) = tokio::select! {
+        let (Copied { manifest: content, last_number }, first_logs) = tokio::select! {
             biased;
             copied = rounds.run() => copied?,
             error = self.keep_saving_progress() => return Err(error),
@@ -151,7 +163,7 @@ impl Run<'_> {
         if pattern.is_none() {
             manifest.state = self.client.backup_calls().export_cluster().await?.state;
         }
-        Ok((manifest, first_logs))
+        Ok((Copied { manifest, last_number }, first_logs))
     }
 
     async fn keep_saving_progress(&self) -> BackupError {
@@ -173,7 +185,7 @@ impl Run<'_> {
             return self.give_up(BackupError::Overtaken(format!("the store has changed meanwhile: {error}"))).await;
         }
         self.check_is_undisturbed().await?;
-        self.write(self.id, manifest).await?;
+        self.write(&self.backup_id, manifest).await?;
         self.check_is_undisturbed().await?;
         self.backups.delete_manifest(&progress_of(self.id)).await?;
         self.backups.delete_manifest(&marker_of(self.id)).await
@@ -191,7 +203,7 @@ impl Run<'_> {
 
     /// Deletes the manifests of this run, so that no other one builds on it. Always fails.
     async fn give_up(&self, reason: BackupError) -> Result<(), BackupError> {
-        for name in [self.id.to_owned(), progress_of(self.id), marker_of(self.id)] {
+        for name in [self.backup_id.clone(), progress_of(self.id), marker_of(self.id)] {
             self.backups.delete_manifest(&name).await?;
         }
         Err(reason)

@@ -1,6 +1,6 @@
-//! Finds the logs, cursors and groups that a backup lacks because they were deleted, perhaps after a point in time.
+//! Finds what a backup lacks because it was deleted, perhaps after a point in time.
 //!
-//! A backup knows nothing of them. The earlier backups do, back to the last one before the point.
+//! A backup knows nothing of that. The earlier backups of its cluster do, back to the last one before the point.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::manifest::{Manifest, SavedLog};
 impl Backups {
     /// Returns a sentence for each thing that the backups before `id` have, and that `chosen` lacks.
     ///
-    /// `reduce` selects from a manifest what was selected from `chosen`.
+    /// `reduce` selects from a manifest of any pattern what was selected from `chosen`.
     pub(super) async fn deleted_since(
         &self,
         time: i64,
@@ -23,40 +23,76 @@ impl Backups {
         let position = earlier_ids.iter().position(|other| other == id);
         earlier_ids.truncate(position.unwrap_or(0));
 
+        let mut sentences = Vec::new();
         let mut last_backups: BTreeMap<String, String> = BTreeMap::new();
+        let mut finished_patterns = BTreeSet::new();
         while let Some(earlier_id) = earlier_ids.pop() {
-            let Some(Ok(mut earlier)) = self.manifest_or_problem(&earlier_id).await? else { continue };
-            if earlier.cluster != chosen.cluster || earlier.pattern != chosen.pattern {
+            let Some(earlier) = self.manifest_or_problem(&earlier_id).await? else { continue };
+            let Ok(mut earlier) = earlier else {
+                sentences.push(format!("anything that was deleted after backup {earlier_id}: that cannot be read"));
+                continue;
+            };
+            if earlier.cluster != chosen.cluster || finished_patterns.contains(&earlier.pattern) {
                 continue;
             }
             reduce(&mut earlier)?;
-            for thing in missing_from(chosen, &earlier) {
+            for thing in missing_from(chosen, &earlier, time) {
                 last_backups.entry(thing).or_insert_with(|| earlier_id.clone());
             }
             if earlier.created_at <= time {
-                break;
+                let has_all_logs = earlier.pattern.is_empty() || earlier.pattern == chosen.pattern;
+                if has_all_logs {
+                    break;
+                }
+                finished_patterns.insert(earlier.pattern);
             }
         }
-        let describe = |(thing, backup)| format!("{thing}: it was deleted after backup {backup}, which still has it");
-        Ok(last_backups.into_iter().map(describe).collect())
+        for (thing, backup) in last_backups {
+            sentences.push(format!("{thing}: it was deleted after backup {backup}, which still has it"));
+        }
+        Ok(sentences)
     }
 }
 
-/// Names the logs, cursors and groups of `earlier` that `later` lacks.
-fn missing_from(later: &Manifest, earlier: &Manifest) -> Vec<String> {
+/// Names the things of `earlier` that `later` lacks, and that a restore to `time` may need.
+fn missing_from(later: &Manifest, earlier: &Manifest, time: i64) -> Vec<String> {
     let later_logs: BTreeMap<u64, &SavedLog> = later.logs.iter().map(|log| (log.id, log)).collect();
     let mut missing = Vec::new();
     for log in &earlier.logs {
-        let Some(later_log) = later_logs.get(&log.id) else {
-            missing.push(format!("log {}", log.name));
-            continue;
-        };
-        for cursor in cursors_of(log).difference(&cursors_of(later_log)) {
-            missing.push(format!("cursor {cursor} of {}", log.name));
+        match later_logs.get(&log.id) {
+            Some(later_log) => missing.extend(missing_from_log(later_log, log, time)),
+            None => missing.push(format!("log {}", log.name)),
         }
     }
-    for group in groups_of(earlier).difference(&groups_of(later)) {
-        missing.push(format!("group {group}"));
+
+    let later_offsets = group_offsets_of(later);
+    let later_groups: BTreeSet<&str> = later_offsets.iter().map(|(group, _)| *group).collect();
+    for (group, log) in group_offsets_of(earlier).difference(&later_offsets) {
+        if !later_groups.contains(group) {
+            missing.push(format!("group {group}"));
+        } else if let Some(log) = later_logs.get(log) {
+            missing.push(format!("the offset of group {group} in {}", log.name));
+        }
+    }
+    missing
+}
+
+fn missing_from_log(later: &SavedLog, earlier: &SavedLog, time: i64) -> Vec<String> {
+    let name = &earlier.name;
+    let mut missing = Vec::new();
+    for cursor in cursors_of(earlier).difference(&cursors_of(later)) {
+        missing.push(format!("cursor {cursor} of {name}"));
+    }
+    if let Some(offset) = last_checkpoint(earlier, time)
+        && last_checkpoint(later, time) < Some(offset)
+    {
+        missing.push(format!("the checkpoint of {name} at offset {offset}"));
+    }
+    let earlier_losses = earlier.losses();
+    for loss in later.losses() {
+        if loss.start().get() < earlier.state.end && !earlier_losses.contains(&loss) {
+            missing.push(format!("the range {loss} of {name}"));
+        }
     }
     missing
 }
@@ -65,14 +101,19 @@ fn cursors_of(log: &SavedLog) -> BTreeSet<&str> {
     log.state.cursors.iter().map(|cursor| cursor.name.as_str()).collect()
 }
 
-/// The groups with an offset in one of the logs of `manifest`.
-fn groups_of(manifest: &Manifest) -> BTreeSet<&str> {
+/// Highest offset of the checkpoints that were stored by `time`.
+fn last_checkpoint(log: &SavedLog, time: i64) -> Option<u64> {
+    let by_then = log.checkpoints.iter().filter(|checkpoint| checkpoint.created_at <= time);
+    by_then.map(|checkpoint| checkpoint.offset).max()
+}
+
+/// Each group with the id of each log of `manifest` in which it has an offset.
+fn group_offsets_of(manifest: &Manifest) -> BTreeSet<(&str, u64)> {
     let logs: BTreeSet<u64> = manifest.logs.iter().map(|log| log.id).collect();
-    let mut groups = BTreeSet::new();
+    let mut offsets = BTreeSet::new();
     for group in &manifest.groups {
-        if group.offsets.iter().any(|offset| logs.contains(&offset.log_id)) {
-            groups.insert(group.group.as_str());
-        }
+        let ids = group.offsets.iter().map(|offset| offset.log_id).filter(|id| logs.contains(id));
+        offsets.extend(ids.map(|id| (group.group.as_str(), id)));
     }
-    groups
+    offsets
 }

@@ -80,6 +80,7 @@ impl Backups {
     /// # Errors
     /// If a backup has a key that the key file lacks. All other backups have the first key nevertheless.
     pub async fn rekey(&self) -> Result<u64, BackupError> {
+        self.check_is_in_use().await?;
         let key = self.store.key().0;
         let before = match self.identity().await {
             Err(BackupError::Store(StoreError::NotEncrypted(_))) => Identity { key: KeyId::PLAIN.0, former_key: None },

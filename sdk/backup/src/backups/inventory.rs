@@ -45,6 +45,8 @@ pub struct LogContents {
     pub bytes: u64,
     /// Number of its checkpoints.
     pub checkpoints: u64,
+    /// Its offsets whose records had been given up with `quipu tier accept-loss`.
+    pub losses: Vec<OffsetRange>,
     /// In a plan: number of the backup's offsets that are after the point, or in transactions that committed after it.
     pub cut_offsets: u64,
 }
@@ -97,7 +99,8 @@ impl Backups {
         // A prune may have deleted backups meanwhile.
         let remaining = BTreeSet::from_iter(self.ids().await?);
         let manifests = manifests.into_iter().filter(|(id, _)| remaining.contains(id));
-        let entries = manifests.map(|(id, manifest)| entry(id, manifest, |part| failures.get(&part.name).cloned()));
+        let problem_of = |part: &Part| failures.get(&part.name).cloned().map(BackupError::from);
+        let entries = manifests.map(|(id, manifest)| entry(id, manifest, problem_of));
         check_keys(entries.collect())
     }
 
@@ -182,12 +185,12 @@ impl Backups {
 }
 
 impl KnownDamage {
-    pub(super) fn of(&self, part: &Part) -> Option<StoreError> {
+    pub(super) fn of(&self, part: &Part) -> Option<BackupError> {
         let name = || format!("{DATA}/{}", part.name);
         if !self.present.contains(&part.name) {
-            return Some(StoreError::Missing(name()));
+            return Some(StoreError::Missing(name()).into());
         }
-        self.noted.contains(&part.name).then(|| StoreError::Damaged(name()))
+        self.noted.contains(&part.name).then(|| BackupError::FailedVerification(name()))
     }
 
     /// Names of all parts in the store.
@@ -204,6 +207,7 @@ impl LogContents {
             offsets: OffsetRange::new(start, Offset::new(log.state.end).max(start)),
             bytes: size(log.all_parts()),
             checkpoints: log.checkpoints.len() as u64,
+            losses: log.losses(),
             cut_offsets: 0,
         }
     }
@@ -212,14 +216,12 @@ impl LogContents {
 fn entry(
     id: String,
     manifest: Result<Manifest, BackupError>,
-    problem_of: impl Fn(&Part) -> Option<StoreError>,
+    problem_of: impl Fn(&Part) -> Option<BackupError>,
 ) -> Entry {
     match manifest {
-        Ok(manifest) => Entry {
-            problem: manifest.parts().find_map(problem_of).map(BackupError::from),
-            backup: Some(manifest.summary(id.clone())),
-            id,
-        },
+        Ok(manifest) => {
+            Entry { problem: manifest.parts().find_map(problem_of), backup: Some(manifest.summary(id.clone())), id }
+        }
         Err(error) => Entry { id, backup: None, problem: Some(error) },
     }
 }

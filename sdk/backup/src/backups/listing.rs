@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_sdk::{Client, LogPattern, LogSummary, TopicSummary};
 
-use super::selects_topic;
 use crate::error::BackupError;
 use crate::manifest::SavedTopic;
 
@@ -19,13 +18,18 @@ impl Listing {
     /// Lists everything that matches `pattern`, except the logs of a restore that has not ended.
     ///
     /// # Errors
-    /// [`BackupError::Overtaken`] if a topic was created or has grown meanwhile.
+    /// [`BackupError::Overtaken`] if a topic was created or has grown meanwhile. A denial if the user may not read
+    /// all of it.
     pub(super) async fn read(client: &Client, pattern: Option<&LogPattern>) -> Result<Self, BackupError> {
+        // The lists lack what the user may not see. Its permissions may change while they are read.
+        client.backup_calls().check_readable(pattern).await?;
         // Before the topics: a partition must not be taken for a plain log.
         let mut logs = client.list_logs().await?;
         let mut topics = client.list_topics().await?;
+        client.backup_calls().check_readable(pattern).await?;
+
         topics.retain(|topic| {
-            let is_selected = pattern.is_none_or(|pattern| selects_topic(pattern, &topic.name, topic.partitions));
+            let is_selected = pattern.is_none_or(|pattern| pattern.selects_topic(&topic.name, topic.partitions));
             is_selected && !topic.is_plain_log && topic.config.restoring.is_none()
         });
         let names: BTreeSet<&str> = topics.iter().map(|topic| topic.name.as_str()).collect();
@@ -35,7 +39,7 @@ impl Listing {
             is_selected && log.config.restoring.is_none()
         });
         if let Some(pattern) = pattern.filter(|_| logs.is_empty()) {
-            return Err(BackupError::Invalid(format!("no log matches {pattern}")));
+            return Err(BackupError::NoMatch(pattern.clone()));
         }
         check_topics_are_whole(&topics, &logs)?;
 

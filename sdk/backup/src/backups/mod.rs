@@ -7,8 +7,10 @@ mod identity;
 mod inventory;
 mod listing;
 mod point;
+mod preconditions;
 mod prune;
 mod refill;
+mod renaming;
 mod restore;
 mod rounds;
 mod selection;
@@ -79,6 +81,15 @@ impl Backups {
         Ok(ids)
     }
 
+    /// Fails unless the store has ever had a backup. A share that is not mounted looks like an empty store.
+    pub async fn check_is_in_use(&self) -> Result<(), BackupError> {
+        if self.store.list(MANIFESTS).await?.is_empty() {
+            let reason = "the store has no backups: check --store, and that its share is mounted";
+            return Err(BackupError::Invalid(reason.to_owned()));
+        }
+        Ok(())
+    }
+
     /// The backup `id`, or the newest one.
     async fn find(&self, id: Option<&str>) -> Result<(String, Manifest), BackupError> {
         let unknown = || {
@@ -118,9 +129,4 @@ impl Backups {
     async fn read_records(&self, part: &Part) -> Result<Records, StoreError> {
         Records::decode(self.read(part).await?).map_err(|_| StoreError::Damaged(format!("{DATA}/{}", part.name)))
     }
-}
-
-/// Returns true if `pattern` selects a topic: by its name, or by that of a partition.
-fn selects_topic(pattern: &quipu_sdk::LogPattern, topic: &quipu_sdk::TopicName, partitions: u32) -> bool {
-    pattern.matches(&topic.as_log()) || (0..partitions).any(|number| pattern.matches(&topic.partition(number)))
 }

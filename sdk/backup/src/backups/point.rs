@@ -121,6 +121,11 @@ impl Backups {
         time: i64,
         cut: &TransactionCut,
     ) -> Result<Found<LogAtPoint>, BackupError> {
+        if log.state.restored_at > time {
+            let reason = "it was restored after that time, and lacks the times of earlier appends: choose an offset, or \
+                          a backup of the original";
+            return Ok(Err(reason.to_owned()));
+        }
         let mut at_point = LogAtPoint { end: log.state.end, time: Some(time), ..LogAtPoint::default() };
         if log.state.appended_at > time {
             match self.end_at_time(log, time).await? {

@@ -65,17 +65,26 @@ impl Retention {
 }
 
 impl Backups {
-    /// Deletes the backup or the run `id`. Its data stay until the next [`prune`](Self::prune).
-    pub async fn forget(&self, id: &str) -> Result<(), BackupError> {
-        let mut names = self.store.list(MANIFESTS).await?;
-        names.retain(|name| is_ours(name) && run_of(name) == id);
-        if names.is_empty() {
+    /// Fails unless the store has the backup or the run `id`.
+    pub async fn check_has(&self, id: &str) -> Result<(), BackupError> {
+        if self.manifests_of(id).await?.is_empty() {
             return Err(BackupError::Invalid(format!("the store has no backup {id}: see `quipu backup list`")));
         }
-        for name in &names {
+        Ok(())
+    }
+
+    /// Deletes the backup or the run `id`, if it exists. Its data stay until the next [`prune`](Self::prune).
+    pub async fn forget(&self, id: &str) -> Result<(), BackupError> {
+        for name in &self.manifests_of(id).await? {
             self.delete_manifest(name).await?;
         }
         Ok(())
+    }
+
+    async fn manifests_of(&self, id: &str) -> Result<BTreeSet<String>, BackupError> {
+        let mut names = self.store.list(MANIFESTS).await?;
+        names.retain(|name| is_ours(name) && run_of(name) == id);
+        Ok(names)
     }
 
     /// Deletes the backups `ids`, abandoned runs, and all data that no other backup or run needs.
@@ -190,8 +199,15 @@ mod tests {
         let entry = |(position, day): (usize, &i64)| {
             let id = position.to_string();
             let created_at = Timestamp::new(day * DAY_MS);
-            let backup =
-                Backup { id: id.clone(), cluster: ClusterId::new(1), created_at, pattern: None, logs: 1, bytes: 1 };
+            let backup = Backup {
+                id: id.clone(),
+                cluster: ClusterId::new(1),
+                created_at,
+                pattern: None,
+                logs: 1,
+                bytes: 1,
+                lost_offsets: 0,
+            };
             Entry { id, backup: Some(backup), problem: None }
         };
         days.iter().enumerate().map(entry).collect()

@@ -15,15 +15,18 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quipu_protocol::batch::{self, BatchHeader, BatchKind, Marker};
 use quipu_protocol::v1;
 use quipu_sdk::{
-    ByteCount, Client, Digest, LogAlteration, LogConfig, LogName, LogRef, LogSummary, NodeStatus, Offset,
-    TopicAlteration, TopicConfig,
+    Client, Digest, LogAlteration, LogConfig, LogName, LogRef, LogSummary, NodeStatus, Offset, TopicAlteration,
+    TopicConfig,
 };
 
 use super::selection::{Plan, RestoreOptions, Selection};
-use super::{AT_ONCE, Backups, Progress};
+use super::{AT_ONCE, Backups, Progress, preconditions};
 use crate::error::BackupError;
 use crate::manifest::{Manifest, SavedCheckpoint, SavedLog, size};
 use crate::records::{Records, invalid_batch};
+
+/// Number of a group's offsets that are set in one request. Each may have 4 KiB of metadata.
+const OFFSETS_AT_ONCE: usize = 256;
 
 /// A restore whose checks have passed.
 struct Prepared {
@@ -34,10 +37,15 @@ struct Prepared {
 }
 
 impl Backups {
-    /// Checks the point, the names and the free space for a restore, and returns what it would do. Changes nothing, and
-    /// reads only the objects that it needs to find the point.
+    /// Makes the checks of a restore, and returns what it would do. Changes nothing. It reads only the objects that it
+    /// needs to find the point, and checks that the others exist.
     pub async fn plan(&self, client: &Client, options: &RestoreOptions) -> Result<Plan, BackupError> {
-        Ok(self.prepare(client, options).await?.selection.plan())
+        let Prepared { selection, .. } = self.prepare(client, options).await?;
+        let damage = self.known_damage().await?;
+        if let Some(problem) = selection.manifest.parts().find_map(|part| damage.of(part)) {
+            return Err(problem);
+        }
+        Ok(selection.plan())
     }
 
     /// Restores a backup as new logs. Creates nothing before it has read and checked every object that it needs.
@@ -51,13 +59,15 @@ impl Backups {
     }
 
     async fn prepare(&self, client: &Client, options: &RestoreOptions) -> Result<Prepared, BackupError> {
+        // Each restore needs an administrator.
+        client.backup_calls().check_readable(None).await?;
         let mut selection = self.select(options).await?;
         let number = number_of(&selection, &options.prefix);
         let nodes = client.status().await?.nodes;
         adapt(&mut selection, &nodes, number, options.replicas);
         let present = Restore::new(self, client, &selection, number).check_names().await?;
         if present.is_empty() {
-            check_room(&selection.manifest, &nodes)?;
+            preconditions::check(client, &selection.manifest, &nodes).await?;
         } else {
             let note = "this restore has run before: the logs that it had opened were left unchanged";
             selection.notes.insert(note.to_owned());
@@ -91,34 +101,6 @@ fn adapt(selection: &mut Selection, nodes: &[NodeStatus], number: u64, replicas:
             *config = LogConfig { local_retention_bytes: None, local_retention_ms: None, ..*config };
         }
     }
-}
-
-/// Fails if no placement of the replicas fits the disks. A node whose free space is unknown counts as large enough.
-fn check_room(manifest: &Manifest, nodes: &[NodeStatus]) -> Result<(), BackupError> {
-    let mut one_copy = 0_u64;
-    let mut all_copies = 0_u64;
-    for log in &manifest.logs {
-        let records = if log.config.is_tiered() { 0 } else { size(&log.parts) };
-        let checkpoints = size(log.checkpoints.iter().flat_map(|checkpoint| &checkpoint.parts));
-        let bytes = records.saturating_add(checkpoints);
-        let replicas = u64::from(log.config.replicas.unwrap_or(1)).min(nodes.len() as u64);
-        one_copy = one_copy.saturating_add(bytes);
-        all_copies = all_copies.saturating_add(bytes.saturating_mul(replicas));
-    }
-    let room_of = |node: &NodeStatus| {
-        let free = node.disk.as_ref().and_then(|disk| Some(disk.free?.saturating_sub(disk.needed_for_uploads)));
-        // A node has at most one replica of each log.
-        free.unwrap_or(u64::MAX).min(one_copy)
-    };
-    let room = nodes.iter().map(room_of).fold(0, u64::saturating_add);
-    if room < all_copies {
-        return Err(BackupError::Invalid(format!(
-            "the replicas need {}, and the nodes have room for {} of that: add space, or restore fewer logs or replicas",
-            ByteCount(all_copies),
-            ByteCount(room)
-        )));
-    }
-    Ok(())
 }
 
 struct Restore<'a> {
@@ -215,8 +197,8 @@ impl<'a> Restore<'a> {
         let closed: BTreeSet<String> = logs.keys().map(|name| owner(name, &topics)).collect();
         for (group, mut offsets) in self.selection.group_offsets() {
             offsets.retain(|offset| closed.contains(&offset.topic));
-            if !offsets.is_empty() {
-                self.client.seek_consumer_group(&group.parse()?, &offsets).await?;
+            for some in offsets.chunks(OFFSETS_AT_ONCE) {
+                self.client.seek_consumer_group(&group.parse()?, some).await?;
             }
         }
         let change = LogAlteration { restoring: Some(None), ..LogAlteration::default() };

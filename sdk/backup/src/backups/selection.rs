@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_protocol::v1;
-use quipu_sdk::{ConsumerGroupId, LogName, LogPattern, PartitionOffset, TopicName};
+use quipu_sdk::{ConsumerGroupId, LogPattern, PartitionOffset, TopicName};
 
+use super::Backups;
 use super::inventory::LogContents;
 use super::point::{LogAtPoint, Point};
-use super::{Backups, selects_topic};
+use super::renaming::{add_prefix, keep_matching};
 use crate::error::BackupError;
 use crate::manifest::{Backup, Manifest, SavedLog};
 
@@ -25,7 +26,7 @@ pub struct RestoreOptions {
     pub prefix: String,
     /// End of each log.
     pub until: Point,
-    /// Leaves out the logs, topics, cursors and groups that the backup does not have as of that point. Otherwise the
+    /// Leaves out the logs, topics, records, checkpoints, cursors and groups that the backup does not have as of that point. Otherwise the
     /// restore fails with [`BackupError::NotOfThatPoint`].
     pub omits_unknown: bool,
     /// Number of replicas of each log. Default: as in the backup.
@@ -60,6 +61,8 @@ pub(super) struct LogCut {
     pub(super) hidden: BTreeMap<u64, u64>,
     /// Number of offsets after its new end.
     after_end: u64,
+    /// Time after which it loses transactions, if it ends at an offset.
+    transactions_until: Option<i64>,
     pub(super) omitted_cursors: Vec<String>,
 }
 
@@ -71,7 +74,14 @@ impl Backups {
                 "that time is after the backup {id}: choose a later backup, or restore this one without a point"
             )));
         }
-        rename(&mut manifest, options)?;
+        let saved_pattern: Option<LogPattern> = manifest.pattern.parse().ok().filter(|_| !manifest.pattern.is_empty());
+        let reduce = |manifest: &mut Manifest| {
+            for pattern in saved_pattern.iter().chain(&options.pattern) {
+                keep_matching(manifest, pattern)?;
+            }
+            add_prefix(manifest, &options.prefix)
+        };
+        reduce(&mut manifest)?;
         if let Some(pattern) = options.pattern.as_ref().filter(|_| manifest.logs.is_empty()) {
             return Err(BackupError::Invalid(format!(
                 "no log of the backup matches {pattern}: `quipu backup list '{pattern}'` shows the backups that have one"
@@ -79,8 +89,10 @@ impl Backups {
         }
 
         let mut unknown = Vec::new();
-        if let Point::Time(time) = options.until {
-            unknown = self.deleted_since(time.get(), &id, &manifest, |earlier| rename(earlier, options)).await?;
+        match options.until {
+            Point::End => {}
+            Point::Offset(end) => check_splits_no_transaction(&manifest.logs, end.get())?,
+            Point::Time(time) => unknown = self.deleted_since(time.get(), &id, &manifest, reduce).await?,
         }
         let mut selection = Selection { id, manifest, cuts: BTreeMap::new(), notes: BTreeSet::new() };
         let mut omitted_logs = Vec::new();
@@ -102,6 +114,7 @@ impl Backups {
             return Err(BackupError::NotOfThatPoint(unknown));
         }
         selection.notes.extend(unknown.into_iter().map(|reason| format!("left out {reason}")));
+        selection.note_gaps();
         Ok(selection)
     }
 }
@@ -135,7 +148,19 @@ impl Selection {
         groups.map(|group| (group.group.as_str(), group.offsets.iter().filter_map(in_partition).collect())).collect()
     }
 
-    /// Reduces `log` to what it had at a point. Adds its later cursors to `unknown`, or returns why it cannot be reduced.
+    /// Notes what the backup itself lacks.
+    fn note_gaps(&mut self) {
+        for log in &self.manifest.logs {
+            for loss in log.losses() {
+                self.notes.insert(format!("{} lacks the records at {loss}: their loss was accepted", log.name));
+            }
+        }
+        for log in self.manifest.logs_without_groups() {
+            self.notes.insert(format!("{log} lacks the offsets of groups that the backup's user could not see"));
+        }
+    }
+
+    /// Reduces `log` to what it had at a point. Adds its later changes to `unknown`, or returns why it cannot be reduced.
     fn cut_log(
         &mut self,
         log: &mut SavedLog,
@@ -156,6 +181,11 @@ impl Selection {
             return Err("it was trimmed, and all its checkpoints are from after that point".to_owned());
         }
 
+        if is_time && is_later(log.state.trimmed_at) && log.state.start > 0 {
+            let (name, start) = (&log.name, log.state.start);
+            unknown.push(format!("the records of {name} before offset {start}: it was trimmed after that point"));
+        }
+
         // At an offset, a reader of this log has read a part of the restored records, or all of them.
         let is_unknown = |cursor: &&v1::ExportedCursor| is_later(cursor.committed_at) && (is_time || cursor.of != 0);
         let omitted_cursors: Vec<String> =
@@ -170,7 +200,9 @@ impl Selection {
             ));
         }
 
-        self.cuts.insert(log.id, LogCut { hidden, after_end: log.state.end.saturating_sub(end), omitted_cursors });
+        let after_end = log.state.end.saturating_sub(end);
+        let transactions_until = time.filter(|_| !is_time && log.has_transactions_after(end));
+        self.cuts.insert(log.id, LogCut { hidden, after_end, transactions_until, omitted_cursors });
         log.state.end = end;
         let start = log.state.start;
         log.parts.retain(|part| part.start < end && start < end);
@@ -187,11 +219,17 @@ impl Selection {
         self.notes.extend(omitted.iter().map(|topic| format!("left out the whole topic {topic}")));
     }
 
-    /// Keeps the groups with offsets in the selected logs, unless these have changed after a point in time.
+    /// Keeps the groups with offsets in the selected logs, unless these have changed after the point.
     fn cut_groups(&mut self, point: Point, unknown: &mut Vec<String>) -> Result<(), BackupError> {
         let ids: BTreeSet<u64> = self.manifest.logs.iter().map(|log| log.id).collect();
-        let is_later =
-            |offset: &v1::GroupOffset| matches!(point, Point::Time(time) if offset.committed_at > time.get());
+        // At most one log loses transactions. These may have committed offsets in the others.
+        let lost_transactions = self.cuts.iter().find_map(|(id, cut)| Some((*id, cut.transactions_until?)));
+        let is_later = |offset: &v1::GroupOffset| match point {
+            Point::Time(time) => offset.committed_at > time.get(),
+            Point::End | Point::Offset(_) => {
+                lost_transactions.is_some_and(|(log, time)| offset.log_id != log && offset.committed_at > time)
+            }
+        };
         for mut group in std::mem::take(&mut self.manifest.groups) {
             group.offsets.retain(|offset| ids.contains(&offset.log_id));
             if group.offsets.iter().any(is_later) {
@@ -205,40 +243,16 @@ impl Selection {
     }
 }
 
-/// Keeps the logs and topics that match the pattern, and puts the prefix before all names.
-fn rename(manifest: &mut Manifest, RestoreOptions { pattern, prefix, .. }: &RestoreOptions) -> Result<(), BackupError> {
-    if pattern.is_some() || !prefix.is_empty() {
-        manifest.state.clear();
-    }
-    let mut topics = BTreeSet::new();
-    for mut topic in std::mem::take(&mut manifest.topics) {
-        let name: TopicName = topic.name.parse()?;
-        let partitions = topic.partitions.min(TopicName::MAX_PARTITIONS);
-        if pattern.as_ref().is_none_or(|pattern| selects_topic(pattern, &name, partitions)) {
-            topic.name = format!("{prefix}{name}").parse::<TopicName>()?.to_string();
-            manifest.topics.push(topic);
-            topics.insert(name.to_string());
-        }
-    }
-    for mut log in std::mem::take(&mut manifest.logs) {
-        let name: LogName = log.name.parse()?;
-        let is_of_topic = name.as_partition().is_some_and(|(topic, _)| topics.contains(topic));
-        if !is_of_topic && pattern.as_ref().is_some_and(|pattern| !pattern.matches(&name)) {
-            continue;
-        }
-        let name: LogName = format!("{prefix}{name}").parse()?;
-        log.name = name.to_string();
-        // A copy does not count against the quota of the original's owner.
-        if !prefix.is_empty() {
-            log.state.owner.clear();
-        }
-        // Only a cluster itself writes its audit log.
-        if !name.is_audit() {
-            manifest.logs.push(log);
-        }
-    }
-    for group in &mut manifest.groups {
-        group.group.insert_str(0, prefix);
+/// Fails if several logs have transactions, and one of them loses some. An offset is no common moment of these logs.
+fn check_splits_no_transaction(logs: &[SavedLog], end: u64) -> Result<(), BackupError> {
+    let with_transactions: Vec<&SavedLog> = logs.iter().filter(|log| log.has_transactions_after(0)).collect();
+    if let [one, other, ..] = with_transactions[..]
+        && with_transactions.iter().any(|log| log.has_transactions_after(end))
+    {
+        return Err(BackupError::Invalid(format!(
+            "{} and {} have transactions, which offset {end} could split: restore to a time, or one log at a time",
+            one.name, other.name
+        )));
     }
     Ok(())
 }

@@ -59,6 +59,7 @@ impl CreateArguments {
             CreateOptions { pattern: self.pattern, is_full: self.full, is_fast, max_pause_ms: self.max_pause_ms };
         let (mut older, mut recent, mut thinned_at) = (Vec::new(), Vec::new(), clock.monotonic());
         let mut is_first = true;
+        let mut has_succeeded = false;
         loop {
             let next = clock.monotonic() + INTERVAL;
             // Opened for each backup: the key file may have changed.
@@ -70,17 +71,29 @@ impl CreateArguments {
                 }
                 opened => opened?,
             };
+            // The next backup would otherwise fill the disk below a share that is no longer mounted.
+            if has_succeeded && let Err(error) = backups.check_is_in_use().await {
+                bar.finish_and_clear();
+                crate::report(&format!("{}; retrying", with_causes(&error)));
+                clock.sleep(INTERVAL).await;
+                continue;
+            }
             let created = backups.create(client, &options).await;
             bar.finish_and_clear();
             is_first = false;
+            // A log may be deleted, and created again.
+            let may_pass = |error: &BackupError| {
+                error.is_retryable() || (has_succeeded && matches!(error, BackupError::NoMatch(_)))
+            };
             match created {
                 Ok(created) => {
                     print(&created, self.json)?;
                     report(&created.backup, &store.store, client).await;
                     recent.push(created.backup.id);
                     options.is_full = false;
+                    has_succeeded = true;
                 }
-                Err(error) if self.follow && error.is_retryable() => {
+                Err(error) if self.follow && may_pass(&error) => {
                     crate::report(&format!("{}; retrying", with_causes(&error)));
                 }
                 Err(error) => return Err(error.into()),
@@ -114,13 +127,16 @@ async fn report(backup: &Backup, store: &str, client: &Client) {
 
 async fn keep_last(backups: &Backups, mut ids: Vec<String>) -> Result<(), BackupError> {
     ids.pop();
-    for id in backups.ids().await?.iter().filter(|id| ids.contains(id)) {
+    for id in &ids {
         backups.forget(id).await?;
     }
     Ok(())
 }
 
-fn print(Created { backup, written_bytes, deleted, diverged }: &Created, json: bool) -> std::io::Result<()> {
+fn print(
+    Created { backup, written_bytes, deleted, diverged, without_groups }: &Created,
+    json: bool,
+) -> std::io::Result<()> {
     if !deleted.is_empty() {
         crate::report(&format!("deleted during the backup, and therefore not in it: {}", some_of(deleted)));
     }
@@ -130,11 +146,18 @@ fn print(Created { backup, written_bytes, deleted, diverged }: &Created, json: b
             some_of(diverged)
         ));
     }
+    if !without_groups.is_empty() {
+        crate::report(&format!(
+            "the backup lacks the offsets of groups that this user may not see, in {}: grant it monitor on '*'",
+            some_of(without_groups)
+        ));
+    }
     if json {
         let mut json = to_json(backup);
         json["written_bytes"] = (*written_bytes).into();
         json["deleted"] = deleted.iter().cloned().collect();
         json["diverged"] = diverged.iter().cloned().collect();
+        json["without_groups"] = without_groups.iter().cloned().collect();
         return output::print_json(&json);
     }
     let written = ByteCount(*written_bytes);

@@ -41,7 +41,13 @@ pub(super) async fn show(backups: &Backups, id: Option<&str>, json: bool) -> Res
     let time = crate::hold::utc(backup.created_at).unwrap_or_default();
     let mut screen = output::for_people();
     writeln!(screen, "backup {} of {time}: {}", backup.id, content(&backup))?;
-    Ok(table.write(&mut screen, "  ")?)
+    table.write(&mut screen, "  ")?;
+    for log in &logs {
+        for loss in &log.losses {
+            writeln!(screen, "{} lacks the records at {loss}: their loss was accepted", log.name)?;
+        }
+    }
+    Ok(())
 }
 
 /// Prints a line for each verified backup, and fails if any of them has a problem.
@@ -67,7 +73,11 @@ pub(super) fn print_verified(entries: &[Entry]) -> Result<(), Failure> {
 
 /// Such as `3 logs, 12 MB`.
 pub(super) fn content(backup: &Backup) -> String {
-    format!("{}, {}", counted(backup.logs, "log", "logs"), ByteCount(backup.bytes))
+    let size = format!("{}, {}", counted(backup.logs, "log", "logs"), ByteCount(backup.bytes));
+    match backup.lost_offsets {
+        0 => size,
+        lost => format!("{size}, without {}", counted(lost, "lost offset", "lost offsets")),
+    }
 }
 
 pub(super) fn to_json(backup: &Backup) -> Value {
@@ -78,17 +88,20 @@ pub(super) fn to_json(backup: &Backup) -> Value {
         "pattern": backup.pattern,
         "logs": backup.logs,
         "bytes": backup.bytes,
+        "lost_offsets": backup.lost_offsets,
     })
 }
 
 pub(super) fn with_logs_to_json(backup: &Backup, logs: &[LogContents]) -> Value {
     let log_to_json = |log: &LogContents| {
+        let losses = log.losses.iter().map(|loss| json!({ "start": loss.start().get(), "end": loss.end().get() }));
         json!({
             "name": log.name,
             "start": log.offsets.start().get(),
             "end": log.offsets.end().get(),
             "bytes": log.bytes,
             "checkpoints": log.checkpoints,
+            "losses": Value::from_iter(losses),
             "cut_offsets": log.cut_offsets,
         })
     };

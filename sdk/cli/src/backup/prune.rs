@@ -30,6 +30,10 @@ pub(super) struct PruneArguments {
 
 impl PruneArguments {
     pub(super) async fn run(self, backups: &Backups, now: Timestamp) -> Result<(), Failure> {
+        backups.check_is_in_use().await?;
+        if let Some(id) = &self.id {
+            backups.check_has(id).await?;
+        }
         let mut ids = Vec::from_iter(self.id);
         if self.keep.is_some() || self.keep_for.is_some() {
             let retention = Retention { count: self.keep.unwrap_or(1), age: self.keep_for };
@@ -45,12 +49,17 @@ impl PruneArguments {
             return Ok(());
         }
         let pruned = backups.prune(&ids).await?;
-        for id in &pruned.unreadable {
-            crate::report(&format!(
+        writeln!(screen, "deleted {count} and {}", counted(pruned.objects, "object", "objects"))?;
+        if pruned.unreadable.is_empty() {
+            return Ok(());
+        }
+        // The objects that stay may have values that had to be erased.
+        let explain = |id: &String| {
+            format!(
                 "backup {id} cannot be read, so its objects and all older ones stay: to delete it, run \
                  `quipu backup prune --id {id}`"
-            ));
-        }
-        Ok(writeln!(screen, "deleted {count} and {}", counted(pruned.objects, "object", "objects"))?)
+            )
+        };
+        Err(Failure::Refused(Vec::from_iter(pruned.unreadable.iter().map(explain)).join("\n")))
     }
 }

@@ -37,10 +37,10 @@ pub(crate) struct RestoreArguments {
     /// Restore what the cluster had at this time, by the clocks of its nodes.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "until_offset")]
     until_time: Option<Since>,
-    /// Leave out the logs, cursors and groups that the backup does not have as of that point. Default: fail, and name them.
+    /// Leave out whatever the backup does not have as of that point. Default: fail, and name them.
     #[arg(long)]
     omit_unknown: bool,
-    /// Only show the offsets and the size of each log, and check the names and the free space.
+    /// Only show the offsets and the size of each log, and check that the cluster can take them.
     #[arg(long)]
     dry_run: bool,
     /// Number of replicas of each log. Default: as in the backup.

@@ -6889,6 +6889,15 @@ pub mod consumer_groups_server {
         }
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckReadableRequest {
+    /// It also selects each topic whose name or partition matches. Empty for the whole cluster, which needs an
+    /// administrator.
+    #[prost(string, tag = "1")]
+    pub pattern: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckReadableResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExportClusterRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6962,6 +6971,9 @@ pub struct ExportLogResponse {
     /// Like `checksum`, up to `end`.
     #[prost(fixed64, tag = "14")]
     pub end_checksum: u64,
+    /// Time of ImportLog, like `appended_at`. The imported records count as appended during their restore.
+    #[prost(int64, tag = "15")]
+    pub restored_at: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExportedCursor {
@@ -6990,6 +7002,9 @@ pub struct CutTransactionsResponse {
     /// The groups that the caller may see, with their offsets in the logs that it may see.
     #[prost(message, repeated, tag = "3")]
     pub groups: ::prost::alloc::vec::Vec<GroupOffsets>,
+    /// Ids of the logs that the caller may see, and in which groups have offsets that it may not see. Ascending.
+    #[prost(uint64, repeated, tag = "4")]
+    pub logs_with_hidden_groups: ::prost::alloc::vec::Vec<u64>,
 }
 /// The transactions that were committed at one moment.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7167,6 +7182,19 @@ pub mod backups_client {
         pub fn max_decoding_message_size(self, limit: usize) -> Self {
             Self(self.0.max_decoding_message_size(limit))
         }
+        /// Fails unless the caller may read all that a pattern selects. Lists of logs and topics leave out the others.
+        pub fn check_readable(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckReadableRequest>,
+        ) -> grpc::Answer<'_, super::CheckReadableResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::CheckReadableRequest>,
+            ) -> grpc::Answer<'_, super::CheckReadableResponse> {
+                client.unary("/quipu.v1.Backups/CheckReadable", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
         /// Returns the users, the revoked keys and the defaults of topics.
         pub fn export_cluster(
             &mut self,
@@ -7279,6 +7307,13 @@ pub mod backups_server {
     use crate::grpc;
     /// Each call may be repeated.
     pub trait Backups: Send + Sync + 'static {
+        /// Fails unless the caller may read all that a pattern selects. Lists of logs and topics leave out the others.
+        fn check_readable(
+            &self,
+            request: tonic::Request<super::CheckReadableRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CheckReadableResponse>, tonic::Status>,
+        > + Send;
         /// Returns the users, the revoked keys and the defaults of topics.
         fn export_cluster(
             &self,
@@ -7395,6 +7430,13 @@ pub mod backups_server {
                 max_message_bytes: self.max_message_bytes,
             };
             match exchange.request.uri().path() {
+                "/quipu.v1.Backups/CheckReadable" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.check_readable(request)),
+                        )
+                }
                 "/quipu.v1.Backups/ExportCluster" => {
                     exchange
                         .unary(

@@ -120,6 +120,7 @@ async fn every_call_without_the_permission_is_denied_and_audited() {
         list_checkpoints ListCheckpointsRequest { log: LOG }
         delete_checkpoint DeleteCheckpointRequest { log: LOG }
         read_chunk ReadChunkRequest { log: LOG }
+        check_readable CheckReadableRequest { pattern: LOG }
         export_cluster ExportClusterRequest {}
         import_cluster ImportClusterRequest {}
         export_log ExportLogRequest { log: LOG }

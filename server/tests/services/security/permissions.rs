@@ -52,7 +52,7 @@ const ALLOWED: [(&[Action], &str); 12] = [
         &[Read],
         "Records/Read Records/OffsetAt Checkpoints/ReadChunk ReaderGroups/Join ReaderGroups/Heartbeat \
          ReaderGroups/Leave ReaderGroups/Delete Backups/ExportLog Backups/CutTransactions Backups/ExportRecords \
-         Backups/ExportTimes",
+         Backups/ExportTimes Backups/CheckReadable",
     ),
     (
         &[Append, Read],

@@ -140,7 +140,12 @@ impl Workload<'_> {
             Err(BackupError::Store(StoreError::Missing(name))) => {
                 self.violated("backups-keep-their-objects", format!("{name} is missing"));
             }
-            Err(error @ (BackupError::Exists(_) | BackupError::Invalid(_) | BackupError::NotOfThatPoint(_))) => {
+            Err(
+                error @ (BackupError::Exists(_)
+                | BackupError::Invalid(_)
+                | BackupError::NoMatch(_)
+                | BackupError::NotOfThatPoint(_)),
+            ) => {
                 self.violated("restores-are-complete", error.to_string());
             }
             Err(error) => tracing::debug!(%error, "a backup, a prune or a restore has failed"),

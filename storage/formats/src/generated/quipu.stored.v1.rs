@@ -868,6 +868,8 @@ pub struct LogState {
     pub appended_at: i64,
     #[prost(int64, tag = "64")]
     pub trimmed_at: i64,
+    #[prost(int64, tag = "65")]
+    pub restored_at: i64,
     #[prost(message, optional, tag = "70")]
     pub transactions: ::core::option::Option<Participant>,
     /// Offset of the last marker of an abort; 0 for none.

@@ -3,11 +3,12 @@
 use std::fs;
 use std::time::Duration;
 
-use quipu_sdk::{LogConfig, Offset, PartitionOffset, ReaderConfig, TopicConfig};
+use quipu_sdk::{LogConfig, LogName, Offset, PartitionOffset, ReaderConfig, TopicConfig};
 use quipu_tests::postgres::{Commits, Installation, Site};
-use quipu_tests::{Cluster, Command, LossyDisk, Secured, not_tested};
+use quipu_tests::{Cluster, Command, LossyDisk, eventually, not_tested, within};
+use rustix::process::{Pid, Signal, kill_process};
 
-use super::{compacted_to, files, fill, offsets, quipu};
+use super::{back_up, compacted_to, files, fill, offsets, quipu};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_cluster_has_records_positions_and_checkpoints_and_higher_numbers() {
@@ -65,19 +66,62 @@ async fn new_cluster_has_records_positions_and_checkpoints_and_higher_numbers() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restored_log_counts_against_the_quota_of_its_owner() {
-    let cluster = Secured::start(1).await;
-    let store = &cluster.path("store");
-    let secret = cluster.user_with_secret("ann", "create", "*").await;
-    cluster.succeeds(cluster.quipu(["user", "quota", "ann", "--logs", "1"])).await;
-    let create = |log| cluster.quipu_as("ann", &secret, ["log", "create", log]);
-    cluster.succeeds(create("orders")).await;
-    cluster.succeeds(cluster.quipu(["backup", "create", "--store", store])).await;
-    cluster.succeeds(cluster.quipu(["log", "delete", "orders", "--yes"])).await;
+async fn plan_fails_if_the_restore_would() {
+    let (old, new) = tokio::join!(Cluster::start(3), Cluster::start(1));
+    let store = &old.directory().join("store");
+    fill(&old, &old.create("orders").await, 0..10).await;
+    back_up(&old, store).await;
+    let plan_for_one_node = || quipu(&new, store, ["restore", "--dry-run", "--replicas", "1"]);
 
-    cluster.succeeds(cluster.quipu(["restore", "orders", "--store", store])).await;
+    quipu(&new, store, ["restore", "--dry-run"]).is_refused().await.mentions("orders has 3 replicas");
+    plan_for_one_node().succeeds().await;
+    fs::remove_file(&files(&store.join("data"))[0]).expect("is removed");
+    plan_for_one_node().is_refused().await.mentions("is missing");
+}
 
-    cluster.fails(create("second")).await.mentions("quota");
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_checkpoints_trim_nothing_and_a_second_copy_displaces_none() {
+    let cluster = &Cluster::start(1).await;
+    let store = &cluster.directory().join("store");
+    let log = cluster.create("state").await;
+    fill(cluster, &log, 0..10).await;
+    for offset in [4, 8] {
+        cluster.client().checkpoints(&log).put(Offset::new(offset), b"state").await.expect("is stored");
+    }
+    cluster.quipu(["log", "alter", "state", "--trim-to-checkpoint", "on"]).succeeds().await;
+    back_up(cluster, store).await;
+
+    quipu(cluster, store, ["restore", "--prefix", "copy-"]).succeeds().await;
+    // As an equal restore would, which runs at the same time.
+    let copy = cluster.client().checkpoints(&"copy-state".parse::<LogName>().expect("a name"));
+    copy.put(Offset::new(8), b"state").await.expect("is stored");
+
+    assert_eq!(offsets(cluster, "copy-state", ReaderConfig::default()).await, Vec::from_iter(0..10));
+    let kept = copy.list().await.expect("are listed");
+    assert_eq!(Vec::from_iter(kept.iter().map(|checkpoint| checkpoint.offset.get())), [4, 8]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_backup_with_newer_records_is_the_newest() {
+    let cluster = &Cluster::start(1).await;
+    let store = &cluster.directory().join("store");
+    let log = cluster.create("orders").await;
+    fill(cluster, &log, 0..10_000).await;
+    let mut slow = quipu(cluster, store, ["backup", "create"]).spawn();
+    let pid = slow.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("it runs");
+    let has_begun = async || (!files(&store.join("data")).is_empty()).then_some(()).ok_or("no part".to_owned());
+    eventually("the backup copies", has_begun).await;
+
+    kill_process(pid, Signal::STOP).expect("is stopped");
+    back_up(cluster, store).await;
+    fill(cluster, &log, 10_000..10_001).await;
+    kill_process(pid, Signal::CONT).expect("continues");
+    assert!(within(slow.wait()).await.expect("ends").success());
+
+    let listed = quipu(cluster, store, ["backup", "list", "--json"]).succeeds().await.json();
+    assert!(listed[0]["created_at_ms"].as_i64() <= listed[1]["created_at_ms"].as_i64(), "{listed}");
+    quipu(cluster, store, ["backup", "prune", "--keep", "1"]).succeeds().await;
+    quipu(cluster, store, ["backup", "verify"]).succeeds().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,6 +9,7 @@ use quipu_sdk::{LogName, Offset, ReadError, ReaderConfig, ResyncConfig, ResyncEr
 use quipu_tests::{Cluster, Command, eventually, metric, within};
 use tempfile::TempDir;
 
+use super::points::point;
 use super::tiering::{status_with, with_store};
 use super::{archive, back_up, compacted_to, files, fill, offsets, quipu};
 
@@ -135,6 +136,26 @@ async fn loss_of_the_newest_object_stops_no_upload_and_its_acceptance_keeps_all_
     quipu(cluster, &site.backups(), ["restore", "--prefix", "copy-"]).succeeds().await;
     assert_eq!(offsets(cluster, "copy-events", ReaderConfig::default()).await, kept);
     site.has_no_loss().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_and_restore_name_an_accepted_loss() {
+    let site = Site::start(1).await;
+    let (cluster, store) = (&site.cluster, &site.backups());
+    let complete = back_up(cluster, store).await;
+    let before = &point().await;
+    let (file, lost) = site.objects().pop().expect("an object");
+    fs::remove_file(file).expect("is removed");
+    site.accept(&lost).succeeds().await;
+    let (count, sentence) =
+        (format!("without {} lost", lost.end - lost.start), format!("lacks the records at {lost:?}"));
+
+    quipu(cluster, store, ["backup", "create", "--full"]).succeeds().await.shows(&count);
+    quipu(cluster, store, ["backup", "verify"]).succeeds().await.shows(&count);
+    quipu(cluster, store, ["backup", "show"]).succeeds().await.shows(&sentence);
+    let to_point = quipu(cluster, store, ["restore", "--prefix", "old-", "--until-time", before]);
+    to_point.is_refused().await.mentions(&format!("{lost:?} of old-events: it was deleted after backup {complete}"));
+    quipu(cluster, store, ["restore", "--prefix", "copy-"]).succeeds().await.mentions(&sentence);
 }
 
 #[tokio::test(flavor = "multi_thread")]

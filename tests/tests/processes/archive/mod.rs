@@ -4,6 +4,7 @@ mod backups;
 mod compaction;
 mod consistency;
 mod losses;
+mod permissions;
 mod points;
 mod stores;
 mod tier_keys;

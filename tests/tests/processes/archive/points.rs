@@ -11,7 +11,7 @@ use crate::transactions::{accounts, teller, transfer};
 const LONG: Duration = Duration::from_secs(600);
 
 /// A time in ms that is after everything that has happened, and before everything that will.
-async fn point() -> String {
+pub(super) async fn point() -> String {
     let clock = system::environment().clock;
     clock.sleep(Duration::from_millis(5)).await;
     let now = clock.wall();
@@ -103,6 +103,96 @@ async fn logs_cursors_and_groups_that_were_deleted_after_the_point_are_named() {
     let refused = refused.mentions("cursor pipeline of old-out").mentions("group old-billing");
     assert!(!refused.to_string().contains("long-gone"), "{refused}");
     quipu(cluster, store, ["restore", "--prefix", "old-", "--until-time", before, "--omit-unknown"]).succeeds().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn records_that_were_trimmed_after_the_point_are_named() {
+    let cluster = &Cluster::start(1).await;
+    let store = &cluster.directory().join("store");
+    for log in ["earlier", "partly", "wholly"] {
+        cluster.create(log).await;
+        appends(cluster, log, "a\nb\n").await;
+    }
+    cluster.quipu(["log", "trim", "earlier", "--to", "1"]).succeeds().await;
+    let before = &point().await;
+    cluster.quipu(["log", "trim", "partly", "--to", "1"]).succeeds().await;
+    cluster.quipu(["log", "trim", "wholly", "--to", "2"]).succeeds().await;
+    back_up(cluster, store).await;
+
+    let refused = quipu(cluster, store, ["restore", "--prefix", "old-", "--until-time", before]).is_refused().await;
+
+    let refused = refused.mentions("old-partly before offset 1").mentions("old-wholly before offset 2");
+    assert!(!refused.stderr().contains("old-earlier"), "{refused}");
+    quipu(cluster, store, ["restore", "--prefix", "old-", "--until-time", before, "--omit-unknown"]).succeeds().await;
+    reads(cluster, "old-partly", "b\n").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deletions_are_found_in_backups_of_other_patterns_and_an_unreadable_one_is_named() {
+    let cluster = &Cluster::start(1).await;
+    let store = &cluster.directory().join("store");
+    for log in ["other", "shop-gone", "shop-state"] {
+        cluster.create(log).await;
+    }
+    appends(cluster, "shop-state", "a\n").await;
+    let put = |offset| cluster.quipu(["checkpoint", "put", "shop-state", "--offset", offset]).input("state");
+    cluster.quipu(["log", "alter", "shop-state", "--keep-checkpoints", "1"]).succeeds().await;
+    put("0").succeeds().await;
+    let whole = back_up(cluster, store).await;
+    let before = &point().await;
+    for log in ["other", "shop-gone"] {
+        cluster.quipu(["log", "delete", log, "--yes"]).succeeds().await;
+    }
+    put("1").succeeds().await;
+    let created = quipu(cluster, store, ["backup", "create", "shop-*", "--json"]).succeeds().await.json();
+    let id = created["id"].as_str().expect("an id");
+    let restore = || quipu(cluster, store, ["restore", "--id", id, "--prefix", "old-", "--until-time", before]);
+
+    let refused = restore().is_refused().await.mentions("log old-shop-gone");
+
+    let refused = refused.mentions("the checkpoint of old-shop-state at offset 0");
+    assert!(!refused.stderr().contains("old-other"), "{refused}");
+    std::fs::write(store.join("backups").join(&whole), "damaged").expect("is written");
+    restore().is_refused().await.mentions(&format!("after backup {whole}: that cannot be read"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn point_before_an_earlier_restore_is_refused() {
+    let cluster = &Cluster::start(1).await;
+    let store = &cluster.directory().join("store");
+    cluster.create("orders").await;
+    appends(cluster, "orders", "a\n").await;
+    let before = &point().await;
+    back_up(cluster, store).await;
+    quipu(cluster, store, ["restore", "--prefix", "copy-"]).succeeds().await;
+    let after = &point().await;
+    back_up(cluster, store).await;
+    let restore = |time| quipu(cluster, store, ["restore", "copy-orders", "--prefix", "old-", "--until-time", time]);
+
+    restore(before).is_refused().await.mentions("it was restored after that time");
+    restore(after).succeeds().await;
+    reads(cluster, "old-copy-orders", "a\n").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn offset_splits_no_transaction_between_logs_or_from_its_input() {
+    let cluster = &Cluster::start(1).await;
+    let store = &cluster.directory().join("store");
+    let logs = &accounts(cluster).await;
+    cluster.create("bills").await;
+    appends(cluster, "bills", "a\nb\nc\nd\n").await;
+    let mut teller = teller(cluster, "teller", LONG).await;
+    for amount in [1, 2] {
+        transfer(&mut teller, logs, amount).await.commit().await.expect("is committed");
+    }
+    cluster.quipu(["group", "seek", "pipeline", "--topic", "bills", "--to", "2"]).succeeds().await;
+    back_up(cluster, store).await;
+    let restore = |pattern| quipu(cluster, store, ["restore", pattern, "--prefix", "old-", "--until-offset", "3"]);
+
+    restore("???").is_refused().await.mentions("which offset 3 could split");
+    restore("b*").is_refused().await.mentions("group old-pipeline");
+    restore("bob").succeeds().await;
+    reads(cluster, "old-bob", "0\n1\n").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -47,9 +47,23 @@ async fn damaged_manifest_blocks_no_other_backup() {
     quipu(cluster, store, ["backup", "list"]).succeeds().await.shows("is damaged");
     quipu(cluster, store, ["restore", "--prefix", "old-"]).is_refused().await.mentions("with --id");
     back_up(cluster, store).await;
-    quipu(cluster, store, ["backup", "prune", "--keep", "1"]).succeeds().await.mentions(&format!("--id {damaged}"));
+    quipu(cluster, store, ["backup", "prune", "--keep", "1"]).is_refused().await.mentions(&format!("--id {damaged}"));
     quipu(cluster, store, ["restore", "--prefix", "copy-"]).succeeds().await;
     reads(cluster, "copy-orders", "first\nsecond\n").await;
+    quipu(cluster, store, ["backup", "prune", "--id", &damaged]).succeeds().await;
+    quipu(cluster, store, ["backup", "prune", "--id", &damaged]).is_refused().await.mentions("has no backup");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_mount_point_is_neither_rekeyed_nor_pruned() {
+    let cluster = &Cluster::start(1).await;
+    let store = &cluster.directory().join("mount-point");
+    fs::create_dir(store).expect("is created");
+
+    with_keys(cluster, "ba", quipu(cluster, store, ["backup", "rekey"])).is_refused().await.mentions("is mounted");
+    quipu(cluster, store, ["backup", "prune", "--keep", "1"]).is_refused().await.mentions("is mounted");
+
+    assert_eq!(files(store), Vec::<std::path::PathBuf>::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]

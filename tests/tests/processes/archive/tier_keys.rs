@@ -82,6 +82,7 @@ async fn key_of_a_tier_changes_only_once_all_nodes_have_it_and_never_with_that_o
     cluster.start_all().await;
     fill(cluster, &cluster.create_with("events", tiered()).await, 0..1_000).await;
     archive(cluster, "events", |it| it.end > 400).await;
+    with_keys(cluster, "a", quipu(cluster, store, ["backup", "create"])).succeeds().await;
     with_keys(cluster, "ca", quipu(cluster, store, ["backup", "rekey"])).succeeds().await.mentions("quipu tier rekey");
 
     restart_with(cluster, cluster.node(1), "ba").await;

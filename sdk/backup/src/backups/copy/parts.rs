@@ -1,14 +1,14 @@
 //! Collects batches, and stores them as a part.
 
 use prost::Message as _;
-use quipu_protocol::batch::{BatchHeader, BatchKind};
+use quipu_protocol::batch::{BatchHeader, BatchKind, Marker};
 use quipu_protocol::v1::AppendTimes;
 use quipu_sdk::{LogSummary, ReadError};
 
 use super::{Copier, reference};
 use crate::backups::Progress;
 use crate::error::BackupError;
-use crate::manifest::Part;
+use crate::manifest::{Loss, Part};
 use crate::records::Records;
 
 /// The batches of the next part.
@@ -18,17 +18,22 @@ pub(super) struct OpenPart {
     pub(super) end: u64,
     batches: Vec<u8>,
     has_transactions: bool,
+    losses: Vec<Loss>,
 }
 
 impl OpenPart {
     pub(super) fn new(start: u64) -> Self {
-        Self { start, end: start, batches: Vec::new(), has_transactions: false }
+        Self { start, end: start, batches: Vec::new(), has_transactions: false, losses: Vec::new() }
     }
 
     pub(super) fn push(&mut self, header: &BatchHeader, batch: &[u8]) {
         self.batches.extend_from_slice(batch);
         self.end = header.end().get();
-        self.has_transactions |= header.kind != BatchKind::Plain;
+        if Marker::is_loss(batch) {
+            self.losses.push(Loss { start: header.base_offset.get(), end: self.end });
+        } else if header.kind != BatchKind::Plain {
+            self.has_transactions = true;
+        }
     }
 }
 
@@ -40,7 +45,8 @@ impl Copier<'_> {
 
     /// Stores the batches of `open`, if it has any, and leaves it empty at their end.
     pub(super) async fn store_part(&self, log: &LogSummary, open: &mut OpenPart) -> Result<Option<Part>, BackupError> {
-        let OpenPart { start, end, batches, has_transactions } = std::mem::replace(open, OpenPart::new(open.end));
+        let OpenPart { start, end, batches, has_transactions, losses } =
+            std::mem::replace(open, OpenPart::new(open.end));
         if batches.is_empty() {
             return Ok(None);
         }
@@ -48,7 +54,7 @@ impl Copier<'_> {
         let appended_until = spans.iter().map(|span| span.latest).max().unwrap_or_default();
         (self.backups.report)(Progress::Bytes(batches.len() as u64));
         let stored = self.put_part(Records::new(batches.into(), &spans).encode_to_vec().into()).await?;
-        Ok(Some(Part { start, end, appended_until, has_transactions, ..stored }))
+        Ok(Some(Part { start, end, appended_until, has_transactions, losses, ..stored }))
     }
 
     async fn append_times(&self, log: &LogSummary, start: u64, end: u64) -> Result<Vec<AppendTimes>, BackupError> {

@@ -56,7 +56,9 @@ impl Workload<'_> {
         loop {
             match backups.restore(&context.client, &options).await {
                 Ok(_) => break,
-                Err(error @ (BackupError::Cluster { .. } | BackupError::Overtaken(_))) => {
+                Err(
+                    error @ (BackupError::Cluster { .. } | BackupError::TooFewNodes { .. } | BackupError::Overtaken(_)),
+                ) => {
                     tracing::debug!(%error, "a restore has failed");
                     context.pause(100).await;
                 }

@@ -1,0 +1,70 @@
+//! Checks that a cluster can take the logs and groups of a backup, before a restore creates any of them.
+
+use std::collections::BTreeSet;
+
+use quipu_sdk::{ByteCount, Client, NodePhase, NodeStatus};
+
+use crate::error::BackupError;
+use crate::manifest::{Manifest, size};
+
+/// Fails if the cluster has too few `nodes` or too little space for `manifest`, or if one of its groups is in use.
+pub(super) async fn check(client: &Client, manifest: &Manifest, nodes: &[NodeStatus]) -> Result<(), BackupError> {
+    check_number_of_nodes(client, manifest).await?;
+    check_room(manifest, nodes)?;
+    check_groups_are_idle(client, manifest).await
+}
+
+async fn check_number_of_nodes(client: &Client, manifest: &Manifest) -> Result<(), BackupError> {
+    let nodes = client.placement().describe(None).await?.nodes;
+    let active = nodes.iter().filter(|node| node.phase() == NodePhase::Active).count();
+    for log in &manifest.logs {
+        if let Some(replicas) = log.config.replicas.filter(|replicas| *replicas as usize > active) {
+            return Err(BackupError::TooFewNodes { log: log.name.clone(), replicas, nodes: active });
+        }
+    }
+    Ok(())
+}
+
+/// Fails if no placement of the replicas fits the disks. A node whose free space is unknown counts as large enough.
+fn check_room(manifest: &Manifest, nodes: &[NodeStatus]) -> Result<(), BackupError> {
+    let mut one_copy = 0_u64;
+    let mut all_copies = 0_u64;
+    for log in &manifest.logs {
+        let records = if log.config.is_tiered() { 0 } else { size(&log.parts) };
+        let checkpoints = size(log.checkpoints.iter().flat_map(|checkpoint| &checkpoint.parts));
+        let bytes = records.saturating_add(checkpoints);
+        let replicas = u64::from(log.config.replicas.unwrap_or(1)).min(nodes.len() as u64);
+        one_copy = one_copy.saturating_add(bytes);
+        all_copies = all_copies.saturating_add(bytes.saturating_mul(replicas));
+    }
+    let room_of = |node: &NodeStatus| {
+        let free = node.disk.as_ref().and_then(|disk| Some(disk.free?.saturating_sub(disk.needed_for_uploads)));
+        // A node has at most one replica of each log.
+        free.unwrap_or(u64::MAX).min(one_copy)
+    };
+    let room = nodes.iter().map(room_of).fold(0, u64::saturating_add);
+    if room < all_copies {
+        return Err(BackupError::Invalid(format!(
+            "the replicas need {}, and the nodes have room for {} of that: add space, or restore fewer logs or replicas",
+            ByteCount(all_copies),
+            ByteCount(room)
+        )));
+    }
+    Ok(())
+}
+
+async fn check_groups_are_idle(client: &Client, manifest: &Manifest) -> Result<(), BackupError> {
+    if manifest.groups.is_empty() {
+        return Ok(());
+    }
+    let restored: BTreeSet<&String> = manifest.groups.iter().map(|group| &group.group).collect();
+    for group in client.consumer_groups().await? {
+        if group.members > 0 && restored.contains(&group.group) {
+            return Err(BackupError::Invalid(format!(
+                "group {} has members, so that its offsets cannot be set: stop them, or restore with a prefix",
+                group.group
+            )));
+        }
+    }
+    Ok(())
+}
