@@ -23,6 +23,8 @@ pub struct Backup {
     pub bytes: u64,
     /// Number of offsets whose records had been given up with `quipu tier accept-loss`.
     pub lost_offsets: u64,
+    /// True if it lacks the offsets of groups that its user could not see.
+    pub lacks_groups: bool,
 }
 
 /// A backup, or the part of one that a run has so far.
@@ -189,6 +191,7 @@ impl Manifest {
             pattern: Some(self.pattern.clone()).filter(|pattern| !pattern.is_empty()),
             logs: self.logs.len() as u64,
             bytes: size(self.parts()),
+            lacks_groups: self.logs_without_groups().next().is_some(),
             lost_offsets: losses.map(|loss| loss.end().since(loss.start())).fold(0, u64::saturating_add),
         }
     }

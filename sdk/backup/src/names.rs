@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The number is higher than that of every run that the store had at the start. The time is only for people.
-//! A manifest gets a new id if a later run has become complete before the cut of its own.
+//! A manifest gets a new id if a run that began later has become complete with older records.
 
 use std::time::{Duration, SystemTime};
 

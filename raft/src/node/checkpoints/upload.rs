@@ -12,7 +12,9 @@ use quipu_formats::peer::secure_chunks_request::{Chunks, Kept, Part, Shared, Who
 use quipu_formats::stored;
 use quipu_formats::stored::checkpoint_command::Action;
 use quipu_protocol::v1::LowSpace;
-use quipu_protocol::{Checkpoint, CheckpointId, Digest, KEPT_CHECKPOINTS, LogId, NodeId, ReplicaId, point};
+use quipu_protocol::{
+    Checkpoint, CheckpointId, Digest, KEPT_CHECKPOINTS, LogId, MAX_KEPT_CHECKPOINTS, NodeId, ReplicaId, point,
+};
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::{OwnedRwLockWriteGuard, oneshot};
 
@@ -122,9 +124,11 @@ impl Checkpoints {
             return Ok(None);
         }
         let config = log.settings();
-        let keep = config.keep_checkpoints.unwrap_or(KEPT_CHECKPOINTS);
-        // The original may have kept earlier records, for readers whose holds are not restored.
-        let trim = config.trim_to_checkpoint && config.restoring.is_none();
+        // A restore deletes nothing. The original may have had more records and checkpoints than its settings keep.
+        let is_restoring = config.restoring.is_some();
+        let keep =
+            if is_restoring { MAX_KEPT_CHECKPOINTS } else { config.keep_checkpoints.unwrap_or(KEPT_CHECKPOINTS) };
+        let trim = config.trim_to_checkpoint && !is_restoring;
         let commit = stored::CommitCheckpoint { upload: upload.get(), bytes, root: root.to_bytes(), keep, trim };
         Ok(Some(log.run_checkpoint(Action::Commit(commit)).await??))
     }

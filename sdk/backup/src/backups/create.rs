@@ -8,7 +8,8 @@ use quipu_sdk::{Client, LogPattern};
 use super::Backups;
 use super::copy::Copier;
 use super::inventory::KnownDamage;
-use super::rounds::{Copied, Rounds};
+use super::listing::Listing;
+use super::rounds::Rounds;
 use crate::error::BackupError;
 use crate::manifest::{Backup, Manifest, SavedLog};
 use crate::names::{self, MANIFESTS, marker_of, progress_of, run_of};
@@ -56,6 +57,11 @@ impl Backups {
     /// Makes a backup. Copies only what the last run for the same cluster and pattern lacks, even if that was killed.
     pub async fn create(&self, client: &Client, options: &CreateOptions) -> Result<Created, BackupError> {
         let cluster = client.backup_calls().cluster_id().await?;
+        // A wrong pattern or a missing permission leaves no trace in the store.
+        match Listing::read(client, options.pattern.as_ref()).await {
+            Ok(_) | Err(BackupError::Overtaken(_)) => {}
+            Err(error) => return Err(error),
+        }
         let backups = self.for_writing().await?;
         let header = Manifest {
             cluster: cluster.get(),
@@ -73,12 +79,8 @@ impl Backups {
         let copier = Copier::new(&backups, client, &id, logs.unwrap_or_default(), options.is_fast);
         let mut run = Run { backups: &backups, client, copier: &copier, id: &id, backup_id: id.clone(), header };
         run.begin(keeper.as_deref()).await?;
-        let (Copied { manifest, last_number }, mut first_logs) = run.copy(options).await?;
-        // A run that began later has ended before this one's cut. It has older records, and must not count as newer.
-        if names::number_of(&id) <= Some(last_number) {
-            run.backup_id = self.id_after(last_number);
-        }
-        run.finish(&manifest).await?;
+        let (manifest, mut first_logs) = run.copy(options).await?;
+        run.finish(&manifest, &manifests).await?;
 
         for log in &manifest.logs {
             first_logs.remove(&log.id);
@@ -131,7 +133,7 @@ struct Run<'a> {
     client: &'a Client,
     copier: &'a Copier<'a>,
     id: &'a str,
-    /// The name of its complete manifest. Usually its own id.
+    /// The name of its complete manifest. It is its own id, unless a run that began later has made an earlier cut.
     backup_id: String,
     /// The fields that all its manifests have.
     header: Manifest,
@@ -143,27 +145,32 @@ impl Run<'_> {
         self.write(&marker_of(self.id), &self.progress()).await?;
         match keeper {
             Some(keeper) if !self.backups.has_manifest(keeper).await? => {
-                self.give_up(BackupError::Overtaken(format!("the base {} was pruned", run_of(keeper)))).await
+                Err(self.overtaken(&format!("the base {} was pruned", run_of(keeper))).await)
             }
             _ => Ok(()),
         }
     }
 
     /// Returns the manifest, and the ids and names of the logs that existed at the start.
-    async fn copy(&self, options: &CreateOptions) -> Result<(Copied, BTreeMap<u64, String>), BackupError> {
+    async fn copy(&self, options: &CreateOptions) -> Result<(Manifest, BTreeMap<u64, String>), BackupError> {
         let (pattern, max_pause_ms) = (options.pattern.as_ref(), options.max_pause_ms);
         let rounds = Rounds { backups: self.backups, client: self.client, copier: self.copier, pattern, max_pause_ms };
-        let (Copied { manifest: content, last_number }, first_logs) = tokio::select! {
+        let copied = tokio::select! {
             biased;
-            copied = rounds.run() => copied?,
-            error = self.keep_saving_progress() => return Err(error),
+            copied = rounds.run() => copied,
+            error = self.keep_saving_progress() => Err(error),
+        };
+        let (content, first_logs) = match copied {
+            // Its marker would only keep the objects of its base from a prune.
+            Err(error) if self.copier.written_bytes() == 0 => return Err(self.give_up(error).await),
+            copied => copied?,
         };
         let Manifest { cluster, pattern: pattern_text, key, .. } = self.header.clone();
         let mut manifest = Manifest { cluster, pattern: pattern_text, key, ..content };
         if pattern.is_none() {
             manifest.state = self.client.backup_calls().export_cluster().await?.state;
         }
-        Ok((Copied { manifest, last_number }, first_logs))
+        Ok((manifest, first_logs))
     }
 
     async fn keep_saving_progress(&self) -> BackupError {
@@ -178,35 +185,79 @@ impl Run<'_> {
         }
     }
 
-    /// Writes the manifest, unless another command has interfered.
-    async fn finish(&self, manifest: &Manifest) -> Result<(), BackupError> {
+    /// Writes the manifest, unless another command has interfered. The store had the manifests `at_start` of the run.
+    async fn finish(&mut self, manifest: &Manifest, at_start: &BTreeSet<String>) -> Result<(), BackupError> {
         let damage = self.backups.known_damage().await?;
         if let Some(error) = manifest.parts().find_map(|part| damage.of(part)) {
-            return self.give_up(BackupError::Overtaken(format!("the store has changed meanwhile: {error}"))).await;
+            return Err(self.overtaken(&format!("the store has changed meanwhile: {error}")).await);
         }
+        let rivals = self.rivals(at_start).await?;
+        let has_newest_cut = rivals.iter().all(|(_, created_at)| *created_at <= manifest.created_at);
+        let last_number = rivals.iter().filter_map(|(id, _)| names::number_of(id)).max();
+        if has_newest_cut && let Some(number) = last_number.filter(|last| names::number_of(self.id) <= Some(*last)) {
+            self.backup_id = self.backups.id_after(number);
+        }
+
         self.check_is_undisturbed().await?;
         self.write(&self.backup_id, manifest).await?;
         self.check_is_undisturbed().await?;
+        self.check_order(manifest.created_at, at_start).await?;
         self.backups.delete_manifest(&progress_of(self.id)).await?;
         self.backups.delete_manifest(&marker_of(self.id)).await
     }
 
-    async fn check_is_undisturbed(&self) -> Result<(), BackupError> {
-        if !self.backups.has_manifest(&marker_of(self.id)).await? {
-            return self.give_up(BackupError::Overtaken("a prune has taken the backup for abandoned".to_owned())).await;
+    /// The other backups of its cluster and pattern that have become complete during this run, with the times of their
+    /// cuts. The oldest id comes first.
+    async fn rivals(&self, at_start: &BTreeSet<String>) -> Result<Vec<(String, i64)>, BackupError> {
+        let mut ids = self.backups.ids().await?;
+        ids.retain(|id| !at_start.contains(id) && *id != self.backup_id);
+        let mut rivals = Vec::new();
+        for id in ids {
+            if let Some(Ok(other)) = self.backups.manifest_or_problem(&id).await?
+                && other.cluster == self.header.cluster
+                && other.pattern == self.header.pattern
+            {
+                rivals.push((id, other.created_at));
+            }
         }
-        if !self.backups.has_same_key().await? {
-            return self.give_up(BackupError::Overtaken("the key of the store has changed meanwhile".to_owned())).await;
+        Ok(rivals)
+    }
+
+    /// Gives up if this backup and its rivals would have a newest id that lacks the newest records.
+    async fn check_order(&self, created_at: i64, at_start: &BTreeSet<String>) -> Result<(), BackupError> {
+        let rivals = self.rivals(at_start).await?;
+        let Some((last_id, last_cut)) = rivals.last() else { return Ok(()) };
+        let is_last = (names::number_of(&self.backup_id), &self.backup_id) > (names::number_of(last_id), last_id);
+        let is_misplaced =
+            if is_last { rivals.iter().any(|(_, cut)| *cut > created_at) } else { created_at > *last_cut };
+        if is_misplaced {
+            return Err(self.overtaken(&format!("the backup {last_id} has ended meanwhile")).await);
         }
         Ok(())
     }
 
-    /// Deletes the manifests of this run, so that no other one builds on it. Always fails.
-    async fn give_up(&self, reason: BackupError) -> Result<(), BackupError> {
-        for name in [self.backup_id.clone(), progress_of(self.id), marker_of(self.id)] {
-            self.backups.delete_manifest(&name).await?;
+    async fn check_is_undisturbed(&self) -> Result<(), BackupError> {
+        if !self.backups.has_manifest(&marker_of(self.id)).await? {
+            return Err(self.overtaken("a prune has taken the backup for abandoned").await);
         }
-        Err(reason)
+        if !self.backups.has_same_key().await? {
+            return Err(self.overtaken("the key of the store has changed meanwhile").await);
+        }
+        Ok(())
+    }
+
+    async fn overtaken(&self, reason: &str) -> BackupError {
+        self.give_up(BackupError::Overtaken(reason.to_owned())).await
+    }
+
+    /// Deletes the manifests of this run, so that no other one builds on it. Returns `reason`, or the error of the store.
+    async fn give_up(&self, reason: BackupError) -> BackupError {
+        for name in [self.backup_id.clone(), progress_of(self.id), marker_of(self.id)] {
+            if let Err(error) = self.backups.delete_manifest(&name).await {
+                return error;
+            }
+        }
+        reason
     }
 
     fn progress(&self) -> Manifest {

@@ -8,22 +8,32 @@ use super::Backups;
 use crate::error::BackupError;
 use crate::manifest::{Manifest, SavedLog};
 
+/// What the earlier backups say about a point in time.
+#[derive(Default)]
+pub(super) struct Earlier {
+    /// A sentence for each thing that they have, and that the chosen backup lacks.
+    pub(super) deleted: Vec<String>,
+    /// An end that each log had reached by then, with the backup that has it. By the name of the log.
+    pub(super) ends: BTreeMap<String, (u64, String)>,
+}
+
 impl Backups {
-    /// Returns a sentence for each thing that the backups before `id` have, and that `chosen` lacks.
+    /// Compares the backups before `id` with `chosen`, for a restore to `time`.
     ///
     /// `reduce` selects from a manifest of any pattern what was selected from `chosen`.
-    pub(super) async fn deleted_since(
+    pub(super) async fn compare_with_earlier(
         &self,
         time: i64,
         id: &str,
         chosen: &Manifest,
         reduce: impl Fn(&mut Manifest) -> Result<(), BackupError>,
-    ) -> Result<Vec<String>, BackupError> {
+    ) -> Result<Earlier, BackupError> {
         let mut earlier_ids = self.ids().await?;
         let position = earlier_ids.iter().position(|other| other == id);
         earlier_ids.truncate(position.unwrap_or(0));
 
         let mut sentences = Vec::new();
+        let mut ends = BTreeMap::new();
         let mut last_backups: BTreeMap<String, String> = BTreeMap::new();
         let mut finished_patterns = BTreeSet::new();
         while let Some(earlier_id) = earlier_ids.pop() {
@@ -39,6 +49,9 @@ impl Backups {
             for thing in missing_from(chosen, &earlier, time) {
                 last_backups.entry(thing).or_insert_with(|| earlier_id.clone());
             }
+            for log in earlier.logs.iter().filter(|log| log.state.appended_at <= time) {
+                ends.entry(log.name.clone()).or_insert_with(|| (log.state.end, earlier_id.clone()));
+            }
             if earlier.created_at <= time {
                 let has_all_logs = earlier.pattern.is_empty() || earlier.pattern == chosen.pattern;
                 if has_all_logs {
@@ -50,7 +63,7 @@ impl Backups {
         for (thing, backup) in last_backups {
             sentences.push(format!("{thing}: it was deleted after backup {backup}, which still has it"));
         }
-        Ok(sentences)
+        Ok(Earlier { deleted: sentences, ends })
     }
 }
 
@@ -59,7 +72,8 @@ fn missing_from(later: &Manifest, earlier: &Manifest, time: i64) -> Vec<String> 
     let later_logs: BTreeMap<u64, &SavedLog> = later.logs.iter().map(|log| (log.id, log)).collect();
     let mut missing = Vec::new();
     for log in &earlier.logs {
-        match later_logs.get(&log.id) {
+        // After a rollback of all nodes, another log can get the same id.
+        match later_logs.get(&log.id).filter(|later_log| later_log.name == log.name) {
             Some(later_log) => missing.extend(missing_from_log(later_log, log, time)),
             None => missing.push(format!("log {}", log.name)),
         }
@@ -83,8 +97,8 @@ fn missing_from_log(later: &SavedLog, earlier: &SavedLog, time: i64) -> Vec<Stri
     for cursor in cursors_of(earlier).difference(&cursors_of(later)) {
         missing.push(format!("cursor {cursor} of {name}"));
     }
-    if let Some(offset) = last_checkpoint(earlier, time)
-        && last_checkpoint(later, time) < Some(offset)
+    if let Some(last @ (offset, _)) = last_checkpoint(earlier, time)
+        && last_checkpoint(later, time) < Some(last)
     {
         missing.push(format!("the checkpoint of {name} at offset {offset}"));
     }
@@ -101,10 +115,10 @@ fn cursors_of(log: &SavedLog) -> BTreeSet<&str> {
     log.state.cursors.iter().map(|cursor| cursor.name.as_str()).collect()
 }
 
-/// Highest offset of the checkpoints that were stored by `time`.
-fn last_checkpoint(log: &SavedLog, time: i64) -> Option<u64> {
+/// Offset and time of the checkpoint that was the newest one at `time`.
+fn last_checkpoint(log: &SavedLog, time: i64) -> Option<(u64, i64)> {
     let by_then = log.checkpoints.iter().filter(|checkpoint| checkpoint.created_at <= time);
-    by_then.map(|checkpoint| checkpoint.offset).max()
+    by_then.map(|checkpoint| (checkpoint.offset, checkpoint.created_at)).max()
 }
 
 /// Each group with the id of each log of `manifest` in which it has an offset.

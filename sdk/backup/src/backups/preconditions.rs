@@ -11,7 +11,7 @@ use crate::manifest::{Manifest, size};
 pub(super) async fn check(client: &Client, manifest: &Manifest, nodes: &[NodeStatus]) -> Result<(), BackupError> {
     check_number_of_nodes(client, manifest).await?;
     check_room(manifest, nodes)?;
-    check_groups_are_idle(client, manifest).await
+    check_groups_are_free(client, manifest).await
 }
 
 async fn check_number_of_nodes(client: &Client, manifest: &Manifest) -> Result<(), BackupError> {
@@ -53,13 +53,22 @@ fn check_room(manifest: &Manifest, nodes: &[NodeStatus]) -> Result<(), BackupErr
     Ok(())
 }
 
-async fn check_groups_are_idle(client: &Client, manifest: &Manifest) -> Result<(), BackupError> {
+/// Fails if the offsets of a group of `manifest` cannot be set.
+pub(super) async fn check_groups_are_free(client: &Client, manifest: &Manifest) -> Result<(), BackupError> {
     if manifest.groups.is_empty() {
         return Ok(());
     }
-    let restored: BTreeSet<&String> = manifest.groups.iter().map(|group| &group.group).collect();
+    let restored: BTreeSet<&str> = manifest.groups.iter().map(|group| group.group.as_str()).collect();
+    for group in client.reader_groups().await? {
+        if restored.contains(group.name.as_str()) {
+            return Err(BackupError::Invalid(format!(
+                "the reader group {} has the name of a consumer group of the backup: delete it, or restore with a prefix",
+                group.name
+            )));
+        }
+    }
     for group in client.consumer_groups().await? {
-        if group.members > 0 && restored.contains(&group.group) {
+        if group.members > 0 && restored.contains(group.group.as_str()) {
             return Err(BackupError::Invalid(format!(
                 "group {} has members, so that its offsets cannot be set: stop them, or restore with a prefix",
                 group.group

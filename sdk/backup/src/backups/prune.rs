@@ -33,6 +33,8 @@ pub struct Pruned {
     pub objects: u64,
     /// Ids of the backups and runs that cannot be read. All objects that they may need have stayed.
     pub unreadable: BTreeSet<String>,
+    /// Ids of the runs that have not ended. Their objects have stayed, with those that they take over from older backups.
+    pub unfinished: BTreeSet<String>,
 }
 
 impl Retention {
@@ -101,7 +103,10 @@ impl Backups {
         self.delete_all(unused.iter().map(|name| format!("{DATA}/{name}")).collect()).await?;
         let notes = self.store.list(DAMAGED).await?;
         self.delete_all(notes.intersection(&unused).map(|name| format!("{DAMAGED}/{name}")).collect()).await?;
-        Ok(Pruned { objects: unused.len() as u64, unreadable })
+        let names = self.store.list(MANIFESTS).await?;
+        let markers = names.iter().filter(|name| is_ours(name) && **name == marker_of(name));
+        let unfinished = markers.map(|marker| run_of(marker).to_owned()).collect();
+        Ok(Pruned { objects: unused.len() as u64, unreadable, unfinished })
     }
 
     /// Returns the parts that no backup and no run needs, and the ids of those whose needs are unknown.
@@ -171,8 +176,7 @@ impl Backups {
         };
         let updated_at = match self.manifest_or_problem(&progress_of(name)).await? {
             Some(Ok(progress)) => progress.updated_at,
-            Some(Err(_)) => return Ok(false),
-            None => marker.updated_at,
+            Some(Err(_)) | None => marker.updated_at,
         };
         let idle = Duration::from_millis(self.environment.clock.wall().get().abs_diff(updated_at));
         Ok(idle > ABANDONED_AFTER)
@@ -207,6 +211,7 @@ mod tests {
                 logs: 1,
                 bytes: 1,
                 lost_offsets: 0,
+                lacks_groups: false,
             };
             Entry { id, backup: Some(backup), problem: None }
         };

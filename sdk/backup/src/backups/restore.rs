@@ -69,6 +69,9 @@ impl Backups {
         if present.is_empty() {
             preconditions::check(client, &selection.manifest, &nodes).await?;
         } else {
+            if client.list_logs().await?.iter().any(|log| log.config.restoring == Some(number)) {
+                preconditions::check_groups_are_free(client, &selection.manifest).await?;
+            }
             let note = "this restore has run before: the logs that it had opened were left unchanged";
             selection.notes.insert(note.to_owned());
         }
@@ -84,6 +87,8 @@ fn number_of(selection: &Selection, prefix: &str) -> u64 {
         let counts = [cut.hidden.len(), cut.omitted_cursors.len(), log.checkpoints.len()].map(|count| count as u64);
         extents.extend([log.id, log.state.end].into_iter().chain(counts).flat_map(u64::to_le_bytes));
     }
+    let Manifest { state, groups, .. } = &selection.manifest;
+    extents.extend([state.len(), groups.len()].into_iter().flat_map(|count| (count as u64).to_le_bytes()));
     let hash = Digest::of_fields([selection.id.as_bytes(), prefix.as_bytes(), &extents].map(Some));
     u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at])) >> 12 | 1
 }

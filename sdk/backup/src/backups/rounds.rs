@@ -23,7 +23,6 @@ use super::listing::Listing;
 use super::{AT_ONCE, Backups, Progress};
 use crate::error::BackupError;
 use crate::manifest::Manifest;
-use crate::names;
 
 /// Number of rounds after which a run gives up.
 const MAX_ROUNDS: u32 = 20;
@@ -46,16 +45,9 @@ pub(super) struct Rounds<'a> {
     pub(super) max_pause_ms: u64,
 }
 
-/// The result of the last round.
-pub(super) struct Copied {
-    pub(super) manifest: Manifest,
-    /// Number of the newest backup that was complete before the cut; 0 for none.
-    pub(super) last_number: u64,
-}
-
 impl Rounds<'_> {
     /// Returns the content of the backup, and the ids and names of the logs that existed at its start.
-    pub(super) async fn run(&self) -> Result<(Copied, BTreeMap<u64, String>), BackupError> {
+    pub(super) async fn run(&self) -> Result<(Manifest, BTreeMap<u64, String>), BackupError> {
         let mut first_logs = None;
         let mut rounds = 0;
         loop {
@@ -69,14 +61,13 @@ impl Rounds<'_> {
         }
     }
 
-    async fn round(&self, first_logs: &mut Option<BTreeMap<u64, String>>) -> Result<Copied, BackupError> {
+    async fn round(&self, first_logs: &mut Option<BTreeMap<u64, String>>) -> Result<Manifest, BackupError> {
         let before = Listing::read(self.client, self.pattern).await?;
         let is_first = first_logs.is_none();
         first_logs.get_or_insert_with(|| before.logs.iter().map(|log| (log.id.get(), log.name.to_string())).collect());
         self.copier.keep_only(&before.logs);
         self.catch_up(&before.logs, is_first).await?;
 
-        let last_number = self.backups.ids().await?.last().and_then(|id| names::number_of(id)).unwrap_or(0);
         let request = v1::CutTransactionsRequest { max_pause_ms: self.max_pause_ms };
         let v1::CutTransactionsResponse { time, cut, groups, logs_with_hidden_groups } =
             self.client.backup_calls().cut_transactions(request).await?;
@@ -90,7 +81,7 @@ impl Rounds<'_> {
         let logs = self.copier.logs();
         let ids = logs.iter().map(|log| log.id).collect();
         let groups = with_offsets_in(groups, &ids);
-        let manifest = Manifest {
+        Ok(Manifest {
             created_at: time,
             cut: cut.transactions,
             topics,
@@ -98,8 +89,7 @@ impl Rounds<'_> {
             logs,
             logs_with_hidden_groups,
             ..Manifest::default()
-        };
-        Ok(Copied { manifest, last_number })
+        })
     }
 
     /// The first step.

@@ -9,6 +9,7 @@ use quipu_protocol::v1;
 use quipu_sdk::{ConsumerGroupId, LogPattern, PartitionOffset, TopicName};
 
 use super::Backups;
+use super::deletions::Earlier;
 use super::inventory::LogContents;
 use super::point::{LogAtPoint, Point};
 use super::renaming::{add_prefix, keep_matching};
@@ -88,12 +89,13 @@ impl Backups {
             )));
         }
 
-        let mut unknown = Vec::new();
+        let mut earlier = Earlier::default();
         match options.until {
             Point::End => {}
             Point::Offset(end) => check_splits_no_transaction(&manifest.logs, end.get())?,
-            Point::Time(time) => unknown = self.deleted_since(time.get(), &id, &manifest, reduce).await?,
+            Point::Time(time) => earlier = self.compare_with_earlier(time.get(), &id, &manifest, reduce).await?,
         }
+        let mut unknown = earlier.deleted;
         let mut selection = Selection { id, manifest, cuts: BTreeMap::new(), notes: BTreeSet::new() };
         let mut omitted_logs = Vec::new();
         for mut log in std::mem::take(&mut selection.manifest.logs) {
@@ -105,6 +107,14 @@ impl Backups {
                     unknown.push(format!("log {}: {reason}", log.name));
                     omitted_logs.push(log);
                 }
+            }
+        }
+        for log in &selection.manifest.logs {
+            if let Some((end, backup)) = earlier.ends.get(&log.name).filter(|(end, _)| *end > log.state.end) {
+                let (name, start) = (&log.name, log.state.end);
+                unknown.push(format!(
+                    "the range {start}..{end} of {name}: the log has lost it, and backup {backup} has it"
+                ));
             }
         }
         selection.omit_topics_of(&omitted_logs);
@@ -222,14 +232,12 @@ impl Selection {
     /// Keeps the groups with offsets in the selected logs, unless these have changed after the point.
     fn cut_groups(&mut self, point: Point, unknown: &mut Vec<String>) -> Result<(), BackupError> {
         let ids: BTreeSet<u64> = self.manifest.logs.iter().map(|log| log.id).collect();
-        // At most one log loses transactions. These may have committed offsets in the others.
-        let lost_transactions = self.cuts.iter().find_map(|(id, cut)| Some((*id, cut.transactions_until?)));
-        let is_later = |offset: &v1::GroupOffset| match point {
-            Point::Time(time) => offset.committed_at > time.get(),
-            Point::End | Point::Offset(_) => {
-                lost_transactions.is_some_and(|(log, time)| offset.log_id != log && offset.committed_at > time)
-            }
+        let time = match point {
+            Point::Time(time) => Some(time.get()),
+            // At most one log loses transactions. These may have committed offsets.
+            Point::End | Point::Offset(_) => self.cuts.values().find_map(|cut| cut.transactions_until),
         };
+        let is_later = |offset: &v1::GroupOffset| time.is_some_and(|time| offset.committed_at > time);
         for mut group in std::mem::take(&mut self.manifest.groups) {
             group.offsets.retain(|offset| ids.contains(&offset.log_id));
             if group.offsets.iter().any(is_later) {

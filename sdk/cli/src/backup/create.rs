@@ -8,7 +8,7 @@ use clap::Args;
 use quipu_backup::{Backup, BackupError, Backups, CreateOptions, Created};
 use quipu_objects::Cloud;
 use quipu_output as output;
-use quipu_sdk::{BackupReport, ByteCount, Client, Environment, LogPattern};
+use quipu_sdk::{BackupReport, ByteCount, Client, Environment, LogPattern, NodeState};
 
 use super::inventory::{content, to_json};
 use super::store::StoreArguments;
@@ -34,6 +34,9 @@ pub(super) struct CreateArguments {
     /// Copy everything again, and share no object with earlier backups.
     #[arg(long)]
     full: bool,
+    /// Use an empty store, although the cluster knows of a backup in it. That usually means a share that is not mounted.
+    #[arg(long)]
+    new_store: bool,
     /// Read faster from busy nodes, at the cost of their latency. Implied by --follow.
     #[arg(long)]
     fast: bool,
@@ -78,6 +81,9 @@ impl CreateArguments {
                 clock.sleep(INTERVAL).await;
                 continue;
             }
+            if is_first && !self.new_store {
+                check_has_not_vanished(&backups, &store.store, client).await?;
+            }
             let created = backups.create(client, &options).await;
             bar.finish_and_clear();
             is_first = false;
@@ -114,10 +120,33 @@ impl CreateArguments {
     }
 }
 
+/// Fails if the store is empty, although a backup in it was reported to the cluster.
+async fn check_has_not_vanished(backups: &Backups, store: &str, client: &Client) -> Result<(), Failure> {
+    if !matches!(backups.check_is_in_use().await, Err(BackupError::Invalid(_))) {
+        return Ok(());
+    }
+    let store = reported_name(store);
+    let nodes = client.status().await?.nodes;
+    let Some(node) = nodes.iter().find(|node| node.state != NodeState::Down) else { return Ok(()) };
+    // A user who may not read the reports has not made any.
+    let Ok(facts) = client.inspect_node(node.id).await else { return Ok(()) };
+    match facts.backups.iter().rfind(|report| report.store == store) {
+        Some(last) => Err(Failure::Refused(format!(
+            "{store} is empty, although it has had the backup {}: mount its share, or begin again with --new-store",
+            last.id
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn reported_name(store: &str) -> String {
+    std::fs::canonicalize(store).map_or_else(|_| store.to_owned(), |path| path.display().to_string())
+}
+
 /// Tells the cluster, for its console and its doctor. Only an administrator may.
 async fn report(backup: &Backup, store: &str, client: &Client) {
     let Backup { id, created_at, pattern, logs, bytes, .. } = backup.clone();
-    let store = std::fs::canonicalize(store).map_or_else(|_| store.to_owned(), |path| path.display().to_string());
+    let store = reported_name(store);
     let report =
         BackupReport { id, store, pattern: pattern.unwrap_or_default(), created_at: created_at.get(), logs, bytes };
     if let Some(error) = client.report_backup(report).await.err().filter(|error| !crate::is_denied(error)) {

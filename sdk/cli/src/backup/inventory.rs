@@ -73,11 +73,14 @@ pub(super) fn print_verified(entries: &[Entry]) -> Result<(), Failure> {
 
 /// Such as `3 logs, 12 MB`.
 pub(super) fn content(backup: &Backup) -> String {
-    let size = format!("{}, {}", counted(backup.logs, "log", "logs"), ByteCount(backup.bytes));
-    match backup.lost_offsets {
-        0 => size,
-        lost => format!("{size}, without {}", counted(lost, "lost offset", "lost offsets")),
+    let mut parts = vec![counted(backup.logs, "log", "logs"), ByteCount(backup.bytes).to_string()];
+    if backup.lost_offsets > 0 {
+        parts.push(format!("without {}", counted(backup.lost_offsets, "lost offset", "lost offsets")));
     }
+    if backup.lacks_groups {
+        parts.push("without the groups that its user could not see".to_owned());
+    }
+    parts.join(", ")
 }
 
 pub(super) fn to_json(backup: &Backup) -> Value {
@@ -89,6 +92,7 @@ pub(super) fn to_json(backup: &Backup) -> Value {
         "logs": backup.logs,
         "bytes": backup.bytes,
         "lost_offsets": backup.lost_offsets,
+        "lacks_groups": backup.lacks_groups,
     })
 }
 

@@ -1,5 +1,6 @@
 //! `quipu backup prune`.
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::time::Duration;
 
@@ -46,20 +47,29 @@ impl PruneArguments {
             for id in &ids {
                 writeln!(screen, "  {id}")?;
             }
-            return Ok(());
+            let entries = backups.list(None).await?.into_iter();
+            let unreadable = entries.filter(|entry| entry.backup.is_none() && !ids.contains(&entry.id));
+            return check_none_is_unreadable(&unreadable.map(|entry| entry.id).collect());
         }
         let pruned = backups.prune(&ids).await?;
         writeln!(screen, "deleted {count} and {}", counted(pruned.objects, "object", "objects"))?;
-        if pruned.unreadable.is_empty() {
-            return Ok(());
+        for id in pruned.unfinished.difference(&pruned.unreadable) {
+            crate::report(&format!(
+                "the run {id} has not ended, and keeps the objects that it builds on for up to six hours. If it was \
+                 killed, run `quipu backup prune --id {id}`"
+            ));
         }
-        // The objects that stay may have values that had to be erased.
-        let explain = |id: &String| {
-            format!(
-                "backup {id} cannot be read, so its objects and all older ones stay: to delete it, run \
-                 `quipu backup prune --id {id}`"
-            )
-        };
-        Err(Failure::Refused(Vec::from_iter(pruned.unreadable.iter().map(explain)).join("\n")))
+        check_none_is_unreadable(&pruned.unreadable)
     }
+}
+
+/// The objects that stay for such a backup may have values that had to be erased.
+fn check_none_is_unreadable(ids: &BTreeSet<String>) -> Result<(), Failure> {
+    let explain = |id: &String| {
+        format!(
+            "backup {id} cannot be read, so its objects and all older ones stay: to delete it, run \
+             `quipu backup prune --id {id}`"
+        )
+    };
+    if ids.is_empty() { Ok(()) } else { Err(Failure::Refused(Vec::from_iter(ids.iter().map(explain)).join("\n"))) }
 }

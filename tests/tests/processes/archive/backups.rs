@@ -90,8 +90,13 @@ async fn restored_checkpoints_trim_nothing_and_a_second_copy_displaces_none() {
     }
     cluster.quipu(["log", "alter", "state", "--trim-to-checkpoint", "on"]).succeeds().await;
     back_up(cluster, store).await;
-
     quipu(cluster, store, ["restore", "--prefix", "copy-"]).succeeds().await;
+    cluster.quipu(["log", "alter", "state", "--keep-checkpoints", "1"]).succeeds().await;
+    back_up(cluster, store).await;
+
+    quipu(cluster, store, ["restore", "state", "--prefix", "lowered-"]).succeeds().await;
+    let lowered = cluster.client().checkpoints(&"lowered-state".parse::<LogName>().expect("a name"));
+    assert_eq!(lowered.list().await.expect("are listed").len(), 2);
     // As an equal restore would, which runs at the same time.
     let copy = cluster.client().checkpoints(&"copy-state".parse::<LogName>().expect("a name"));
     copy.put(Offset::new(8), b"state").await.expect("is stored");

@@ -148,12 +148,15 @@ async fn log_that_was_rolled_back_is_copied_again() {
     for log in &logs[..3] {
         appends(cluster, log, "undone-1\nundone-2\n").await;
     }
+    cluster.create("undone").await;
     back_up(cluster, store).await;
+    let before = &super::points::point().await;
 
     cluster.node(1).terminates().await;
     std::fs::remove_dir_all(cluster.node(1).data_directory()).expect("is removed");
     copy_directory(&snapshot, cluster.node(1).data_directory()).await;
     cluster.start_all().await;
+    cluster.create("with-its-id").await;
     let later = ["paid-1\npaid-2\n", "paid-1\npaid-2\npaid-3\n", "paid-1\n", ""];
     for (log, lines) in logs.into_iter().zip(later) {
         appends(cluster, log, lines).await;
@@ -161,6 +164,8 @@ async fn log_that_was_rolled_back_is_copied_again() {
     let created = quipu(cluster, store, ["backup", "create", "--json"]).succeeds().await.mentions("rollback");
 
     assert_eq!(created.json()["diverged"], serde_json::json!(["longer", "same-end", "shorter"]));
+    let to_point = quipu(cluster, store, ["restore", "--prefix", "old-", "--until-time", before]);
+    to_point.is_refused().await.mentions("the range 1..3 of old-longer").mentions("log old-undone");
     quipu(cluster, store, ["restore", "--prefix", "copy-"]).succeeds().await;
     for (log, lines) in logs.into_iter().zip(later) {
         reads(cluster, &format!("copy-{log}"), &format!("kept\n{lines}")).await;

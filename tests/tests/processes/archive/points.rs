@@ -196,6 +196,19 @@ async fn offset_splits_no_transaction_between_logs_or_from_its_input() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn restore_with_more_groups_is_no_repetition_of_one_that_has_left_them_out() {
+    let cluster = &Cluster::start(1).await;
+    let store = &cluster.directory().join("store");
+    cluster.create("clicks").await;
+    let before = &point().await;
+    cluster.quipu(["group", "seek", "billing", "--topic", "clicks", "--to", "0"]).succeeds().await;
+    back_up(cluster, store).await;
+    quipu(cluster, store, ["restore", "--prefix", "old-", "--until-time", before, "--omit-unknown"]).succeeds().await;
+
+    quipu(cluster, store, ["restore", "--prefix", "old-"]).is_refused().await.mentions("old-clicks exists");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn point_inside_a_transaction_has_none_of_it() {
     let cluster = &Cluster::start(1).await;
     let store = &cluster.directory().join("store");

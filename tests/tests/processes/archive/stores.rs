@@ -55,7 +55,7 @@ async fn damaged_manifest_blocks_no_other_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn empty_mount_point_is_neither_rekeyed_nor_pruned() {
+async fn empty_mount_point_is_not_taken_for_the_store() {
     let cluster = &Cluster::start(1).await;
     let store = &cluster.directory().join("mount-point");
     fs::create_dir(store).expect("is created");
@@ -63,7 +63,13 @@ async fn empty_mount_point_is_neither_rekeyed_nor_pruned() {
     with_keys(cluster, "ba", quipu(cluster, store, ["backup", "rekey"])).is_refused().await.mentions("is mounted");
     quipu(cluster, store, ["backup", "prune", "--keep", "1"]).is_refused().await.mentions("is mounted");
 
+    quipu(cluster, store, ["backup", "create", "nothing"]).is_refused().await.mentions("no log matches");
     assert_eq!(files(store), Vec::<std::path::PathBuf>::new());
+
+    back_up(cluster, store).await;
+    fs::remove_dir_all(store).and_then(|()| fs::create_dir(store)).expect("is unmounted");
+    quipu(cluster, store, ["backup", "create"]).is_refused().await.mentions("--new-store");
+    quipu(cluster, store, ["backup", "create", "--new-store"]).succeeds().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
