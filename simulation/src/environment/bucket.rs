@@ -17,8 +17,8 @@ use quipu_protocol::environment::Environment;
 pub(crate) struct Objects {
     pub(crate) bucket: MemoryBucket,
     pub(crate) is_faulty: AtomicBool,
-    /// The node on which the share is not mounted, and the directory that it sees instead.
-    unmounted_on: Mutex<Option<NodeId>>,
+    /// The nodes on which the share is not mounted, and the directory that they see instead.
+    unmounted_on: Mutex<Vec<NodeId>>,
     mount_point: MemoryBucket,
 }
 
@@ -42,17 +42,17 @@ impl Objects {
         Store::new(Arc::new(link), Keys::default(), environment)
     }
 
-    /// Shows `node` an empty directory instead of the store. `None` mounts it again, which hides that directory.
-    pub(crate) fn unmount_on(&self, node: Option<NodeId>) {
-        tracing::debug!(?node, "the node without the store changes");
-        *self.unmounted_on.lock() = node;
+    /// Shows `nodes` an empty directory instead of the store. Mounts it on all others, and hides what that directory had.
+    pub(crate) fn unmount_on(&self, nodes: &[NodeId]) {
+        tracing::debug!(?nodes, "the nodes without the store change");
+        *self.unmounted_on.lock() = nodes.to_vec();
         self.mount_point.0.lock().clear();
     }
 }
 
 impl Link {
     fn bucket(&self) -> &MemoryBucket {
-        let is_unmounted = self.node.is_some() && *self.objects.unmounted_on.lock() == self.node;
+        let is_unmounted = self.node.is_some_and(|node| self.objects.unmounted_on.lock().contains(&node));
         if is_unmounted { &self.objects.mount_point } else { &self.objects.bucket }
     }
 

@@ -20,7 +20,8 @@ impl Drop for Hidden<'_> {
 }
 
 impl Workload<'_> {
-    /// Unmounts the store on one node after the other. The caller mounts it again at the end.
+    /// Unmounts the store on one node after the other, or on all of them. These then agree with each other, as after a
+    /// mistyped bucket, and only the store's identity shows the mistake. The caller mounts it again at the end.
     pub(super) async fn unmount(&self) {
         let objects = &self.context.shared.objects;
         loop {
@@ -29,10 +30,14 @@ impl Workload<'_> {
             if self.tiered_objects().is_empty() {
                 continue;
             }
-            objects.unmount_on(Some(NodeId::new(1 + self.context.below(3))));
+            let nodes = match self.context.below(4) {
+                0 => [1, 2, 3].map(NodeId::new).to_vec(),
+                node => vec![NodeId::new(node)],
+            };
+            objects.unmount_on(&nodes);
             let longest_ms = if self.context.below(2) == 0 { 30 } else { 1_500 };
             self.context.pause(longest_ms).await;
-            objects.unmount_on(None);
+            objects.unmount_on(&[]);
         }
     }
 

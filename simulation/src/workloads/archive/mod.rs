@@ -80,7 +80,7 @@ pub(super) async fn run(context: &Context, is_tiered: bool, keys: u64, trims: bo
     context.shared.objects.is_faulty.store(true, Ordering::Relaxed);
     let work = async {
         until_finish(context, Box::pin(work)).await;
-        context.shared.objects.unmount_on(None);
+        context.shared.objects.unmount_on(&[]);
     };
     join(work, Box::pin(it.restore())).await;
     context.shared.objects.is_faulty.store(false, Ordering::Relaxed);
