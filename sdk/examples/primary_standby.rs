@@ -113,6 +113,10 @@ impl StateMachine for Store {
     type Command = (String, String);
     type Output = ();
 
+    fn empty(&self) -> Result<Self, BoxError> {
+        Ok(Self::default())
+    }
+
     fn decode(record: &ReadRecord) -> Result<Self::Command, BoxError> {
         Ok(serde_json::from_slice(record.value.as_deref().unwrap_or_default())?)
     }

@@ -16,6 +16,10 @@ impl StateMachine for Map {
     /// The key's value before.
     type Output = Option<String>;
 
+    fn empty(&self) -> Result<Self, BoxError> {
+        Ok(Self(BTreeMap::new()))
+    }
+
     fn decode(record: &ReadRecord) -> Result<Self::Command, BoxError> {
         Ok(serde_json::from_slice(record.value.as_deref().unwrap_or_default())?)
     }

@@ -26,6 +26,13 @@ pub struct Client {
     cluster: Arc<Cluster>,
 }
 
+impl std::fmt::Debug for Client {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut fields = f.debug_struct("Client");
+        fields.field("bootstrap", &self.cluster.config.bootstrap).field("cluster", &self.cluster.id()).finish()
+    }
+}
+
 impl Client {
     /// Creates a client of the cluster that `config` names. Connects on first use.
     pub fn new(config: ClientConfig, environment: Environment) -> Result<Self, ConfigError> {

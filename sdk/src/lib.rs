@@ -93,8 +93,8 @@ pub use election::{WriterLease, WriterState, WriterWatch};
 pub use errors::{
     AccessError, AlterLogError, AppendError, CheckpointError, ClientError, ClusterMismatch, CreateLogError,
     CursorError, DeleteLogError, Denial, Divergence, FailedAttempt, GroupError, LogError, Lost, PlacementError,
-    PositionError, ProposeError, ReadError, ReplicaError, RequestError, ResyncError, SendError, TopicError,
-    TransactionError, TrimError, WriterError,
+    PositionError, ProposeError, ReadError, ReplicaError, RequestError, ResyncError, SendError, StateDivergence,
+    TopicError, TransactionError, TrimError, WriterError,
 };
 pub use groups::{
     Committed, GroupConfig, GroupDescription, GroupMember, GroupReader, GroupRecords, GroupSummary, LogAssignment,
@@ -129,8 +129,8 @@ pub use quipu_protocol::{
 };
 pub use reader::{ReadRecord, Reader};
 pub use replica::{
-    BoxError, CheckpointPolicy, Image, Leadership, Progress, Replica, ReplicaBuilder, StateDivergence, StateMachine,
-    View,
+    BoxError, CheckpointPolicy, ComparisonPolicy, Image, Leadership, Progress, Replica, ReplicaBuilder, StateMachine,
+    StateReport, StateReportKind, View,
 };
 pub use resync::{
     ResyncConfig, ResyncEvent, ResyncPhase, ResyncPlan, ResyncPosition, ResyncProgress, ResyncSession,
@@ -148,5 +148,5 @@ pub use bytes::Bytes;
 pub use quipu_protocol::access::{Action, KeyId, Limit, Permission, Quota, Quotas, Secret, Subject};
 pub use quipu_protocol::batch::{Codecs, Compression, Header, Record};
 pub use quipu_protocol::chunk_list::ChunkSize;
-pub use quipu_protocol::environment::{self, Environment};
+pub use quipu_protocol::environment::{self, Environment, StateProblem, StateStatus};
 pub use quipu_protocol::trace::{TraceContext, TraceContextError};

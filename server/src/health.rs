@@ -1,13 +1,14 @@
 //! Health of the node, for `/readyz`, `grpc.health.v1`, the metrics and systemd.
 //!
 //! A node *serves* while it takes part in its cluster. It is *ready* if, in addition, it can stand
-//! in for another node. In `grpc.health.v1`, each service reports the first, and the node as a
+//! in for another node, and the replicated states of the program that embeds it can serve. In `grpc.health.v1`, each service reports the first, and the node as a
 //! whole (the empty name) the second.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
 
 use quipu_formats::peer::peers_server::PeersServer;
+use quipu_protocol::environment::States;
 use quipu_protocol::v1::cluster_server::ClusterServer;
 use quipu_protocol::v1::cursors_server::CursorsServer;
 use quipu_protocol::v1::operator_server::OperatorServer;
@@ -41,6 +42,7 @@ pub(crate) struct Health {
     node: RaftNode,
     /// `None` without TLS.
     security: Option<Arc<Security>>,
+    states: Arc<States>,
     reporter: HealthReporter,
     serving: watch::Sender<bool>,
     /// The readiness that the service reports. Locked during each change of it.
@@ -52,11 +54,12 @@ impl Health {
     pub(crate) async fn new(
         node: RaftNode,
         security: Option<Arc<Security>>,
+        states: Arc<States>,
     ) -> (Self, HealthServer<impl tonic_health::pb::health_server::Health>) {
         let (reporter, service) = tonic_health::server::health_reporter();
         // A new reporter has the whole node as serving.
         let reported_ready = Arc::new(Mutex::new(true));
-        let health = Self { node, security, reporter, serving: watch::Sender::new(false), reported_ready };
+        let health = Self { node, security, states, reporter, serving: watch::Sender::new(false), reported_ready };
         health.set_not_serving().await;
         (health, service)
     }
@@ -112,12 +115,16 @@ impl Health {
         }
         if !self.is_serving() {
             let foreign_peers = self.node.foreign_peers().borrow().clone();
-            return Some(foreign_peers.unwrap_or_else(|| "the node does not take part in its cluster".to_owned()));
+            return Some(
+                foreign_peers
+                    .or_else(|| self.node.why_no_cluster())
+                    .unwrap_or_else(|| "the node does not take part in its cluster".to_owned()),
+            );
         }
         let absent = self.node.readiness().absences().absent;
         let mut why = match absent.count {
             _ if self.node.journal().low_space().is_some() => "the disk is too full for appends".to_owned(),
-            0 => return None,
+            0 => return self.states.why_not_ready(),
             1 => "1 replica is absent".to_owned(),
             count => format!("{count} replicas are absent"),
         };
@@ -142,6 +149,7 @@ impl Health {
             && self.certificate_defect().is_none()
             && self.node.lost_majority().is_none()
             && !self.node.readiness().has_absent_replicas()
+            && self.states.why_not_ready().is_none()
     }
 
     /// Reports changes only, because each report is a message to all that watch.

@@ -332,6 +332,11 @@ pub const ALL: &[(&str, &str)] = &[
         "program-is-linearizable",
         "The model explains all answers, with each call taking effect between its request and its answer.",
     ),
+    ("program-states-agree", "All replicas have the same state at an offset, and each image restores its state."),
+    (
+        "program-reaches-checkpoints",
+        "Replicas that write checkpoints and compare their states have done so in some run.",
+    ),
     ("program-can-be-judged", "The search for an order of the calls ends."),
     ("program-gets-answers", "A run with a model has an answer to judge."),
     ("program-recovers", "The steps of each process succeed again once the faults are over."),

@@ -19,6 +19,8 @@ pub struct History {
     fault: Option<(Step, usize, Fault)>,
     /// Index of a command that is applied wrongly.
     altered: Option<usize>,
+    /// A command with which no checkpoint can be restored.
+    unreadable: Option<&'static str>,
 }
 
 /// A step of a [`History`] that can have a fault.
@@ -60,6 +62,11 @@ impl History {
         Self { altered: Some(index), ..Self::default() }
     }
 
+    /// An empty state that applies `command`, but restores no checkpoint that has it, like an older version.
+    pub fn unable_to_restore(command: &'static str) -> Self {
+        Self { unreadable: Some(command), ..Self::default() }
+    }
+
     /// Returns the commands of a state, as the argument of `read` or `peek`.
     pub fn commands(view: &View<Self>) -> Vec<String> {
         view.commands.clone()
@@ -78,6 +85,10 @@ impl History {
 impl StateMachine for History {
     type Command = String;
     type Output = String;
+
+    fn empty(&self) -> Result<Self, BoxError> {
+        Ok(Self { unreadable: self.unreadable, ..Self::default() })
+    }
 
     fn decode(record: &ReadRecord) -> Result<String, BoxError> {
         Ok(String::from_utf8(record.value.as_deref().unwrap_or_default().to_vec())?)
@@ -99,9 +110,17 @@ impl StateMachine for History {
         })
     }
 
+    /// It has no faults, so that those of an image concern only checkpoints.
+    fn fingerprint(&self) -> Image {
+        self.commands.join("\n").into_bytes().into()
+    }
+
     fn restore(&mut self, input: &mut dyn Read) -> Result<(), BoxError> {
         self.begin(Step::Restore)?;
         self.commands = io::read_to_string(input)?.lines().map(str::to_owned).collect();
+        if let Some(command) = self.unreadable.filter(|unreadable| self.commands.iter().any(|it| it == unreadable)) {
+            return Err(format!("this version cannot restore {command:?}").into());
+        }
         Ok(())
     }
 

@@ -199,8 +199,8 @@ fn every_crate_forbids_unsafe_code() {
         let root = ["src/lib.rs", "src/main.rs"].map(|file| repository().join(directory).join(file));
         let root = root.into_iter().find(|file| file.exists()).expect("the crate's root");
         let source = fs::read_to_string(&root).expect("readable source");
-        // The simulator replaces two functions of the C library, in one file.
-        let level = if *directory == "simulation" { "deny" } else { "forbid" };
+        // The simulator replaces two functions of the C library, and SQLite needs a file system. Each has one file for that.
+        let level = if matches!(*directory, "simulation" | "integrations/sqlite") { "deny" } else { "forbid" };
         assert!(
             source.contains(&format!("#![{level}(unsafe_code)]")),
             "{name} lacks #![{level}(unsafe_code)] in {}",

@@ -36,6 +36,10 @@ impl StateMachine for Machine {
     type Command = Request;
     type Output = Answer;
 
+    fn empty(&self) -> Result<Self, BoxError> {
+        Ok(Self(watch::Sender::default()))
+    }
+
     fn decode(record: &ReadRecord) -> Result<Request, BoxError> {
         Ok(serde_json::from_slice(record.value.as_deref().unwrap_or_default())?)
     }

@@ -7,7 +7,7 @@ use quipu_sqlite::{Config, Database};
 #[allow(clippy::print_stdout, reason = "an example shows its result")]
 async fn main() -> Result<(), BoxError> {
     let nodes = std::env::var("QUIPU_BOOTSTRAP").unwrap_or("127.0.0.1:7001".to_owned());
-    let mut config = Config::new(nodes.split(','), "visits".parse()?, std::env::temp_dir().join("visits"));
+    let mut config = Config::new(nodes.split(','), "visits".parse()?, "copy");
     config.creates_log = true;
     let database = Database::open(config, system::environment()).await?;
     database.primary().await?;

@@ -1,9 +1,16 @@
 //! Configuration of one copy of a database.
 
+use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_sdk::{CheckpointPolicy, ClientConfig, Compression, LogName};
+use rusqlite::Connection;
+
+use crate::error::Error;
+
+const MAX_TIME_LIMIT: Duration = Duration::from_secs(86_400);
 
 /// Configuration of a [`Database`](crate::Database).
 #[derive(Clone, Debug)]
@@ -16,10 +23,10 @@ pub struct Config {
     /// Creates a missing log, with exclusive writers and `trim_to_checkpoint`. Default: false, so that a wrong
     /// address or name does not yield an empty database.
     pub creates_log: bool,
-    /// Directory of this copy, created if it is missing. It is a cache: each start rebuilds the files
-    /// `quipu-cache.*` in it, once it has found the log.
+    /// Directory of this copy, created if it is missing. It is a cache: a start checks the files
+    /// `quipu-cache.*` in it, and continues with them or rebuilds them.
     pub directory: PathBuf,
-    /// Name that operators see: 1 to 242 bytes that no other copy has. Default: a random one.
+    /// Name that operators see: 1 to 237 bytes that no other copy has. Default: a random one.
     pub name: Option<String>,
     /// Lets this copy become the primary. Default: true.
     pub is_candidate: bool,
@@ -27,6 +34,48 @@ pub struct Config {
     pub checkpoints: Option<CheckpointPolicy>,
     /// Compression of records. Default: LZ4.
     pub compression: Compression,
+    /// Time after which the statements of a read or of a transaction are interrupted. Default: 10 s, at most a day. A copy
+    /// applies no commit during a read, so raise it only on one that is no candidate.
+    pub time_limit: Duration,
+    /// The same for `migrate` and `vacuum`. Default: 10 minutes, at most a day.
+    pub migration_time_limit: Duration,
+    /// Prepares each new connection. Default: none.
+    pub on_connect: Option<ConnectionHook>,
+}
+
+/// A function that prepares each new connection of a copy: it registers functions and collations, and sets pragmas.
+///
+/// It runs often, since the first read after each commit needs a new connection. It cannot change the database. Give all
+/// copies the same one. Foreign keys and `secure_delete` are on before it runs.
+///
+/// ```
+/// # use quipu_sqlite::rusqlite::functions::FunctionFlags;
+/// let hook = quipu_sqlite::ConnectionHook::new(|connection| {
+///     let flags = FunctionFlags::SQLITE_DETERMINISTIC;
+///     connection.create_scalar_function("slug", 1, flags, |call| Ok(call.get::<String>(0)?.to_lowercase()))?;
+///     connection.execute_batch("PRAGMA recursive_triggers = ON")
+/// });
+/// ```
+#[derive(Clone)]
+pub struct ConnectionHook(Arc<Preparation>);
+
+type Preparation = dyn Fn(&mut Connection) -> rusqlite::Result<()> + Send + Sync;
+
+impl ConnectionHook {
+    /// Creates a hook that calls `prepare`.
+    pub fn new(prepare: impl Fn(&mut Connection) -> rusqlite::Result<()> + Send + Sync + 'static) -> Self {
+        Self(Arc::new(prepare))
+    }
+
+    pub(crate) fn call(&self, connection: &mut Connection) -> rusqlite::Result<()> {
+        (self.0)(connection)
+    }
+}
+
+impl fmt::Debug for ConnectionHook {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ConnectionHook")
+    }
 }
 
 impl Config {
@@ -45,6 +94,18 @@ impl Config {
             is_candidate: true,
             checkpoints: Some(CheckpointPolicy::default()),
             compression: Compression::Lz4,
+            time_limit: Duration::from_secs(10),
+            migration_time_limit: Duration::from_secs(600),
+            on_connect: None,
         }
+    }
+
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        for (field, limit) in [("time_limit", self.time_limit), ("migration_time_limit", self.migration_time_limit)] {
+            if limit.is_zero() || limit > MAX_TIME_LIMIT {
+                return Err(Error::InvalidTimeLimit { field, limit });
+            }
+        }
+        Ok(())
     }
 }

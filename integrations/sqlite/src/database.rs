@@ -5,89 +5,105 @@ use std::ops::ControlFlow;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fs, thread};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use std::{fmt, fs, thread};
 
 use quipu_sdk::environment::Task;
-use quipu_sdk::{
-    Checkpoint, Client, Consistency, CreateLogError, Environment, LogConfig, LogError, LogName, Offset, ProducerConfig,
-    Progress, Replica, ReplicaError, View, Writers,
-};
+use quipu_sdk::{Checkpoint, Client, Environment, Offset, Progress, Replica, ReplicaError, StateStatus, View};
 use rusqlite::Connection;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 
+use crate::call::{Call, Caller};
 use crate::config::Config;
-use crate::error::Error;
-use crate::file::{Content, DatabaseFile, private_file};
-use crate::limits::QUEUED_TRANSACTIONS;
+use crate::directory::private_file;
+use crate::error::{Error, invalid};
+use crate::file::{Content, DatabaseFile};
+use crate::group::{Queue, Transaction};
+use crate::limits::{GRACE, QUEUED_TRANSACTIONS};
 use crate::machine::Machine;
-use crate::primary::{Candidate, Role, Transaction};
+use crate::primary::{Candidate, Role};
 use crate::reads::Reads;
 use crate::sandbox::Sandbox;
-use crate::{blocking, import};
-
-/// SQLite 3.51. Earlier versions take `wal_checkpoint(NOOP)` for a real checkpoint, which would write
-/// unacknowledged pages to the database file.
-const MIN_VERSION: i32 = 3_051_000;
+use crate::snapshot::{CopyError, Snapshot};
+use crate::{blocking, import, start};
 
 /// One copy of a replicated SQLite database. Cheap to clone. It stops when the last clone is dropped.
 ///
-/// All closures run on threads for blocking work. They must not wait for other calls of the database.
+/// All closures run on threads for blocking work. They must not wait for other calls of the database. Their statements are
+/// interrupted when their future is dropped, and after the [`time_limit`](Config::time_limit).
 #[derive(Clone)]
 pub struct Database {
     inner: Arc<Inner>,
 }
 
 struct Inner {
+    config: Config,
+    name: String,
     environment: Environment,
+    client: Client,
     replica: Replica<Machine>,
     file: Arc<DatabaseFile>,
     reads: Arc<Reads>,
     queue: mpsc::Sender<Transaction>,
     role: watch::Receiver<Role>,
+    /// See [`Candidate::has_resigned`].
+    has_resigned: watch::Sender<bool>,
+    is_closing: Arc<AtomicBool>,
     candidate: Mutex<Option<Task>>,
+    repair: Mutex<Option<Task>>,
 }
 
 impl Database {
-    /// Starts a copy. It restores the newest checkpoint and catches up in the background, and then
-    /// campaigns. `environment` is usually [`quipu_sdk::system::environment`].
+    /// Starts a copy. It checks the database in its directory, catches up in the background, and then campaigns.
+    /// `environment` is usually [`quipu_sdk::system::environment`].
+    ///
+    /// If no majority answers within 5 s, it starts with its local database, so that [`read_local`](Self::read_local) works.
     ///
     /// # Errors
-    /// The directory is unchanged if the cluster does not answer, after [`Error::NoLog`], and after
-    /// [`Error::OtherDatabase`].
+    /// No error erases a database in the directory: see [`Error::OtherDatabase`].
     pub async fn open(config: Config, environment: Environment) -> Result<Self, Error> {
-        check_library(rusqlite::version_number(), rusqlite::version())?;
-        let Config { client, log, creates_log, directory, name, is_candidate, checkpoints, compression } = config;
-        let client = Client::new(client, environment.clone()).map_err(ReplicaError::from)?;
-        let name = name.unwrap_or_else(|| format!("sqlite-{:012x}", environment.random.next() >> 16));
-        find_log(&client, &log, creates_log, &directory, &environment).await?;
+        config.check()?;
+        let client = Client::new(config.client.clone(), environment.clone()).map_err(ReplicaError::from)?;
+        let name = config.name.clone().unwrap_or_else(|| format!("sqlite-{:012x}", environment.random.next() >> 16));
+        let (replica, file) = start::start(&config, &name, &client, &environment).await?;
+        let repair = environment.tasks.spawn("sqlite-repair", Box::pin(start::repair(&file, replica.clone())));
+
         let reads = Arc::new(Reads::new(Arc::clone(&environment.clock)));
-        let file = Arc::new(blocking::run(&environment, move || DatabaseFile::create(&directory)).await?);
-        let replica = client
-            .replica(&log, Machine::new(Arc::clone(&file)))
-            .name(&name)
-            .checkpoints(checkpoints)
-            // Copies run no SQL to follow the log, so that they have nothing to disagree about.
-            .compare_every(None)
-            .producer(ProducerConfig { compression, ..ProducerConfig::default() })
-            .start()
-            .await?;
         let (queue, transactions) = mpsc::channel(QUEUED_TRANSACTIONS);
-        let (roles, role) = watch::channel(if is_candidate { Role::Standby } else { Role::Retired(Error::NotPrimary) });
-        let candidate = is_candidate.then(|| {
+        let (roles, role) =
+            watch::channel(if config.is_candidate { Role::Standby } else { Role::Retired(Error::NotPrimary) });
+        let has_resigned = watch::Sender::new(false);
+        let candidate = config.is_candidate.then(|| {
             let candidate = Candidate {
                 environment: environment.clone(),
-                name,
+                name: name.clone(),
                 replica: replica.clone(),
                 file: Arc::clone(&file),
+                hook: config.on_connect.clone(),
                 reads: Arc::clone(&reads),
-                queue: Arc::new(Mutex::new(transactions)),
+                queue: Arc::new(Queue(transactions.into())),
                 role: roles,
+                has_resigned: has_resigned.clone(),
             };
             environment.tasks.spawn("sqlite-candidate", Box::pin(candidate.run()))
         });
-        Ok(Self {
-            inner: Arc::new(Inner { environment, replica, file, reads, queue, role, candidate: candidate.into() }),
-        })
+        let inner = Inner {
+            config,
+            name,
+            environment,
+            client,
+            replica,
+            file,
+            reads,
+            queue,
+            role,
+            has_resigned,
+            is_closing: Arc::default(),
+            candidate: candidate.into(),
+            repair: Some(repair).into(),
+        };
+        Ok(Self { inner: Arc::new(inner) })
     }
 
     /// Waits until this copy is the primary. It may be deposed at any time afterwards.
@@ -96,18 +112,67 @@ impl Database {
     /// If it never will be: it is closed, has failed, or is no [candidate](Config::is_candidate).
     pub async fn primary(&self) -> Result<(), Error> {
         let mut role = self.inner.role.clone();
-        let is_primary = role.wait_for(|role| !matches!(role, Role::Standby)).await.is_ok_and(|role| role.is_primary());
-        if is_primary { Ok(()) } else { Err(self.retirement()) }
+        let decided = role.wait_for(|role| !matches!(role, Role::Standby)).await;
+        if decided.is_ok_and(|role| matches!(*role, Role::Primary(_))) { Ok(()) } else { Err(self.retirement()) }
     }
 
-    /// True if this copy was the primary a moment ago. Suits a load balancer's health check.
+    /// True only if this copy is the primary, and no later one exists. Sends no request, and suits a load balancer's
+    /// health check. It is false for a moment while the cluster elects a leader of its own.
     pub fn is_primary(&self) -> bool {
-        self.inner.role.borrow().is_primary()
+        self.inner.role.borrow().leadership().is_some_and(|leadership| leadership.may_answer())
+    }
+
+    /// Deposes the primary, and waits until this copy has taken its place, for example so that a new version can migrate
+    /// the schema. A transaction that runs there meanwhile fails with [`Error::NotPrimary`].
+    ///
+    /// # Errors
+    /// Those of [`primary`](Self::primary), and if the cluster does not answer.
+    pub async fn become_primary(&self) -> Result<(), Error> {
+        let Inner { name, client, replica, role, has_resigned, .. } = &*self.inner;
+        has_resigned.send_replace(false);
+        loop {
+            self.caught_up().await?;
+            if matches!(*role.borrow(), Role::Standby) {
+                client.hand_over(replica.log(), name).await.map_err(ReplicaError::from)?;
+            }
+            // Another copy wins if this one is slow, for example because it rebuilds its file.
+            tokio::select! {
+                biased;
+                outcome = self.primary() => return outcome,
+                elected = self.another_is_elected() => elected?,
+            }
+        }
+    }
+
+    async fn another_is_elected(&self) -> Result<(), ReplicaError> {
+        let mut writers = self.inner.client.watch_writer(self.inner.replica.log());
+        loop {
+            let writer = writers.next().await?;
+            if writer.is_leader && writer.holder != self.inner.name {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Gives up the role of the primary, if this copy has it, and leaves the next 2 s to the other copies. It stays a
+    /// standby, and may be elected again.
+    ///
+    /// # Errors
+    /// If the cluster has not confirmed it. This copy has resigned nevertheless.
+    pub async fn resign(&self) -> Result<(), Error> {
+        let mut role = self.inner.role.clone();
+        let Some(leadership) = role.borrow_and_update().leadership() else { return Ok(()) };
+        self.inner.has_resigned.send_replace(true);
+        let resigned = leadership.resign().await;
+        // The next change of the role is its end.
+        let _ = role.changed().await;
+        Ok(resigned.map_err(ReplicaError::from)?)
     }
 
     /// Runs `work` in a transaction, and returns once that is on stable storage on a majority of the log's
     /// replicas. An error of `work` rolls it back. Transactions run one after the other, and those that wait
-    /// share one record. If the future is dropped, the transaction may still commit.
+    /// share one record. If the future is dropped, the transaction is rolled back, unless `work` has
+    /// returned already.
     ///
     /// `work` runs at most once. It may see earlier transactions of its group, which can still fail: pass
     /// data out only through its result. SQLite refuses `BEGIN`, `COMMIT`, `ROLLBACK`, `ATTACH`, `VACUUM`,
@@ -122,15 +187,17 @@ impl Database {
         &self,
         work: impl FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
-        Ok(self.try_transaction(work).await??)
+        let explained = |sandbox: &mut Sandbox| Ok(sandbox.transaction(work)?.map_err(|error| sandbox.explain(error)));
+        Ok(self.commit(self.inner.config.time_limit, explained).await??)
     }
 
-    /// Same as [`transaction`](Self::transaction), for a closure with an error type of its own.
+    /// Same as [`transaction`](Self::transaction), for a closure with an error type of its own. The reason for a refused
+    /// statement is then only logged.
     pub async fn try_transaction<T: Send + 'static, E: From<rusqlite::Error> + Send + 'static>(
         &self,
         work: impl FnOnce(&Connection) -> Result<T, E> + Send + 'static,
     ) -> Result<Result<T, E>, Error> {
-        self.commit(move |sandbox| sandbox.transaction(work)).await
+        self.commit(self.inner.config.time_limit, move |sandbox| sandbox.transaction(work)).await
     }
 
     /// Same as [`transaction`](Self::transaction), for changes of the schema. Foreign keys are checked only at the
@@ -140,11 +207,21 @@ impl Database {
         &self,
         work: impl FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
-        Ok(self.commit(move |sandbox| sandbox.migration(work)).await??)
+        let explained = |sandbox: &mut Sandbox| Ok(sandbox.migration(work)?.map_err(|error| sandbox.explain(error)));
+        Ok(self.commit(self.inner.config.migration_time_limit, explained).await??)
+    }
+
+    /// Rebuilds the database without its free pages, so that the file of every copy shrinks. Runs on the primary, as one
+    /// transaction that rewrites all pages: the result may have up to 1 GiB.
+    ///
+    /// # Errors
+    /// Those of [`transaction`](Self::transaction).
+    pub async fn vacuum(&self) -> Result<(), Error> {
+        Ok(self.commit(self.inner.config.migration_time_limit, |sandbox| Ok(sandbox.vacuum())).await??)
     }
 
     /// Replaces an empty database by the ordinary SQLite file at `path`, in one transaction of up to 1 GiB.
-    /// Runs on the primary, and does not change that file.
+    /// Runs on the primary, and does not change that file. The file of another copy is checked against its label.
     ///
     /// # Errors
     /// [`Error::NotEmpty`] if the database has a table, and those of [`transaction`](Self::transaction).
@@ -152,19 +229,26 @@ impl Database {
         let extension = format!("import-{:x}", self.inner.environment.random.next());
         let (path, scratch) = (path.into(), self.inner.file.path().with_extension(extension));
         let source = blocking::run(&self.inner.environment, move || import::open(&path, &scratch)).await?;
-        if self.commit(move |sandbox| Ok(sandbox.import(&source))).await?? { Ok(()) } else { Err(Error::NotEmpty) }
+        let import = move |sandbox: &mut Sandbox| Ok(sandbox.import(&source));
+        if self.commit(self.inner.config.migration_time_limit, import).await?? { Ok(()) } else { Err(Error::NotEmpty) }
     }
 
     /// Runs `work` on the primary's connection. Returns its output once its group is acknowledged.
     async fn commit<T: Send + 'static>(
         &self,
+        time_limit: Duration,
         work: impl FnOnce(&mut Sandbox) -> thread::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
-        let ((sender, mut output), (reply, outcome)) = (oneshot::channel(), oneshot::channel());
-        let run = Box::new(move |sandbox: &mut Sandbox| drop(sender.send(work(sandbox))));
-        self.inner.queue.send(Transaction { run, reply }).await.map_err(|_| self.retirement())?;
+        let (call, _caller) = self.call(time_limit);
+        let (sender, mut output) = oneshot::channel();
+        let (reply, outcome) = oneshot::channel();
+        let time_limit = call.time_limit();
+        let run = Box::new(move |sandbox: &mut Sandbox| drop(sender.send(sandbox.run(&call, work))));
+        self.inner.queue.send(Transaction { run, time_limit, reply }).await.map_err(|_| self.retirement())?;
         match (outcome.await, output.try_recv()) {
-            (Ok(Ok(())), Ok(output)) => Ok(output.unwrap_or_else(|panic| resume_unwind(panic))),
+            // An interrupted transaction has no effect, whatever has become of its group.
+            (_, Ok(Err(interruption))) => Err(interruption),
+            (Ok(Ok(())), Ok(Ok(output))) => Ok(output.unwrap_or_else(|panic| resume_unwind(panic))),
             (Ok(Err(error)), _) => Err(error),
             (Err(_), Ok(_)) => Err(Error::OutcomeUnknown),
             (_, Err(_)) => Err(self.retirement()),
@@ -180,20 +264,29 @@ impl Database {
         &self,
         look: impl FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
-        self.inner.replica.read(|_| ()).await?;
+        self.catch_up().await?;
         self.read_local(look).await
     }
 
     /// Same as [`read`](Self::read), but sends no request. The state has only acknowledged transactions. It
-    /// may lack recent ones, and is empty at first: see [`caught_up`](Self::caught_up).
+    /// may lack recent ones, and is empty at first in a new directory: see [`caught_up`](Self::caught_up).
     pub async fn read_local<T: Send + 'static>(
         &self,
         look: impl FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
+        let (call, _caller) = self.call(self.inner.config.time_limit);
         let reads = Arc::clone(&self.inner.reads);
-        self.with_file(move |file, content| {
+        let hook = self.inner.config.on_connect.clone();
+        self.with_file(move |content| {
             let _running = reads.begin();
-            Ok(file.read(content, look)??)
+            let mut reader =
+                content.take_reader().map_or_else(|| Sandbox::reader(&content.pages, hook.as_ref()), Ok)?;
+            let output = reader.run(&call, |reader| look(reader.connection()).map_err(|error| reader.explain(error)));
+            reader.check()?;
+            if reader.connection().is_autocommit() {
+                content.keep_reader(reader);
+            }
+            Ok(output??)
         })
         .await
     }
@@ -201,25 +294,15 @@ impl Database {
     /// Writes the state that [`read`](Self::read) would see to a new, ordinary SQLite file, and syncs it.
     /// Commits continue meanwhile. The file has the mode 0600, and is removed after a failure.
     pub async fn export(&self, path: impl Into<PathBuf>) -> Result<(), Error> {
-        self.inner.replica.read(|_| ()).await?;
+        self.catch_up().await?;
         self.export_local(path).await
     }
 
     /// Same as [`export`](Self::export), for the state of [`read_local`](Self::read_local). Needs no cluster.
     pub async fn export_local(&self, path: impl Into<PathBuf>) -> Result<(), Error> {
         let path = path.into();
-        let snapshot = self.with_file(|_, content| Ok(content.snapshot())).await?;
-        blocking::run(&self.inner.environment, move || {
-            let file = private_file().create_new(true).open(&path).map_err(|error| Error::of_file(&path, error))?;
-            let mut output = BufWriter::new(&file);
-            let written = snapshot.write_to(&mut output).and_then(|()| output.flush()).and_then(|()| file.sync_all());
-            written.map_err(|error| {
-                // An incomplete file would pass for an export. The first error is the one to report.
-                let _ = fs::remove_file(&path);
-                Error::of_file(&path, error)
-            })
-        })
-        .await
+        let snapshot = self.with_file(|content| Ok(content.snapshot())).await?;
+        blocking::run(&self.inner.environment, move || export(snapshot, &path)).await
     }
 
     /// Waits until this copy has caught up with its log.
@@ -237,12 +320,49 @@ impl Database {
         Ok(self.inner.replica.checkpoint().await?)
     }
 
-    /// Stops this copy, for all clones. A primary resigns, so that a standby takes over at once. The
-    /// directory stays locked until the last clone is dropped.
+    /// Returns the offset of this copy, its lag and its most severe problem; see [`Replica::status`].
+    pub fn status(&self) -> StateStatus {
+        self.inner.replica.status()
+    }
+
+    /// Stops this copy, for all clones. It interrupts running statements. A primary resigns, so that a standby takes over
+    /// at once. The directory stays locked until the last clone is dropped, and its closures have returned.
     pub async fn close(&self) {
-        self.inner.replica.close().await;
-        if let Some(candidate) = self.inner.candidate.lock().await.take() {
-            candidate.join().await;
+        let Inner { config, environment, replica, is_closing, candidate, repair, .. } = &*self.inner;
+        is_closing.store(true, Ordering::Relaxed);
+        let close = async {
+            replica.close().await;
+            if let Some(repair) = repair.lock().await.take() {
+                repair.abort().await;
+            }
+            if let Some(candidate) = candidate.lock().await.take() {
+                candidate.join().await;
+            }
+        };
+        // The replica waits for the cluster three times. Anything longer is a closure that does not return.
+        if environment.clock.timeout(3 * config.client.request_timeout + GRACE, close).await.is_err() {
+            tracing::warn!(log = %config.log, "a database is closed, although one of its closures has not returned");
+        }
+    }
+
+    fn call(&self, time_limit: Duration) -> (Call, Caller) {
+        Call::new(&self.inner.environment.clock, time_limit, &self.inner.is_closing)
+    }
+
+    /// Waits until the file is intact, and has every transaction that has returned before.
+    async fn catch_up(&self) -> Result<(), Error> {
+        self.inner.replica.read(|_| ()).await?;
+        self.rebuilt().await
+    }
+
+    /// Waits until no damage of the file is known.
+    async fn rebuilt(&self) -> Result<(), Error> {
+        let mut damage = self.inner.file.damage();
+        let is_intact = async { damage.wait_for(Option::is_none).await.is_ok() };
+        tokio::select! {
+            biased;
+            _ = is_intact => Ok(()),
+            reason = self.inner.replica.stopped() => Err(reason.into()),
         }
     }
 
@@ -250,17 +370,21 @@ impl Database {
     async fn with_file<T, J>(&self, mut job: J) -> Result<T, Error>
     where
         T: Send + 'static,
-        J: FnOnce(&DatabaseFile, &Content) -> Result<T, Error> + Send + 'static,
+        J: FnOnce(&Content) -> Result<T, Error> + Send + 'static,
     {
+        let Inner { config, environment, replica, file, .. } = &*self.inner;
         loop {
-            let needed: Offset = self.inner.replica.peek(View::next_offset).await?;
-            let file = Arc::clone(&self.inner.file);
+            // Without a majority, a rebuild does not begin.
+            let not_rebuilt = |_| Error::Damaged(Arc::new(invalid("the rebuild has not ended yet".to_owned())));
+            environment.clock.timeout(config.time_limit, self.rebuilt()).await.map_err(not_rebuilt)??;
+            let needed: Offset = replica.peek(View::next_offset).await?;
+            let file = Arc::clone(file);
             let attempt = move || {
                 let (content, next) = file.hold()?;
                 // The file goes back for a while if the replica has to restore an older checkpoint.
-                Ok(if next >= needed { ControlFlow::Break(job(&file, &content)?) } else { ControlFlow::Continue(job) })
+                Ok(if next >= needed { ControlFlow::Break(job(&content)?) } else { ControlFlow::Continue(job) })
             };
-            match blocking::run(&self.inner.environment, attempt).await? {
+            match blocking::run(environment, attempt).await? {
                 ControlFlow::Break(output) => return Ok(output),
                 ControlFlow::Continue(unused) => job = unused,
             }
@@ -270,56 +394,36 @@ impl Database {
     /// Returns the reason why this copy has no candidate.
     fn retirement(&self) -> Error {
         match &*self.inner.role.borrow() {
-            Role::Retired(Error::Replica(ReplicaError::Closed)) | Role::Standby | Role::Primary => Error::Closed,
+            Role::Retired(Error::Replica(ReplicaError::Closed)) | Role::Standby | Role::Primary(_) => Error::Closed,
             Role::Retired(reason) => reason.clone(),
         }
     }
 }
 
-/// Fails unless `log` can have the database that was last in `directory`.
-async fn find_log(
-    client: &Client,
-    log: &LogName,
-    creates: bool,
-    directory: &Path,
-    environment: &Environment,
-) -> Result<(), Error> {
-    let end = match client.offsets(log, Consistency::Linearizable).await {
-        Ok(range) => Some(range.end()),
-        Err(LogError::UnknownLog { .. }) => None,
-        Err(error) => return Err(ReplicaError::from(error).into()),
-    };
-    if end.is_none_or(|end| end == Offset::ZERO) {
-        let directory = directory.to_owned();
-        if let Some(path) = blocking::run(environment, move || Ok(DatabaseFile::left_in(&directory))).await? {
-            return Err(Error::OtherDatabase { path, log: log.clone() });
-        }
-    }
-    match end {
-        Some(_) => Ok(()),
-        None if creates => {
-            let config = LogConfig { writers: Writers::Exclusive, trim_to_checkpoint: true, ..LogConfig::default() };
-            match client.create_log(log, config).await {
-                Ok(_) | Err(CreateLogError::Exists { .. }) => Ok(()),
-                Err(error) => Err(ReplicaError::Create(error.into()).into()),
-            }
-        }
-        None => Err(Error::NoLog(log.clone())),
+impl fmt::Debug for Database {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("Database");
+        fields.field("path", &self.inner.file.path()).field("is_primary", &self.is_primary());
+        fields.field("status", &self.status()).finish()
     }
 }
 
-const fn check_library(number: i32, version: &'static str) -> Result<(), Error> {
-    if number < MIN_VERSION { Err(Error::OldLibrary { version }) } else { Ok(()) }
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.is_closing.store(true, Ordering::Relaxed);
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn library_before_3_51_is_rejected() {
-        let error = check_library(3_050_004, "3.50.4").unwrap_err().to_string();
-        assert!(error.contains("3.50.4") && error.contains("3.51 or later"), "{error}");
-        check_library(3_051_000, "3.51.0").unwrap();
-    }
+fn export(snapshot: Arc<Snapshot>, path: &Path) -> Result<(), Error> {
+    let file = private_file().create_new(true).open(path).map_err(|error| Error::of_file(path, error))?;
+    let mut output = BufWriter::new(&file);
+    let written = snapshot.write_to(&mut output);
+    let synced = written.and_then(|()| output.flush().and_then(|()| file.sync_all()).map_err(CopyError::Output));
+    let Err(error) = synced else { return Ok(()) };
+    // An incomplete file would pass for an export. The first error is the one to report.
+    let _ = fs::remove_file(path);
+    Err(match error {
+        CopyError::Damaged(error) => Error::Damaged(Arc::new(error)),
+        CopyError::Output(error) => Error::of_file(path, error),
+    })
 }

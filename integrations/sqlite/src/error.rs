@@ -3,8 +3,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use quipu_sdk::{AppendError, LogName, ProposeError, ReplicaError};
+use rusqlite::ffi;
+
+use crate::limits::{MAX_GROUP_PAGES, PAGE_BYTES};
 
 /// Error of a [`Database`](crate::Database). A failed transaction has no effect, unless the error is
 /// [`OutcomeUnknown`](Self::OutcomeUnknown).
@@ -29,11 +33,37 @@ pub enum Error {
         /// The bound.
         limit_bytes: usize,
     },
-    /// The program was linked with an older SQLite than the bundled one.
-    #[error("SQLite {version} is too old: use the bundled one, or 3.51 or later")]
-    OldLibrary {
-        /// Its version.
-        version: &'static str,
+    /// The closure's statements were interrupted.
+    #[error("the closure has run for longer than {limit:?}: make it quicker, or raise the time limit of the Config")]
+    TimeLimit {
+        /// The limit.
+        limit: Duration,
+    },
+    /// A closure of the transaction's group has not returned, although its time was over. This copy is not the primary
+    /// any more.
+    #[error("a closure has not returned within its time limit of {limit:?}, so that this copy has resigned")]
+    Stuck {
+        /// The limit of that closure.
+        limit: Duration,
+    },
+    /// A page of the local file is not what the log says. The copy rebuilds itself.
+    #[error("the local file is damaged, and is being rebuilt: repeat the call")]
+    Damaged(#[source] Arc<io::Error>),
+    /// The file of an import is that of a copy, and does not match its label.
+    #[error(
+        "{0} is damaged, or was being written during a crash: take the file of another copy, or else rename this one"
+    )]
+    DamagedSource(PathBuf),
+    /// A connection could not be opened, usually because [`on_connect`](crate::Config::on_connect) has failed.
+    #[error("a connection cannot be prepared")]
+    Connect(#[source] Arc<rusqlite::Error>),
+    /// A time limit of the configuration is out of range.
+    #[error("{field} is {limit:?}: expected more than 0, and at most a day")]
+    InvalidTimeLimit {
+        /// Name of the field.
+        field: &'static str,
+        /// Its value.
+        limit: Duration,
     },
     /// Another copy uses the directory.
     #[error("another copy uses the directory {0}: give each copy its own")]
@@ -41,15 +71,18 @@ pub enum Error {
     /// The log does not exist.
     #[error("the cluster has no log {0}: check the addresses and the name, or set Config::creates_log")]
     NoLog(LogName),
-    /// The directory has a database that the log lacks, and would be overwritten.
+    /// The directory has a database that may have transactions which the log lacks. It was left unchanged.
     #[error(
-        "{path} has a database, but the log {log} is missing or empty: check the addresses, or move that file away"
+        "{path} does not continue in the log {log}: {reason}. Check the addresses. Otherwise move the directory away, and \
+         import that file if it has transactions that you need"
     )]
     OtherDatabase {
         /// The file.
         path: PathBuf,
         /// The log.
         log: LogName,
+        /// The difference between them.
+        reason: String,
     },
     /// An import would replace tables.
     #[error("the database has tables: import into a new one")]
@@ -75,7 +108,7 @@ impl Error {
     /// True if the same call may succeed later, on this copy or on another one.
     pub const fn is_retryable(&self) -> bool {
         match self {
-            Self::NotPrimary => true,
+            Self::NotPrimary | Self::Damaged(_) => true,
             Self::NotAppended(error) => error.is_retryable(),
             Self::Replica(error) => error.is_retryable(),
             _ => false,
@@ -109,6 +142,28 @@ impl Error {
 impl From<rusqlite::Error> for Error {
     fn from(error: rusqlite::Error) -> Self {
         Self::Sql(Arc::new(error))
+    }
+}
+
+/// Reason for which nothing that a connection has done may be used.
+#[derive(Clone, Debug)]
+pub(crate) enum Failure {
+    Damaged(Arc<io::Error>),
+    TooLarge,
+    /// SQLite has tried to change the size of a page.
+    OtherPageSize,
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Damaged(error) => Self::Damaged(error),
+            Failure::TooLarge => Self::TooLarge { limit_bytes: MAX_GROUP_PAGES * PAGE_BYTES },
+            Failure::OtherPageSize => {
+                let message = format!("the size of a page has to stay {PAGE_BYTES} bytes");
+                rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_MISUSE), Some(message)).into()
+            }
+        }
     }
 }
 

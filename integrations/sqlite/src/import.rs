@@ -5,13 +5,16 @@ use std::path::Path;
 
 use rusqlite::{Connection, OpenFlags};
 
+use crate::directory::{LocalCopy, private_file};
 use crate::error::Error;
-use crate::file::private_file;
 use crate::limits::PAGE_BYTES;
 
 /// Returns a connection to a copy of the database at `path`, with this crate's page size. The copy is written to
 /// `scratch`, and has no name afterwards.
 pub(crate) fn open(path: &Path, scratch: &Path) -> Result<Connection, Error> {
+    if LocalCopy::of_file(path)?.is_some_and(|copy| !copy.is_intact) {
+        return Err(Error::DamagedSource(path.to_owned()));
+    }
     private_file().create(true).truncate(true).open(scratch).map_err(|error| Error::of_file(scratch, error))?;
     let copy = || -> rusqlite::Result<Connection> {
         let source = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;

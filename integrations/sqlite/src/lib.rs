@@ -9,34 +9,45 @@
 //!
 //! # Design
 //! ```text
-//!   transactions ─▶ SQLite ─▶ -wal file ─▶ changed pages ═▶ the log
-//!                     ▲                                        ║ acknowledged
-//!                     └──────── database file ◀────────────────╝ (on every copy)
-//!                                 ├─▶ reads
-//!                                 └─▶ checkpoints
+//!   transactions ─▶ SQLite ─▶ changed pages, in memory ═▶ the log
+//!                     ▲                                      ║ acknowledged
+//!                     └── checked pages ── database file ◀───╝ (on every copy)
+//!                            ├─▶ reads
+//!                            └─▶ checkpoints, exports
 //! ```
 //!
-//! **Invariant: the database file contains only acknowledged transactions.** SQLite never writes it.
-//! The primary's SQLite commits to the `-wal` file, which reads ignore. Deleting that file undoes
-//! everything that the log has not acknowledged. Both files are a cache, and are never synced.
-#![forbid(unsafe_code)]
+//! **Invariant: the database file contains only acknowledged transactions.** SQLite never writes it. The primary's SQLite
+//! commits to memory, which reads do not see. Dropping its connection undoes everything that the log has not acknowledged.
+//!
+//! **Invariant: no page of the file is used unless it has the hash that follows from the log.** The file is a cache, and is
+//! never synced. A damaged one is rebuilt.
+#![deny(unsafe_code)]
 
 mod blocking;
+mod call;
 mod config;
 mod database;
+mod directory;
 mod error;
 mod file;
+mod group;
 mod import;
+mod label;
 mod limits;
 mod machine;
+mod overlay;
+mod pages;
 mod primary;
 mod reads;
 mod record;
+mod refusals;
 mod sandbox;
-mod wal;
-mod writer;
+mod snapshot;
+mod start;
+mod vfs;
 
-pub use config::Config;
+pub use config::{Config, ConnectionHook};
 pub use database::Database;
+pub use directory::LocalCopy;
 pub use error::Error;
 pub use rusqlite;

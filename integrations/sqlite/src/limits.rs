@@ -16,8 +16,10 @@ pub(crate) const QUEUED_TRANSACTIONS: usize = 4_096;
 pub(crate) const GROUP_TIME: Duration = Duration::from_millis(20);
 /// Time after which a running read keeps its copy from becoming the primary.
 pub(crate) const LONG_READ: Duration = Duration::from_millis(250);
-/// Number of frames at which the `-wal` file is replaced by an empty one: 16 MiB.
-pub(crate) const WAL_FRAMES: u32 = 4_096;
+/// Time after its limit within which a closure has to return. Otherwise its copy gives up the leadership.
+pub(crate) const GRACE: Duration = Duration::from_secs(2);
+/// Time for which a copy that has resigned leaves the election to the others.
+pub(crate) const RESIGNATION_PAUSE: Duration = Duration::from_secs(2);
 /// Largest number of idle connections for reads.
 pub(crate) const IDLE_READERS: usize = 8;
 

@@ -1,43 +1,76 @@
 //! The database file as a replicated state machine, and the format of its checkpoints.
 //!
 //! ```text
-//!   "QSC1" │ records: u32 │ ( length: u32 │ record ) × records │ pages: u32 │ the database file
+//!   "QSC2" │ records: u32 │ ( length: u32 │ record ) × records │ pages: u32 │ checksum: u64 │ the database file
 //! ```
 //!
 //! A checkpoint may lie between two records of a group. It then includes the group's earlier records.
 
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::sync::Arc;
 
-use quipu_sdk::{BoxError, Image, ReadRecord, ResyncPosition, StateMachine};
+use quipu_sdk::{BoxError, Image, Offset, ReadRecord, ResyncPosition, StateMachine};
 
-use crate::error::invalid;
-use crate::file::{Content, DatabaseFile};
+use crate::error::{Error, invalid};
+use crate::file::{DatabaseFile, Staged, empty_database};
 use crate::limits::MAX_GROUP_RECORDS;
+use crate::pages::{Hashes, Summary};
 use crate::record::{MAX_RECORD_BYTES, Record};
+use crate::snapshot::CopyError;
 
-const MAGIC: [u8; 4] = *b"QSC1";
+const MAGIC: [u8; 4] = *b"QSC2";
 
 /// Applies records to the file, each group as a whole or not at all.
 pub(crate) struct Machine {
-    file: Arc<DatabaseFile>,
+    /// `None` for the trial of a checkpoint, which checks the pages and keeps none.
+    file: Option<Arc<DatabaseFile>>,
+    /// Position of the file at the start.
+    position: Option<ResyncPosition>,
+    /// The database after the last finished group.
+    summary: Summary,
     /// Records of a group whose last record has not arrived.
     unfinished: Vec<Record>,
     /// Effects for the next `commit`: records of whole groups, a restored file, or a failure.
     finished: Vec<Record>,
-    restored: Option<Content>,
+    restored: Option<Staged>,
     failure: Option<io::Error>,
 }
 
 impl Machine {
-    pub(crate) const fn new(file: Arc<DatabaseFile>) -> Self {
-        Self { file, unfinished: Vec::new(), finished: Vec::new(), restored: None, failure: None }
+    pub(crate) fn new(file: Arc<DatabaseFile>, position: Option<ResyncPosition>) -> Result<Self, Error> {
+        let summary = file.hold()?.0.pages.summary();
+        Ok(Self { file: Some(file), position, ..Self::without_file(summary) })
+    }
+
+    const fn without_file(summary: Summary) -> Self {
+        Self {
+            file: None,
+            position: None,
+            summary,
+            unfinished: Vec::new(),
+            finished: Vec::new(),
+            restored: None,
+            failure: None,
+        }
+    }
+
+    /// The last position between two groups, given the `present` one.
+    fn position_of_file(&self, present: ResyncPosition) -> ResyncPosition {
+        if self.unfinished.is_empty() {
+            return present;
+        }
+        let next = Offset::new(present.next.get().saturating_sub(self.unfinished.len() as u64));
+        ResyncPosition { next, last_record: None, ..present }
     }
 }
 
 impl StateMachine for Machine {
     type Command = Record;
     type Output = ();
+
+    fn empty(&self) -> Result<Self, BoxError> {
+        Ok(Self::without_file(Hashes::of_stream(&mut &empty_database()[..], 1, &mut io::sink())?.summary()))
+    }
 
     fn decode(record: &ReadRecord) -> Result<Record, BoxError> {
         Ok(Record::decode(record.value.clone().unwrap_or_default())?)
@@ -58,33 +91,44 @@ impl StateMachine for Machine {
         }
     }
 
+    fn position(&self) -> Option<ResyncPosition> {
+        self.position
+    }
+
     fn commit(&mut self, position: ResyncPosition) -> Result<(), BoxError> {
         self.failure.take().map_or(Ok(()), Err)?;
-        Ok(match self.restored.take() {
-            Some(content) => self.file.replace(content, position.next),
-            None => self.file.write(&std::mem::take(&mut self.finished), position.next),
-        }?)
+        let file = self.file.as_ref().ok_or("a trial is never committed")?;
+        match self.restored.take() {
+            Some(staged) => file.replace(staged, position.next)?,
+            None => self.summary = file.write(&std::mem::take(&mut self.finished), position.next)?,
+        }
+        Ok(file.write_label(self.position_of_file(position), self.summary)?)
     }
 
     fn image(&self) -> Image {
-        let snapshot = self.file.hold().map(|(content, _)| content.snapshot());
+        let Some(file) = &self.file else {
+            return Image::new(self.summary, |summary, output| {
+                write_head(&[], summary, output)?;
+                output.write_all(&empty_database())
+            });
+        };
+        let snapshot = file.hold().map(|(content, _)| content.snapshot());
         Image::new((snapshot, self.unfinished.clone()), |(snapshot, unfinished), output| -> Result<(), BoxError> {
             let snapshot = snapshot?;
-            output.write_all(&MAGIC)?;
-            output.write_all(&u32::try_from(unfinished.len())?.to_be_bytes())?;
-            for record in unfinished {
-                output.write_all(&u32::try_from(record.bytes().len())?.to_be_bytes())?;
-                output.write_all(record.bytes())?;
-            }
-            output.write_all(&snapshot.pages().to_be_bytes())?;
-            Ok(snapshot.write_to(output)?)
+            write_head(&unfinished, snapshot.summary(), output)?;
+            snapshot.write_to(output).map_err(|(CopyError::Damaged(error) | CopyError::Output(error))| error.into())
         })
+    }
+
+    fn fingerprint(&self) -> Image {
+        let numbers = [self.summary.pages.into(), self.summary.checksum, self.unfinished.len() as u64];
+        numbers.map(u64::to_be_bytes).concat().into()
     }
 
     fn restore(&mut self, input: &mut dyn Read) -> Result<(), BoxError> {
         let magic = read_word(input)?;
         if magic != MAGIC {
-            return Err(format!("a checkpoint begins with \"{}\": expected \"QSC1\"", magic.escape_ascii()).into());
+            return Err(format!("a checkpoint begins with \"{}\": expected \"QSC2\"", magic.escape_ascii()).into());
         }
         self.unfinished.clear();
         for _ in 0..read_count(input, "records", MAX_GROUP_RECORDS)? {
@@ -93,13 +137,37 @@ impl StateMachine for Machine {
             self.unfinished.push(Record::decode(bytes.into())?);
         }
         let pages = u32::from_be_bytes(read_word(input)?);
-        self.restored = Some(self.file.stage(input, pages)?);
+        let expected = Summary { pages, checksum: u64::from_be_bytes(read_word(input)?) };
+
+        let staged = self.file.as_ref().map(|file| file.stage(input, pages)).transpose()?;
+        let found = match &staged {
+            Some(staged) => staged.summary(),
+            None => Hashes::of_stream(input, pages, &mut io::sink())?.summary(),
+        };
+        if found != expected || pages == 0 {
+            return Err(format!("a checkpoint has the database {found:x?}, and names {expected:x?}").into());
+        }
+        self.summary = found;
+        self.restored = staged;
         Ok(())
     }
 }
 
-fn read_word(input: &mut dyn Read) -> io::Result<[u8; 4]> {
-    let mut word = [0; 4];
+/// Writes the part of a checkpoint before its pages.
+fn write_head(unfinished: &[Record], summary: Summary, output: &mut dyn Write) -> io::Result<()> {
+    let count = |count: usize| u32::try_from(count).map(u32::to_be_bytes).map_err(io::Error::other);
+    output.write_all(&MAGIC)?;
+    output.write_all(&count(unfinished.len())?)?;
+    for record in unfinished {
+        output.write_all(&count(record.bytes().len())?)?;
+        output.write_all(record.bytes())?;
+    }
+    output.write_all(&summary.pages.to_be_bytes())?;
+    output.write_all(&summary.checksum.to_be_bytes())
+}
+
+fn read_word<const N: usize>(input: &mut dyn Read) -> io::Result<[u8; N]> {
+    let mut word = [0; N];
     input.read_exact(&mut word).map(|()| word)
 }
 
@@ -112,7 +180,7 @@ fn read_count(input: &mut dyn Read, unit: &str, limit: usize) -> io::Result<usiz
 
 #[cfg(test)]
 mod tests {
-    use quipu_sdk::{LogId, Offset};
+    use quipu_sdk::LogId;
     use tempfile::TempDir;
 
     use super::*;
@@ -121,7 +189,7 @@ mod tests {
 
     fn machine() -> (Machine, TempDir) {
         let directory = tempfile::tempdir().unwrap();
-        (Machine::new(Arc::new(DatabaseFile::create(directory.path()).unwrap())), directory)
+        (Machine::new(Arc::new(DatabaseFile::empty_in(directory.path())), None).unwrap(), directory)
     }
 
     /// Applies and commits `records`. Returns the file.
@@ -129,7 +197,7 @@ mod tests {
         records.into_iter().for_each(|record| machine.apply(record));
         let (cluster, log) = (quipu_sdk::ClusterId::default(), LogId::default());
         machine.commit(ResyncPosition { cluster, log, next: Offset::ZERO, last_record: None })?;
-        Ok(std::fs::read(machine.file.path())?)
+        Ok(std::fs::read(machine.file.as_ref().unwrap().path())?)
     }
 
     fn group(pages: u32, byte: u8) -> impl Iterator<Item = Record> {
@@ -141,10 +209,23 @@ mod tests {
         let (mut machine, _directory) = machine();
         apply(&mut machine, group(3, 1)).unwrap();
         assert!(apply(&mut machine, group(300, 2).take(2)).unwrap() == [1; 3 * PAGE_BYTES]);
-        let changes = Changes { database_pages: 3, ..Changes::filled(1, 3) };
-        let file = apply(&mut machine, changes.into_records()).unwrap();
-        assert!(file == [[3; PAGE_BYTES], [1; PAGE_BYTES], [1; PAGE_BYTES]].concat());
+        let expected = [[3; PAGE_BYTES], [1; PAGE_BYTES], [1; PAGE_BYTES]].concat();
+        let after = Hashes::of_stream(&mut &expected[..], 3, &mut io::sink()).unwrap().summary();
+        let changes = Changes { after, ..Changes::filled(1, 3) };
+        assert!(apply(&mut machine, changes.into_records()).unwrap() == expected);
         assert!(apply(&mut machine, group(300, 4).skip(1)).is_err());
+    }
+
+    #[test]
+    fn group_of_another_history_changes_nothing() {
+        let (mut machine, directory) = machine();
+        apply(&mut machine, group(3, 1)).unwrap();
+        let of_another_history = Changes { after: Changes::filled(3, 2).after, ..Changes::filled(1, 2) };
+
+        let error = apply(&mut machine, of_another_history.into_records()).unwrap_err().to_string();
+
+        assert!(error.contains("another history"), "{error}");
+        assert!(std::fs::read(directory.path().join("quipu-cache.db")).unwrap() == [1; 3 * PAGE_BYTES]);
     }
 
     #[test]
@@ -158,6 +239,11 @@ mod tests {
         for length in [0, 6, 20, bytes.len() - 1] {
             assert!(second.restore(&mut &bytes[..length]).is_err(), "{length} bytes were accepted");
         }
+        let mut flipped = bytes.clone();
+        *flipped.last_mut().unwrap() ^= 1;
+        assert!(
+            second.restore(&mut &flipped[..]).is_err() && second.empty().unwrap().restore(&mut &flipped[..]).is_err()
+        );
         second.restore(&mut &bytes[..]).unwrap();
         assert!(apply(&mut second, []).unwrap() == vec![1; 400 * PAGE_BYTES]);
         assert!(apply(&mut second, group(300, 2).skip(2)).unwrap() == vec![2; 300 * PAGE_BYTES]);

@@ -10,44 +10,39 @@
 //! One group is in flight at a time, and the next one gathers meanwhile. A group is appended only at the
 //! offset of the state on which it ran. No caller gets an output, an error or a panic of its closure
 //! before the log has confirmed that.
+//!
+//! Invariant: A copy that cannot commit gives up its leadership within a time limit, and does not campaign.
 
+use std::future::pending;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use quipu_sdk::{Environment, Leadership, Offset, Replica, ReplicaError, View};
-use tokio::sync::{Mutex, mpsc, oneshot, watch};
+use quipu_sdk::{Environment, Leadership, Lost, Offset, Replica, ReplicaError, View};
+use tokio::sync::watch;
 
 use crate::blocking;
+use crate::config::ConnectionHook;
 use crate::error::Error;
 use crate::file::DatabaseFile;
-use crate::limits::GROUP_TIME;
+use crate::group::{Group, Queue, Work};
+use crate::limits::RESIGNATION_PAUSE;
 use crate::machine::Machine;
 use crate::reads::Reads;
 use crate::record::Changes;
 use crate::sandbox::Sandbox;
-use crate::writer::Writer;
-
-/// A transaction that waits for the primary.
-pub(crate) struct Transaction {
-    pub(crate) run: Box<dyn FnOnce(&mut Sandbox) + Send>,
-    pub(crate) reply: Reply,
-}
-
-/// Receives the outcome of a transaction's group.
-type Reply = oneshot::Sender<Result<(), Error>>;
 
 /// Role of a copy.
 #[derive(Clone)]
 pub(crate) enum Role {
     Standby,
-    Primary,
+    Primary(Weak<Leadership<Machine>>),
     /// It will never be the primary again.
     Retired(Error),
 }
 
 impl Role {
-    pub(crate) const fn is_primary(&self) -> bool {
-        matches!(self, Self::Primary)
+    pub(crate) fn leadership(&self) -> Option<Arc<Leadership<Machine>>> {
+        if let Self::Primary(leadership) = self { leadership.upgrade() } else { None }
     }
 }
 
@@ -57,27 +52,29 @@ pub(crate) struct Candidate {
     pub(crate) name: String,
     pub(crate) replica: Replica<Machine>,
     pub(crate) file: Arc<DatabaseFile>,
+    pub(crate) hook: Option<ConnectionHook>,
     pub(crate) reads: Arc<Reads>,
-    /// Locked by this task or by its blocking job, in turns.
-    pub(crate) queue: Arc<Mutex<mpsc::Receiver<Transaction>>>,
+    pub(crate) queue: Arc<Queue>,
     pub(crate) role: watch::Sender<Role>,
+    /// True while this copy leaves the election to the others, after the user has made it resign.
+    pub(crate) has_resigned: watch::Sender<bool>,
 }
 
 impl Candidate {
     pub(crate) async fn run(self) {
         let reason = loop {
             let leadership = match self.stand_by().await {
-                Ok(leadership) => leadership,
+                Ok(leadership) => Arc::new(leadership),
                 Err(error) => break error,
             };
             tracing::info!(log = %self.replica.log(), epoch = %leadership.epoch(), "this copy is the primary");
-            self.role.send_replace(Role::Primary);
+            self.role.send_replace(Role::Primary(Arc::downgrade(&leadership)));
             let Err(reason) = self.lead(&leadership).await;
             self.role.send_replace(Role::Standby);
             let error = &reason as &dyn std::error::Error;
             tracing::info!(log = %self.replica.log(), error, "this copy is no longer the primary");
-            // A copy with a failing disk must not win the next election.
-            if matches!(reason, Error::File { .. }) {
+            // A copy with a failing disk or hook must not win the next election.
+            if matches!(reason, Error::File { .. } | Error::Connect(_)) {
                 break reason;
             }
         };
@@ -86,22 +83,26 @@ impl Candidate {
             tracing::error!(log = %self.replica.log(), error, "this copy cannot become the primary any more");
         }
         self.role.send_replace(Role::Retired(reason));
+        // A stuck closure may keep the queue alive.
+        self.queue.0.lock().close();
+        while self.queue.next().await.is_some() {}
     }
 
     /// Rejects transactions until this copy is elected.
     async fn stand_by(&self) -> Result<Leadership<Machine>, Error> {
-        let (mut campaign, mut queue) = (pin!(self.campaign()), self.queue.lock().await);
+        let mut campaign = pin!(self.campaign());
         loop {
             tokio::select! {
                 biased;
                 leadership = &mut campaign => return leadership,
-                Some(transaction) = queue.recv() => drop(transaction.reply.send(Err(Error::NotPrimary))),
+                Some(transaction) = self.queue.next() => drop(transaction.reply.send(Err(Error::NotPrimary))),
             }
         }
     }
 
     /// Waits until this copy is elected, and can commit. During a long read it leaves the election to the others.
     async fn campaign(&self) -> Result<Leadership<Machine>, Error> {
+        self.pause_after_resignation().await;
         loop {
             let elected = async {
                 let leadership = self.replica.campaign(&self.name).await?;
@@ -121,6 +122,18 @@ impl Candidate {
         }
     }
 
+    async fn pause_after_resignation(&self) {
+        let mut has_resigned = self.has_resigned.subscribe();
+        let is_wanted_again = async { has_resigned.wait_for(|has_resigned| !has_resigned).await.is_ok() };
+        tokio::select! {
+            biased;
+            _ = is_wanted_again => {}
+            _ = self.replica.stopped() => {}
+            () = self.environment.clock.sleep(RESIGNATION_PAUSE) => {}
+        }
+        self.has_resigned.send_replace(false);
+    }
+
     /// Commits groups, until the leadership or the local state is in doubt.
     async fn lead(&self, leadership: &Leadership<Machine>) -> Result<std::convert::Infallible, Error> {
         let mut next = leadership.peek(View::next_offset).await?;
@@ -129,12 +142,13 @@ impl Candidate {
             let first = tokio::select! {
                 biased;
                 _ = leadership.lost() => return Err(Error::NotPrimary),
-                first = async { self.queue.lock().await.recv().await } => first.ok_or(Error::Closed)?,
+                first = self.queue.next() => first.ok_or(Error::Closed)?,
             };
-            let (replies, executed) = self.execute(first, idle_writer.take(), next).await?;
+            let (group, first) = Group::begin(&self.environment.clock, first);
+            let group = Arc::new(group);
             let outcome = async {
-                let (writer, changes) = executed?;
-                commit(leadership, changes, &mut next).await?;
+                let (writer, changes) = self.execute(&group, first, idle_writer.take(), next).await?;
+                commit_unless_stalled(leadership, changes, &mut next).await?;
                 idle_writer = Some(writer);
                 Ok(())
             }
@@ -144,42 +158,52 @@ impl Candidate {
                 // Before the replies, so that a caller which waits for the role does not find the old one.
                 self.role.send_replace(Role::Standby);
             }
-            replies.into_iter().for_each(|reply| drop(reply.send(outcome.clone())));
+            group.reply(&outcome);
             if must_resign {
                 outcome?;
             }
         }
     }
 
-    /// Runs `first` and the transactions behind it on the state at `next`.
+    /// Runs `group` on the state at `next`. Gives it up if one of its closures does not end.
     async fn execute(
         &self,
-        first: Transaction,
-        writer: Option<Writer>,
+        group: &Arc<Group>,
+        first: Work,
+        idle_writer: Option<Sandbox>,
         next: Offset,
-    ) -> Result<(Vec<Reply>, Result<(Writer, Changes), Error>), Error> {
-        let (file, clock) = (Arc::clone(&self.file), Arc::clone(&self.environment.clock));
-        let mut queue = Arc::clone(&self.queue).lock_owned().await;
-        blocking::run(&self.environment, move || {
-            let mut replies = vec![first.reply];
-            let executed = file.hold().and_then(|(_unchanged, applied)| {
-                if applied != next {
-                    return Err(Error::NotPrimary);
-                }
-                let mut writer = writer.filter(|writer| !writer.is_full()).map_or_else(|| Writer::open(&file), Ok)?;
-                let deadline = clock.monotonic() + GROUP_TIME;
-                (first.run)(writer.sandbox());
-                while clock.monotonic() < deadline
-                    && let Ok(transaction) = queue.try_recv()
-                {
-                    (transaction.run)(writer.sandbox());
-                    replies.push(transaction.reply);
-                }
-                writer.take_changes().map(|changes| (writer, changes))
-            });
-            Ok((replies, executed))
-        })
-        .await
+    ) -> Result<(Sandbox, Changes), Error> {
+        let running = Arc::clone(group);
+        let (file, queue, reads) = (Arc::clone(&self.file), Arc::clone(&self.queue), Arc::clone(&self.reads));
+        let hook = self.hook.clone();
+        let job = move || {
+            // Like a read, a group that was given up keeps this copy from applying commits.
+            let _running = reads.begin();
+            running.execute(first, &queue, (&file, next), (idle_writer, hook.as_ref()))
+        };
+        tokio::select! {
+            biased;
+            executed = blocking::run(&self.environment, job) => executed,
+            error = group.stuck() => Err(error),
+        }
+    }
+}
+
+/// A read that does not end keeps the file from getting an acknowledged group.
+async fn commit_unless_stalled(
+    leadership: &Leadership<Machine>,
+    changes: Changes,
+    next: &mut Offset,
+) -> Result<(), Error> {
+    let stalled = async {
+        if !matches!(leadership.lost().await, Lost::Stalled { .. }) {
+            pending::<()>().await;
+        }
+    };
+    tokio::select! {
+        biased;
+        committed = commit(leadership, changes, next) => committed,
+        () = stalled => Err(Error::OutcomeUnknown),
     }
 }
 

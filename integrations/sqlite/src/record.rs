@@ -1,11 +1,11 @@
 //! Format of the log's records. Numbers are big-endian.
 //!
 //! ```text
-//!   "QSQ1" │ index: u32 │ database pages: u32 │ ( page number: u32 │ 4,096 bytes ) × 1 … 128
+//!   "QSQ2" │ index: u32 │ database pages: u32 │ checksum: u64 │ ( page number: u32 │ 4,096 bytes ) × 1 … 128
 //! ```
 //!
 //! A group of transactions is one or more records with the indexes 0, 1, …. Only its last record has
-//! the database's size, and commits it; the others have 0. A record with the index 0 abandons an
+//! the database's size and [checksum](crate::pages), and commits it; the others have 0. A record with the index 0 abandons an
 //! unfinished group before it.
 
 use std::collections::BTreeMap;
@@ -15,9 +15,10 @@ use quipu_sdk::Bytes;
 
 use crate::error::invalid;
 use crate::limits::{MAX_GROUP_RECORDS, PAGE_BYTES, RECORD_PAGES};
+use crate::pages::Summary;
 
-const MAGIC: [u8; 4] = *b"QSQ1";
-const HEADER_BYTES: usize = 12;
+const MAGIC: [u8; 4] = *b"QSQ2";
+const HEADER_BYTES: usize = 20;
 const ENTRY_BYTES: usize = 4 + PAGE_BYTES;
 /// Size of the largest record.
 pub(crate) const MAX_RECORD_BYTES: usize = HEADER_BYTES + RECORD_PAGES * ENTRY_BYTES;
@@ -27,8 +28,8 @@ pub(crate) const MAX_RECORD_BYTES: usize = HEADER_BYTES + RECORD_PAGES * ENTRY_B
 pub(crate) struct Changes {
     /// Last content of each changed page, by its number. The first page has the number 1.
     pub(crate) pages: BTreeMap<u32, Vec<u8>>,
-    /// Size of the database afterwards.
-    pub(crate) database_pages: u32,
+    /// The database afterwards.
+    pub(crate) after: Summary,
 }
 
 impl Changes {
@@ -37,9 +38,10 @@ impl Changes {
         let mut pages = self.pages.into_iter();
         (0_u32..).map_while(move |index| {
             let count = pages.len().min(RECORD_PAGES);
-            let database_pages = if count == pages.len() { self.database_pages } else { 0 };
+            let after = if count == pages.len() { self.after } else { Summary::default() };
             let mut bytes = Vec::with_capacity(HEADER_BYTES + count * ENTRY_BYTES);
-            bytes.extend_from_slice([MAGIC, index.to_be_bytes(), database_pages.to_be_bytes()].as_flattened());
+            bytes.extend_from_slice([MAGIC, index.to_be_bytes(), after.pages.to_be_bytes()].as_flattened());
+            bytes.extend_from_slice(&after.checksum.to_be_bytes());
             for (number, page) in pages.by_ref().take(count) {
                 bytes.extend_from_slice(&number.to_be_bytes());
                 bytes.extend_from_slice(&page);
@@ -57,7 +59,7 @@ impl Record {
     pub(crate) fn decode(bytes: Bytes) -> io::Result<Self> {
         if !bytes.starts_with(&MAGIC) {
             let start = bytes[..bytes.len().min(MAGIC.len())].escape_ascii();
-            return Err(invalid(format!("a record begins with \"{start}\": expected \"QSQ1\"")));
+            return Err(invalid(format!("a record begins with \"{start}\": expected \"QSQ2\"")));
         }
         let length = bytes.len();
         if length <= HEADER_BYTES || length > MAX_RECORD_BYTES || !(length - HEADER_BYTES).is_multiple_of(ENTRY_BYTES) {
@@ -68,7 +70,7 @@ impl Record {
             let index = record.index();
             return Err(invalid(format!("a record has the index {index}: expected less than {MAX_GROUP_RECORDS}")));
         }
-        let last = record.commit().unwrap_or(u32::MAX);
+        let last = record.commit().map_or(u32::MAX, |after| after.pages);
         if let Some((number, _)) = record.pages().find(|(number, _)| !(1..=last).contains(number)) {
             return Err(invalid(format!("a record has page {number}: expected 1 to {last}")));
         }
@@ -80,9 +82,10 @@ impl Record {
         number_at(&self.0, 4) as usize
     }
 
-    /// Size of the database in pages, if this record commits its group.
-    pub(crate) fn commit(&self) -> Option<u32> {
-        Some(number_at(&self.0, 8)).filter(|pages| *pages > 0)
+    /// The database afterwards, if this record commits its group.
+    pub(crate) fn commit(&self) -> Option<Summary> {
+        let checksum = u64::from(number_at(&self.0, 12)) << 32 | u64::from(number_at(&self.0, 16));
+        Some(Summary { pages: number_at(&self.0, 8), checksum }).filter(|after| after.pages > 0)
     }
 
     pub(crate) fn pages(&self) -> impl Iterator<Item = (u32, &[u8])> {
@@ -95,7 +98,7 @@ impl Record {
 }
 
 /// Reads a big-endian number. Requires `at + 4 <= bytes.len()`.
-pub(crate) const fn number_at(bytes: &[u8], at: usize) -> u32 {
+const fn number_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
@@ -103,7 +106,8 @@ pub(crate) const fn number_at(bytes: &[u8], at: usize) -> u32 {
 impl Changes {
     /// Returns a database of `count` pages that are filled with `byte`.
     pub(crate) fn filled(count: u32, byte: u8) -> Self {
-        Self { pages: (1..=count).map(|number| (number, vec![byte; PAGE_BYTES])).collect(), database_pages: count }
+        let hashes = crate::pages::Hashes::of_stream(&mut io::repeat(byte), count, &mut io::sink()).unwrap();
+        Self { pages: (1..=count).map(|number| (number, vec![byte; PAGE_BYTES])).collect(), after: hashes.summary() }
     }
 }
 
@@ -116,7 +120,7 @@ mod tests {
         for (count, commits) in [(0, &[][..]), (1, &[Some(1)]), (128, &[Some(128)]), (257, &[None, None, Some(257)])] {
             let decode = |record: Record| Record::decode(record.0).unwrap();
             let records: Vec<Record> = Changes::filled(count, 7).into_records().map(decode).collect();
-            assert_eq!(records.iter().map(Record::commit).collect::<Vec<_>>(), commits);
+            assert_eq!(records.iter().map(|record| Some(record.commit()?.pages)).collect::<Vec<_>>(), commits);
             assert!(records.iter().map(Record::index).eq(0..commits.len()));
             let pages = records.iter().flat_map(Record::pages).map(|(number, page)| (number, page.to_vec()));
             assert!(pages.eq(Changes::filled(count, 7).pages));
@@ -126,11 +130,13 @@ mod tests {
     #[test]
     fn format_is_stable_and_malformed_records_are_rejected() {
         let valid = Changes::filled(2, 7).into_records().next().unwrap().0;
-        assert_eq!(&valid[..17], b"QSQ1\0\0\0\0\0\0\0\x02\0\0\0\x01\x07");
+        assert_eq!(&valid[..12], b"QSQ2\0\0\0\0\0\0\0\x02");
+        assert_eq!(valid[12..20], Changes::filled(2, 7).after.checksum.to_be_bytes());
+        assert_eq!(&valid[20..25], b"\0\0\0\x01\x07");
         for length in [0, 3, 4, HEADER_BYTES, HEADER_BYTES + 1, valid.len() - 1] {
             assert!(Record::decode(valid.slice(..length)).is_err(), "{length} bytes");
         }
-        for (at, byte, message) in [(3, b'2', "QSQ2"), (4, 1, "index"), (15, 0, "page 0"), (15, 3, "page 3")] {
+        for (at, byte, message) in [(3, b'3', "QSQ3"), (4, 1, "index"), (23, 0, "page 0"), (23, 3, "page 3")] {
             let mut bytes = valid.to_vec();
             bytes[at] = byte;
             let error = Record::decode(bytes.into()).unwrap_err().to_string();

@@ -31,6 +31,17 @@ impl LogView {
         })
     }
 
+    /// The checkpoints and the offsets of this replica, as of one moment.
+    pub fn list_checkpoints(&self) -> v1::ListCheckpointsResponse {
+        self.state.view(|log| v1::ListCheckpointsResponse {
+            checkpoints: log.checkpoints().kept().iter().copied().map(Into::into).collect(),
+            log_id: self.key().group.get(),
+            start: log.range().start().get(),
+            end: log.range().end().get(),
+            tombstones_from: log.archive().compaction().tombstones_from,
+        })
+    }
+
     /// Returns true if the log has ever taken part in a transaction.
     pub fn has_transactions(&self) -> bool {
         self.state.view(|log| log.transactions().is_used())

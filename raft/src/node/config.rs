@@ -64,6 +64,8 @@ pub struct BootstrapOptions {
     /// Time for which a new node without peers waits for calls of an existing cluster, before it
     /// creates one.
     pub founding_delay: Duration,
+    /// True if a new node creates a cluster only with an operator's permit in its data directory.
+    pub needs_permit: bool,
     /// True if the node reaches a peer through a third node while the link is cut, and relays for others.
     pub relays_connections: bool,
 }
@@ -168,6 +170,7 @@ impl NodeConfig {
                 kafka_address: String::new(),
                 replaces_disk: false,
                 founding_delay: Self::FOUNDING_DELAY,
+                needs_permit: false,
                 relays_connections: true,
             },
             group: GroupOptions::default(),

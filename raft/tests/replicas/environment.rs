@@ -20,6 +20,7 @@ pub(crate) fn environment(seed: u64) -> Environment {
         network: Arc::new(NoNetwork),
         tls: None,
         spans: None,
+        states: Arc::default(),
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message;
 use quipu_protocol::{ClusterId, LogConfig, Offset, OffsetRange, Timestamp, v1};
+use quipu_sdk::StateReportKind;
 
 /// A complete backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -250,6 +251,12 @@ impl SavedLog {
     pub(crate) fn next(&self) -> u64 {
         self.parts.last().map_or(self.state.start, |last| last.end)
     }
+}
+
+/// Returns true if the cursor of this `name` is a report of a running replica. It says nothing about a restored log, whose
+/// later records will be others.
+pub(crate) fn is_passing_report(name: &str) -> bool {
+    StateReportKind::of_cursor(name).is_some_and(|(kind, _)| kind != StateReportKind::Diverged)
 }
 
 pub(crate) fn size<'a>(parts: impl IntoIterator<Item = &'a Part>) -> u64 {

@@ -42,6 +42,7 @@ mod resync;
 pub mod signals;
 mod silence;
 mod since;
+mod state;
 mod state_file;
 mod status;
 mod stdout;
@@ -92,6 +93,8 @@ enum Command {
     #[command(subcommand)]
     Checkpoint(checkpoint::CheckpointCommand),
     Resync(resync::ResyncArguments),
+    #[command(subcommand)]
+    State(state::StateCommand),
     Backup(backup::BackupArguments),
     Restore(backup::RestoreArguments),
     #[command(subcommand)]
@@ -165,6 +168,7 @@ impl ClientCommand {
             Command::Restore(arguments) => arguments.run(&client()?, environment, cloud).await,
             Command::Tier(command) => command.run(&client()?, environment, cloud).await,
             Command::Transaction(command) => command.run(&client()?).await,
+            Command::State(command) => command.run(&client()?, environment.clock.wall()).await,
             Command::Cursor(command) => command.run(&client()?).await,
             Command::Checkpoint(command) => command.run(&client()?).await,
             Command::Resync(arguments) if arguments.follow => {

@@ -384,6 +384,7 @@ mod tests {
             network: Arc::new(OneNode::new()),
             tls: None,
             spans: None,
+            states: Arc::default(),
         }
     }
 

@@ -170,10 +170,20 @@ impl Checkpoints {
     }
 
     pub(crate) async fn listed(&self) -> Result<Listed, CallError> {
+        self.listed_by(self.leader()).await
+    }
+
+    /// Needs no majority, and may be outdated.
+    pub(crate) async fn listed_by_any_node(&self) -> Result<Listed, CallError> {
+        self.listed_by(Target::Follower(self.log.clone())).await
+    }
+
+    async fn listed_by(&self, target: Target) -> Result<Listed, CallError> {
         let log_id = self.log_id.load(Ordering::Relaxed);
-        let request = || v1::ListCheckpointsRequest { log: self.log.to_string(), log_id };
+        let is_local = !matches!(target, Target::Leader(_));
+        let request = || v1::ListCheckpointsRequest { log: self.log.to_string(), log_id, is_local };
         let call = |channel| async { CheckpointsClient::new(channel).list_checkpoints(request()).await };
-        let NodeResponse { address, value } = self.cluster.call(self.leader(), call).await?;
+        let NodeResponse { address, value } = self.cluster.call(target, call).await?;
         let v1::ListCheckpointsResponse { checkpoints, log_id, start, end, tombstones_from } = value;
         let is_inside = |checkpoint: &Checkpoint| (start..=end).contains(&checkpoint.offset.get());
         let checkpoints: Option<_> = checkpoints.into_iter().map(|it| it.try_into().ok().filter(is_inside)).collect();

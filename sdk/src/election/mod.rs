@@ -25,7 +25,7 @@ pub(crate) use lease::LeaseState;
 pub use lease::WriterLease;
 pub use watch::{WriterState, WriterWatch};
 
-use self::watch::Vacancy;
+use self::watch::{HANDOVER, Vacancy};
 use crate::{Client, LogRef, WriterError};
 
 impl Client {
@@ -38,7 +38,7 @@ impl Client {
     pub async fn campaign(&self, log: impl Into<LogRef<'_>>, name: &str) -> Result<WriterLease, WriterError> {
         let mut watch = self.watch_writer(log);
         loop {
-            match watch.vacancy().await? {
+            match watch.vacancy(name).await? {
                 (log, epoch, Vacancy::Free) => {
                     if let Some(lease) = WriterLease::acquire(self, log, name, epoch).await? {
                         return Ok(lease);
@@ -51,6 +51,12 @@ impl Client {
                 },
             }
         }
+    }
+
+    /// Deposes the leader of `log` in favour of the candidate `name`, whose [campaign](Self::campaign) has to run. The
+    /// other candidates leave it the first 2 s after the leader has stepped down.
+    pub async fn hand_over(&self, log: impl Into<LogRef<'_>>, name: &str) -> Result<(), WriterError> {
+        self.acquire_writer(log.into(), &format!("{HANDOVER}{name}")).await.map(drop)
     }
 
     /// Observes the writer of a log. Unless the log is named [by its id](LogRef::new), the first answer

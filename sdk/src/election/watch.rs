@@ -14,6 +14,12 @@ use crate::{LogError, LogRef, WriterError};
 /// Time for which a node holds a poll, in ms. A silent node is noticed only after it.
 const POLL_MS: u32 = 1_000;
 
+/// Beginning of the name of a holder that only reserves the leadership for the candidate whose name follows.
+pub(super) const HANDOVER: &str = "handover to ";
+
+/// Time for which the other candidates leave a vacancy to that one.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Writer of a log, as a [`WriterWatch`] reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriterState {
@@ -37,6 +43,8 @@ pub struct WriterWatch {
     session: Option<(v1::WriterSessionId, Option<Duration>)>,
     /// Epoch of a revoked lease that this candidate has fenced, and the time from which it cannot answer.
     fenced: Option<(u64, Duration)>,
+    /// Epoch of a handover to another candidate, and the time until which this one waits for it.
+    handover: Option<(u64, Duration)>,
     reported: Option<WriterState>,
 }
 
@@ -51,7 +59,16 @@ pub(super) enum Vacancy {
 impl WriterWatch {
     pub(super) fn new(cluster: &Arc<Cluster>, log: LogRef<'_>) -> Self {
         let (cluster, log_id) = (Arc::clone(cluster), log.id_on_wire());
-        Self { cluster, log: log.name().clone(), log_id, writer: None, session: None, fenced: None, reported: None }
+        Self {
+            cluster,
+            log: log.name().clone(),
+            log_id,
+            writer: None,
+            session: None,
+            fenced: None,
+            handover: None,
+            reported: None,
+        }
     }
 
     /// Returns the present writer on the first call, and afterwards waits for a change. Changes that
@@ -73,8 +90,8 @@ impl WriterWatch {
         }
     }
 
-    /// Waits until a candidate may act. Returns the log, and its epoch then.
-    pub(super) async fn vacancy(&mut self) -> Result<(LogRef<'_>, WriterEpoch, Vacancy), WriterError> {
+    /// Waits until the candidate `name` may act. Returns the log, and its epoch then.
+    pub(super) async fn vacancy(&mut self, name: &str) -> Result<(LogRef<'_>, WriterEpoch, Vacancy), WriterError> {
         self.writer = None;
         loop {
             let lease = self.writer.as_ref().and_then(|writer| writer.lease);
@@ -85,10 +102,11 @@ impl WriterWatch {
                 (Some(true), None) if lease.is_some_and(|lease| lease.is_revoked) => Some(Vacancy::Revoked),
                 _ => None,
             };
-            if let (Some(writer), Some(vacancy)) = (&self.writer, vacancy) {
+            let reserved = if matches!(vacancy, Some(Vacancy::Free)) { self.reserved_for_another(name) } else { None };
+            if let (Some(writer), Some(vacancy), None) = (&self.writer, vacancy, reserved) {
                 return Ok((LogRef::new(&self.log, LogId::new(self.log_id)), WriterEpoch::new(writer.epoch), vacancy));
             }
-            match left {
+            match reserved.or(left) {
                 Some(left) => {
                     Arc::clone(&self.cluster.environment.clock)
                         .timeout(left, self.advance())
@@ -98,6 +116,16 @@ impl WriterWatch {
                 None => self.advance().await?,
             }
         }
+    }
+
+    /// Time for which the present vacancy is still left to another candidate than `name`.
+    fn reserved_for_another(&mut self, name: &str) -> Option<Duration> {
+        let writer = self.writer.as_ref()?;
+        writer.holder.strip_prefix(HANDOVER).filter(|successor| *successor != name)?;
+        let now = self.cluster.now();
+        let known = self.handover.filter(|(epoch, _)| *epoch == writer.epoch);
+        let (_, until) = *self.handover.insert(known.unwrap_or((writer.epoch, now + HANDOVER_TIMEOUT)));
+        until.checked_sub(now).filter(|left| !left.is_zero())
     }
 
     /// Records that the holder of a [revoked](Vacancy::Revoked) lease was fenced. Each heartbeat that is

@@ -27,7 +27,7 @@ pub use logs::{AlterLogError, CreateLogError, DeleteLogError, LogError, TrimErro
 pub use placement::PlacementError;
 pub use read::{Divergence, ReadError};
 pub(crate) use refusal::{CallError, Refusal};
-pub use replica::{Lost, ProposeError, ReplicaError};
+pub use replica::{Lost, ProposeError, ReplicaError, StateDivergence};
 pub use request::{ClusterMismatch, Denial, FailedAttempt, RequestError};
 pub use topics::TopicError;
 pub use transactions::TransactionError;

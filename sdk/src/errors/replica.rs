@@ -4,10 +4,21 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::{CheckpointId, NameError, Offset, WriterEpoch};
+use quipu_protocol::{CheckpointId, NameError, Offset, OffsetRange, WriterEpoch};
 
-use super::{AppendError, CheckpointError, CreateLogError, LogError, ResyncError, WriterError};
+use super::{AppendError, CheckpointError, CreateLogError, CursorError, LogError, ResyncError, WriterError};
 use crate::{AppendId, ConfigError};
+
+/// Replicas of one log have had different states at the same offset.
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("the state of {} differs from that of other replicas since one of the offsets {offsets}", minority.join(", "))]
+pub struct StateDivergence {
+    /// Names of the replicas that did not have the most common state. If no state was the most common one, all of them.
+    pub minority: Vec<String>,
+    /// Records among which the difference began. The states were equal at the start, or it is 0. They
+    /// differed at the end.
+    pub offsets: OffsetRange,
+}
 
 /// Error of a [`Replica`](crate::Replica). Once it has stopped, its calls return the reason.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -30,6 +41,29 @@ pub enum ReplicaError {
     /// A checkpoint could not be read or written.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
+    /// The reports of the other replicas could not be read, so that no checkpoint was stored.
+    #[error(transparent)]
+    Reports(#[from] CursorError),
+    /// No checkpoint was stored, because its trial has failed.
+    #[error("the state at offset {offset} cannot be restored from its own image")]
+    Unrestorable {
+        /// Offset of the state.
+        offset: Offset,
+        /// Error of the state machine, or the difference.
+        #[source]
+        source: Arc<dyn Error + Send + Sync>,
+    },
+    /// No checkpoint was stored, because a divergence is not resolved.
+    #[error("{0}: stop the replicas that are wrong, and run `quipu state resolve`")]
+    Diverged(StateDivergence),
+    /// No checkpoint was stored, because no other replica has agreed with it.
+    #[error("the state at offset {offset} is not confirmed: {reason}")]
+    Unconfirmed {
+        /// Offset of the state.
+        offset: Offset,
+        /// What has prevented it.
+        reason: String,
+    },
     /// A campaign has failed.
     #[error(transparent)]
     Writer(#[from] WriterError),
@@ -42,11 +76,19 @@ pub enum ReplicaError {
         #[source]
         source: Arc<dyn Error + Send + Sync>,
     },
-    /// [`restore`](crate::StateMachine::restore) has failed.
+    /// [`restore`](crate::StateMachine::restore) has failed, and neither an older checkpoint nor the records can replace
+    /// this one.
     #[error("the state cannot be restored from checkpoint {checkpoint}")]
     Restore {
         /// Id of the checkpoint.
         checkpoint: CheckpointId,
+        /// Error of the state machine.
+        #[source]
+        source: Arc<dyn Error + Send + Sync>,
+    },
+    /// The state machine could not restore the image of an [`empty`](crate::StateMachine::empty) one.
+    #[error("the state cannot be emptied")]
+    Reset {
         /// Error of the state machine.
         #[source]
         source: Arc<dyn Error + Send + Sync>,
@@ -80,6 +122,8 @@ impl ReplicaError {
             Self::Log(error) => error.is_retryable(),
             Self::Checkpoint(error) => error.is_retryable() || matches!(error, CheckpointError::OtherUpload { .. }),
             Self::Writer(error) => error.is_retryable(),
+            Self::Reports(error) => error.is_retryable(),
+            Self::Unconfirmed { .. } => true,
             _ => false,
         }
     }
@@ -182,6 +226,12 @@ pub enum Lost {
     /// The leader has resigned.
     #[error("the leader has resigned")]
     Resigned,
+    /// The leader's replica has [stalled](crate::ReplicaBuilder::stall_timeout).
+    #[error("the replica has applied no record for {waited:.1?}")]
+    Stalled {
+        /// Time for which a method of the state machine, or a read, has not returned.
+        waited: Duration,
+    },
     /// The leader's replica has stopped.
     #[error("the replica has stopped: {0}")]
     Stopped(ReplicaError),

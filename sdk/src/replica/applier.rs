@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,8 +17,9 @@ use quipu_protocol::{ClusterId, LogId, Offset, Timestamp, point};
 use tokio::sync::mpsc;
 
 use super::blocking::{self, PipeReader};
+use super::comparison::{ComparisonPoints, Fingerprint};
 use super::state_lock::Locked;
-use super::{Image, Shared, StateMachine, View};
+use super::{BoxError, Shared, StateMachine, View};
 use crate::{CheckpointDownload, CheckpointError, ReadRecord, ReplicaError, ResyncPosition};
 
 /// Time after which a series of `apply` calls ends, so that reads and outputs get their turn.
@@ -30,10 +32,13 @@ const FEW_RECORDS: usize = 16;
 /// The only writer of a replica's state.
 pub(super) struct Applier<M: StateMachine> {
     shared: Arc<Shared<M>>,
+    /// Id of the cluster in the positions of the state.
+    pub(super) cluster: ClusterId,
     /// Position of the state; `None` while it is empty.
     pub(super) position: Option<ResyncPosition>,
-    /// Number of records between two comparisons, and the receiver of the fingerprints.
-    comparisons: Option<(u64, mpsc::Sender<(Offset, Image)>)>,
+    comparisons: Option<ComparisonPoints>,
+    /// True while it follows the log. Old records would pass the intervals of comparisons much faster than time does.
+    pub(super) is_live: bool,
     /// Number and size of the records since a checkpoint was restored or due.
     pub(super) since_checkpoint: (u64, u64),
     /// A state before this offset lacks records that key compaction has removed.
@@ -54,10 +59,19 @@ struct Series<O> {
 impl<M: StateMachine> Applier<M> {
     pub(super) const fn new(
         shared: Arc<Shared<M>>,
+        cluster: ClusterId,
         position: Option<ResyncPosition>,
-        comparisons: Option<(u64, mpsc::Sender<(Offset, Image)>)>,
+        comparisons: Option<ComparisonPoints>,
     ) -> Self {
-        Self { shared, position, comparisons, since_checkpoint: (0, 0), gaps_end: Offset::ZERO }
+        Self {
+            shared,
+            cluster,
+            position,
+            comparisons,
+            is_live: false,
+            since_checkpoint: (0, 0),
+            gaps_end: Offset::ZERO,
+        }
     }
 
     /// Offset of the next record to apply.
@@ -72,54 +86,79 @@ impl<M: StateMachine> Applier<M> {
     /// Applies `records`, which are the next ones.
     pub(super) async fn apply(&mut self, mut records: VecDeque<ReadRecord>) -> Result<(), ReplicaError> {
         while let Some(first) = records.front().map(|record| record.offset) {
-            let (log, clock) =
-                ((self.shared.cluster_id, self.shared.log_id), Arc::clone(&self.shared.environment().clock));
-            let until = self.comparisons.as_ref().map(|(every, _)| first.advance(every - first.get() % every));
-            let (gaps_end, is_in_gaps) = (self.gaps_end, first < self.gaps_end);
-            let until = if is_in_gaps { Some(gaps_end) } else { until };
-            let fingerprints =
-                self.comparisons.as_ref().filter(|_| !is_in_gaps).map(|(_, fingerprints)| fingerprints.clone());
-            let mut view = self.lock().await?;
-            let is_few = records.len() <= FEW_RECORDS;
-            let job = move || {
-                let series = view.apply(&mut records, log, until, &*clock)?;
-                view.is_valid &= view.next >= gaps_end;
-                // A replica that hashes too slowly leaves offsets out.
-                if let Some(Ok(place)) =
-                    fingerprints.as_ref().filter(|_| until == Some(view.next)).map(mpsc::Sender::try_reserve)
-                {
-                    place.send((view.next, view.machine.fingerprint()));
-                }
-                Ok::<_, ReplicaError>((series, records))
-            };
-            let environment = self.shared.environment();
-            let applied = if is_few {
-                blocking::in_place(environment, job).await
-            } else {
-                blocking::start(environment, job).await
-            };
-            let Some(applied) = applied else { return Err(self.panicked().await) };
+            let is_in_gaps = first < self.gaps_end;
+            let point = if is_in_gaps { None } else { self.next_point(first, &records) };
             let series;
-            (series, records) = applied?;
+            (series, records) = self.apply_series(records, point).await?;
+
             self.position = series.position.or(self.position);
             self.since_checkpoint.0 += series.outputs.len() as u64;
             self.since_checkpoint.1 += series.bytes;
-            self.shared.on_applied(self.next());
-            match is_in_gaps {
+            let next = self.next();
+            if let (Some(points), Some((_, timestamp, _))) = (&mut self.comparisons, series.outputs.last()) {
+                points.on_applied(*timestamp, point == Some(next));
+            }
+            self.shared.on_applied(next);
+            if is_in_gaps {
                 // These outputs stem from a state that the log never had.
-                true => self.shared.waiters.lock().skip_to(self.next()),
-                false => self.shared.waiters.lock().on_applied(series.outputs),
+                self.shared.waiters.lock().skip_to(next);
+            } else {
+                self.shared.waiters.lock().on_applied(series.outputs);
             }
             series.undecodable.map_or(Ok(()), Err)?;
         }
         Ok(())
     }
 
+    /// The next offset at which the state is compared.
+    fn next_point(&self, first: Offset, records: &VecDeque<ReadRecord>) -> Option<Offset> {
+        let points = self.comparisons.as_ref()?;
+        let interval = self.is_live.then(|| self.shared.hashes.lock().interval);
+        Some(points.next(first, records, interval))
+    }
+
+    /// Applies the first of `records`, at most up to the `point` of a comparison. Also returns the others.
+    async fn apply_series(
+        &self,
+        mut records: VecDeque<ReadRecord>,
+        point: Option<Offset>,
+    ) -> Result<(Series<M::Output>, VecDeque<ReadRecord>), ReplicaError> {
+        let environment = self.shared.environment();
+        let clock = Arc::clone(&environment.clock);
+        let log = (self.cluster, self.shared.log_id);
+        let gaps_end = self.gaps_end;
+        let is_in_gaps = records.front().is_some_and(|first| first.offset < gaps_end);
+        let until = if is_in_gaps { Some(gaps_end) } else { point };
+        let fingerprints = self.comparisons.as_ref().map(|points| points.fingerprints.clone());
+        let generation = self.shared.generation.load(Ordering::SeqCst);
+        let is_few = records.len() <= FEW_RECORDS;
+
+        let _changing = Changing::begin(&self.shared);
+        let mut view = self.lock().await?;
+        let job = move || {
+            let series = view.apply(&mut records, log, until, &*clock)?;
+            view.is_valid &= view.next >= gaps_end;
+            // A replica that hashes too slowly leaves offsets out.
+            if point == Some(view.next)
+                && let Some(Ok(place)) = fingerprints.as_ref().map(mpsc::Sender::try_reserve)
+            {
+                place.send(Fingerprint { offset: view.next, generation, image: view.machine.fingerprint() });
+            }
+            Ok((series, records))
+        };
+        let applied =
+            if is_few { blocking::in_place(environment, job).await } else { blocking::start(environment, job).await };
+        match applied {
+            Some(applied) => applied,
+            None => Err(self.panicked().await),
+        }
+    }
+
     /// Moves the state over the markers and aborted records before `next`, if there are any.
     pub(super) async fn skip_to(&mut self, next: Option<Offset>) -> Result<(), ReplicaError> {
         let Some(next) = next.filter(|next| *next > self.next() && *next >= self.gaps_end) else { return Ok(()) };
-        let position =
-            ResyncPosition { cluster: self.shared.cluster_id, log: self.shared.log_id, next, last_record: None };
+        let position = self.position_at(next);
+        let _changing = Changing::begin(&self.shared);
         let mut view = self.lock().await?;
         let Some(committed) = blocking::in_place(self.shared.environment(), move || view.commit(position)).await else {
             return Err(self.panicked().await);
@@ -141,13 +180,12 @@ impl<M: StateMachine> Applier<M> {
         on_chunk: impl FnMut(),
     ) -> Result<(), ReplicaError> {
         let (environment, checkpoint) = (self.shared.environment(), *download.checkpoint());
-        let (cluster, log) = (self.shared.cluster_id, self.shared.log_id);
-        let position = ResyncPosition { cluster, log, next: checkpoint.offset, last_record: None };
+        let position = self.position_at(checkpoint.offset);
         let (chunks, input) = blocking::pipe(environment);
         let mut view = self.lock().await?;
+        self.begin_generation();
         let job = move || {
-            let failed =
-                |source: super::BoxError| ReplicaError::Restore { checkpoint: checkpoint.id, source: source.into() };
+            let failed = |source: BoxError| ReplicaError::Restore { checkpoint: checkpoint.id, source: source.into() };
             let mut input = PipeReader::new(input);
             view.is_valid = false;
             view.machine.restore(&mut input).map_err(failed)?;
@@ -162,15 +200,54 @@ impl<M: StateMachine> Applier<M> {
             (downloading.await, blocking::start(environment, job).await)
         };
         downloaded?;
-        let Some(restored) = restored else { return Err(self.panicked().await) };
-        restored?;
+        let panicked = || ReplicaError::Restore {
+            checkpoint: checkpoint.id,
+            source: BoxError::from("restore has panicked").into(),
+        };
+        restored.ok_or_else(panicked)??;
         point!("replica-restored");
-        (self.position, self.since_checkpoint) = (Some(position), (0, 0));
-        self.gaps_end = Offset::ZERO;
+        environment.states.count(|totals| totals.restores += 1);
         self.shared.on_checkpoint_at(position.next);
+        self.on_replaced(position);
+        Ok(())
+    }
+
+    /// Replaces the state by the one before the log's first record.
+    pub(super) async fn reset(&mut self) -> Result<(), ReplicaError> {
+        let position = self.position_at(Offset::ZERO);
+        let mut view = self.lock().await?;
+        self.begin_generation();
+        let job = move || {
+            view.is_valid = false;
+            restore_empty(&mut view.machine).map_err(|source| ReplicaError::Reset { source: source.into() })?;
+            view.commit(position)
+        };
+        let Some(reset) = blocking::start(self.shared.environment(), job).await else {
+            return Err(self.panicked().await);
+        };
+        reset?;
+        point!("replica-reset");
+        self.on_replaced(position);
+        Ok(())
+    }
+
+    /// Forgets the hashes of a state that is about to be replaced. They say nothing about the new one.
+    fn begin_generation(&self) {
+        let mut hashes = self.shared.hashes.lock();
+        self.shared.generation.fetch_add(1, Ordering::SeqCst);
+        hashes.clear();
+    }
+
+    fn on_replaced(&mut self, position: ResyncPosition) {
+        self.position = Some(position);
+        self.since_checkpoint = (0, 0);
+        self.gaps_end = Offset::ZERO;
         self.shared.waiters.lock().skip_to(position.next);
         self.shared.on_applied(position.next);
-        Ok(())
+    }
+
+    fn position_at(&self, next: Offset) -> ResyncPosition {
+        ResyncPosition { cluster: self.cluster, log: self.shared.log_id, next, last_record: None }
     }
 
     /// Sends the chunks of a checkpoint to a [`PipeReader`], while that exists.
@@ -208,6 +285,28 @@ impl<M: StateMachine> Applier<M> {
     async fn panicked(&self) -> ReplicaError {
         ReplicaError::Panicked { offset: self.shared.view.read().await.next }
     }
+}
+
+/// A change of the state, from the wait for its lock to its end. One that lasts too long is a stall.
+struct Changing<M: StateMachine>(Arc<Shared<M>>);
+
+impl<M: StateMachine> Changing<M> {
+    fn begin(shared: &Arc<Shared<M>>) -> Self {
+        *shared.changing_since.lock() = Some(shared.now());
+        Self(Arc::clone(shared))
+    }
+}
+
+impl<M: StateMachine> Drop for Changing<M> {
+    fn drop(&mut self) {
+        *self.0.changing_since.lock() = None;
+    }
+}
+
+fn restore_empty<M: StateMachine>(machine: &mut M) -> Result<(), BoxError> {
+    let mut bytes = Vec::new();
+    machine.empty()?.image().write_to(&mut bytes)?;
+    machine.restore(&mut &bytes[..])
 }
 
 impl<M: StateMachine> View<M> {

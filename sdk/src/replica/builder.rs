@@ -1,27 +1,54 @@
 //! Configures and starts a replica.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use parking_lot::Mutex;
-use quipu_protocol::{LogConfig, LogId, LogName, Offset};
+use quipu_protocol::environment::HasStateStatus;
+use quipu_protocol::{ClusterId, LogConfig, LogId, LogName, Offset};
 use tokio::sync::{Notify, Semaphore, SetOnce, mpsc, watch};
 
 use super::applier::Applier;
 use super::barriers::SharedCalls;
+use super::comparison::ComparisonPoints;
 use super::follower::Follower;
+use super::hashes::Hashes;
 use super::proposer::Proposer;
 use super::state_lock::StateLock;
 use super::waiters::Waiters;
 use super::{
-    CheckpointPolicy, Inner, MAX_BATCHES, Progress, Replica, Shared, StateMachine, View, checkpointing, comparison,
-    progress,
+    CheckpointPolicy, ComparisonPolicy, Inner, MAX_BATCHES, Progress, Replica, Shared, StateMachine, StateReportKind,
+    View, checkpointing, comparison, health, progress,
 };
+use crate::checkpoints::Listed;
 use crate::config::within;
-use crate::{Client, CreateLogError, LogRef, ProducerConfig, ProposeError, ReplicaError, ResyncConfig};
+use crate::{
+    Client, ConfigError, CreateLogError, LogRef, ProducerConfig, ProposeError, ReplicaError, ResyncConfig,
+    ResyncPosition, ResyncSession,
+};
 
 /// Number of fingerprints that wait to be hashed.
 const QUEUED_FINGERPRINTS: usize = 2;
+
+/// Time after which a replica starts with its local data, if no majority has answered.
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The policies under which a simulation reaches checkpoints and comparisons.
+const EXERCISED_CHECKPOINTS: CheckpointPolicy =
+    CheckpointPolicy { records: 5, bytes: 64 << 10, pause: Duration::from_millis(500) };
+const EXERCISED_COMPARISONS: ComparisonPolicy = ComparisonPolicy { records: 4, interval: Duration::from_millis(400) };
+
+/// The way in which a replica begins.
+enum Beginning {
+    /// A majority has answered.
+    Resync(Box<ResyncSession>),
+    /// The state is on the local disk.
+    At(ResyncPosition),
+    /// The state is empty, and one node of this cluster has the log.
+    FromOneNode(ClusterId, Listed),
+}
 
 /// A replica to start; see [`Client::replica`].
 #[must_use = "a replica runs only once it is started"]
@@ -33,7 +60,9 @@ pub struct ReplicaBuilder<M> {
     name: String,
     create: Option<LogConfig>,
     checkpoints: Option<CheckpointPolicy>,
-    compare_every: Option<u64>,
+    comparisons: Option<ComparisonPolicy>,
+    stall_timeout: Duration,
+    is_damaged: bool,
     producer: ProducerConfig,
 }
 
@@ -50,14 +79,16 @@ impl Client {
             name: format!("replica-{:012x}", self.cluster().environment.random.next() >> 16),
             create: None,
             checkpoints: Some(CheckpointPolicy::default()),
-            compare_every: Some(100_000),
+            comparisons: Some(ComparisonPolicy::default()),
+            stall_timeout: Duration::from_secs(30),
+            is_damaged: false,
             producer: ProducerConfig::default(),
         }
     }
 }
 
 impl<M: StateMachine> ReplicaBuilder<M> {
-    /// Sets the name that operators and other replicas see: 1 to 242 bytes that no other replica of the
+    /// Sets the name that operators and other replicas see: 1 to 237 bytes that no other replica of the
     /// log has. Default: a random one.
     pub fn name(self, name: impl Into<String>) -> Self {
         Self { name: name.into(), ..self }
@@ -75,11 +106,25 @@ impl<M: StateMachine> ReplicaBuilder<M> {
         Self { checkpoints: policy.into(), ..self }
     }
 
-    /// [Compares](Replica::diverged) the state with other replicas at each multiple of this offset; `None`
-    /// for never. Default: 100,000, at least 1. Each comparison writes the
-    /// [`fingerprint`](StateMachine::fingerprint) once.
-    pub fn compare_every(self, records: impl Into<Option<u64>>) -> Self {
-        Self { compare_every: records.into(), ..self }
+    /// Sets when the state is [compared](Replica::diverged) with other replicas. Default: [`ComparisonPolicy::default`].
+    /// Each comparison writes the [`fingerprint`](StateMachine::fingerprint) once.
+    ///
+    /// With `None` it never is. A checkpoint then only has to pass [`restore`](StateMachine::restore) without an error,
+    /// so that one wrong state can replace all right ones.
+    pub fn comparisons(self, policy: impl Into<Option<ComparisonPolicy>>) -> Self {
+        Self { comparisons: policy.into(), ..self }
+    }
+
+    /// Sets the time after which a replica counts as stalled if an `apply`, a `commit` or a read has not returned. It then
+    /// loses its leadership, is not ready, and reports that. Default: 30 s, at least 10 ms.
+    pub fn stall_timeout(self, timeout: Duration) -> Self {
+        Self { stall_timeout: timeout, ..self }
+    }
+
+    /// Declares that the state at the machine's [`position`](StateMachine::position) is damaged. The replica checks that
+    /// position against the log as usual, and then [rebuilds](Replica::rebuild) the state before it applies a record.
+    pub fn damaged(self) -> Self {
+        Self { is_damaged: true, ..self }
     }
 
     /// Sets the compression, the sizes of batches and the `delivery_timeout` of proposals. `linger`,
@@ -91,74 +136,174 @@ impl<M: StateMachine> ReplicaBuilder<M> {
     /// Starts the replica. It catches up in the background: [`Replica::progress`] shows how far it is, and
     /// proposals and linearizable reads wait for it.
     ///
+    /// If no majority of the log's replicas answers within 5 s, it starts with what it has: a state with a
+    /// [`position`](StateMachine::position), or else the records of one node. [`Replica::peek`] then works, and the
+    /// progress is [`Waiting`](Progress::Waiting). The errors below may then [stop](Replica::stopped) it later.
+    ///
     /// # Errors
     /// If the cluster does not answer, the log does not exist, or the state cannot be brought up to date.
-    pub async fn start(self) -> Result<Replica<M>, ReplicaError> {
+    pub async fn start(mut self) -> Result<Replica<M>, ReplicaError> {
         self.validate()?;
-        let Self { client, log, log_id, machine, name, create, checkpoints, compare_every, producer } = self;
-        let (cursor, resync) = (comparison::cursor_of(&name)?, ResyncConfig { name: name.parse()?, follow: false });
-        if let Some(config) = create.filter(|_| log_id.is_none()) {
-            match client.create_log(&log, config).await {
-                Ok(_) | Err(CreateLogError::Exists { .. }) => {}
-                Err(error) => return Err(ReplicaError::Create(error.into())),
-            }
+        // This kind has the longest name.
+        StateReportKind::Unconfirmed.cursor_of(&self.name)?;
+        let resync = ResyncConfig { name: self.name.parse()?, follow: false };
+        let states = Arc::clone(&self.client.cluster().environment.states);
+        if states.is_exercised() {
+            self.checkpoints = self.checkpoints.and(Some(EXERCISED_CHECKPOINTS));
+            self.comparisons = self.comparisons.and(Some(EXERCISED_COMPARISONS));
         }
-        let (position, began) = (machine.position(), client.cluster().now());
-        let named = log_id.map_or((&log).into(), |id| LogRef::new(&log, id));
-        let mut session = client.resync(named, position, resync.clone()).await?;
+        let began = self.client.cluster().now();
+        let position = self.machine.position();
+        let log = self.log_id.map_or((&self.log).into(), |id| LogRef::new(&self.log, id));
+        let beginning = begin(&self.client, log, self.create, position, resync.clone()).await?;
+        let (cluster_id, log_id) = match &beginning {
+            Beginning::Resync(session) => (session.plan().cluster, session.plan().log),
+            Beginning::At(position) => (position.cluster, position.log),
+            Beginning::FromOneNode(cluster, listed) => (*cluster, listed.log),
+        };
+
+        let Self { checkpoints, comparisons, .. } = self;
+        let shared = Arc::new(self.into_shared(log_id, position, resync));
+        let (sender, fingerprints) = mpsc::channel(QUEUED_FINGERPRINTS);
+        let points = comparisons.map(|policy| ComparisonPoints::new(policy, sender));
+        let applier = Applier::new(Arc::clone(&shared), cluster_id, position, points);
+        let mut follower = Follower { shared: Arc::clone(&shared), applier, checkpoints };
+        let session = match beginning {
+            Beginning::Resync(mut session) => {
+                shared.report_resync(&mut session);
+                Some(*session)
+            }
+            Beginning::At(_) => None,
+            Beginning::FromOneNode(_, listed) => {
+                Box::pin(follower.catch_up_locally(&listed)).await?;
+                None
+            }
+        };
+
+        let stopping = Arc::clone(&shared);
+        let end = async move { ProposeError::Stopped(stopping.stopped.wait().await.clone()) };
+        let proposer = Proposer::start(&shared, None, end)?;
+        let spawn = |name, task| shared.environment().tasks.spawn(name, task);
+        let mut tasks = vec![
+            spawn("replica-follower", Box::pin(follower.run(session, began))),
+            spawn("replica-barriers", Box::pin(Arc::clone(&shared).request_barriers())),
+            spawn("replica-progress", Box::pin(progress::run(Arc::clone(&shared)))),
+            spawn("replica-stalls", Box::pin(health::watch_for_stalls(Arc::clone(&shared)))),
+            spawn("replica-problems", Box::pin(health::report_problems(Arc::clone(&shared)))),
+        ];
+        if let Some(policy) = comparisons {
+            tasks.push(spawn(
+                "replica-comparison",
+                Box::pin(comparison::run(Arc::clone(&shared), policy, fingerprints)),
+            ));
+            states.count(|totals| totals.with_comparisons += 1);
+        }
+        if let Some(policy) = checkpoints {
+            tasks.push(spawn("replica-checkpoints", Box::pin(checkpointing::run(Arc::clone(&shared), policy))));
+            states.count(|totals| totals.with_checkpoints += 1);
+        }
+        let with_status: Arc<dyn HasStateStatus> = shared.clone();
+        states.add(Arc::downgrade(&with_status));
+        Ok(Replica { inner: Arc::new(Inner { shared, proposer, tasks: Mutex::new(tasks) }) })
+    }
+
+    fn into_shared(self, log_id: LogId, position: Option<ResyncPosition>, resync: ResyncConfig) -> Shared<M> {
         let next = position.map_or(Offset::ZERO, |position| position.next);
-        let shared = Arc::new(Shared {
-            client,
-            log,
-            cluster_id: session.plan().cluster,
-            log_id: session.plan().log,
-            producer,
+        let mut hashes = Hashes::default();
+        hashes.interval = self.comparisons.unwrap_or_default().interval;
+        Shared {
+            client: self.client,
+            log: self.log,
+            log_id,
+            name: self.name,
+            producer: self.producer,
             resync,
-            view: StateLock::new(View { machine, next, is_valid: true }),
+            view: StateLock::new(View { machine: self.machine, next, is_valid: true }),
             applied: watch::Sender::new(next),
             known_end: AtomicU64::new(next.get()),
             news: Notify::new(),
             waiters: Mutex::new(Waiters::new(next)),
             batches: Arc::new(Semaphore::new(MAX_BATCHES.into())),
             barriers: SharedCalls::new(),
-            progress: watch::Sender::new(Progress::of(&mut session, next)),
+            progress: watch::Sender::new(Progress::Waiting { next }),
             watched: Notify::new(),
             current_at_micros: AtomicU64::new(0),
             checkpointed: AtomicU64::new(next.get()),
             checkpoint_due: Notify::new(),
             upload: Semaphore::new(1),
-            is_closing: false.into(),
-            divergence: SetOnce::new(),
+            unconfirmed: Mutex::default(),
+            is_compared: self.comparisons.is_some(),
+            generation: AtomicU64::new(0),
+            hashes: Mutex::new(hashes),
+            divergence: watch::Sender::new(None),
+            is_outvoted: false.into(),
+            has_seen_divergence: false.into(),
+            changing_since: Mutex::default(),
+            stall_timeout: self.stall_timeout,
+            problem_changed: Notify::new(),
+            must_rebuild: self.is_damaged.into(),
             leases: Mutex::default(),
+            is_closing: false.into(),
             stopped: SetOnce::new(),
-        });
-        let stopping = Arc::clone(&shared);
-        let end = async move { ProposeError::Stopped(stopping.stopped.wait().await.clone()) };
-        let proposer = Proposer::start(&shared, None, end)?;
-
-        let (sender, fingerprints) = mpsc::channel(QUEUED_FINGERPRINTS);
-        let applier = Applier::new(Arc::clone(&shared), position, compare_every.map(|every| (every, sender)));
-        let follower = Follower { shared: Arc::clone(&shared), applier, checkpoints };
-        let spawn = |name, task| shared.environment().tasks.spawn(name, task);
-        let mut tasks = vec![
-            spawn("replica-follower", Box::pin(follower.run(session, began))),
-            spawn("replica-barriers", Box::pin(Arc::clone(&shared).request_barriers())),
-            spawn("replica-progress", Box::pin(progress::run(Arc::clone(&shared)))),
-            spawn("replica-comparison", Box::pin(comparison::run(Arc::clone(&shared), cursor, fingerprints))),
-        ];
-        if let Some(policy) = checkpoints {
-            tasks.push(spawn("replica-checkpoints", Box::pin(checkpointing::run(Arc::clone(&shared), policy))));
         }
-        Ok(Replica { inner: Arc::new(Inner { shared, proposer, tasks: Mutex::new(tasks) }) })
     }
 
-    fn validate(&self) -> Result<(), crate::ConfigError> {
-        let positive = |field, value: Option<u64>| {
-            within(field, value.map_or(1, |value| usize::try_from(value).unwrap_or(usize::MAX)), 1, usize::MAX)
-        };
-        positive("compare_every", self.compare_every)?;
-        positive("records", self.checkpoints.map(|policy| policy.records))?;
-        positive("bytes", self.checkpoints.map(|policy| policy.bytes))?;
+    fn validate(&self) -> Result<(), ConfigError> {
+        let size = |value: u128| usize::try_from(value).unwrap_or(usize::MAX);
+        if let Some(policy) = self.comparisons {
+            within("records of comparisons", size(policy.records.into()), 1, usize::MAX)?;
+            within("interval of comparisons, in ms", size(policy.interval.as_millis()), 1, 3_600_000)?;
+        }
+        if let Some(policy) = self.checkpoints {
+            within("records", size(policy.records.into()), 1, usize::MAX)?;
+            within("bytes", size(policy.bytes.into()), 1, usize::MAX)?;
+        }
+        within("stall_timeout, in ms", size(self.stall_timeout.as_millis()), 10, usize::MAX)?;
         self.producer.validate()
     }
+}
+
+/// Begins a resync session. If that takes long, looks for local data meanwhile.
+async fn begin(
+    client: &Client,
+    log: LogRef<'_>,
+    create: Option<LogConfig>,
+    position: Option<ResyncPosition>,
+    resync: ResyncConfig,
+) -> Result<Beginning, ReplicaError> {
+    let with_majority = async {
+        // A state on disk belongs to a log that has existed. A new one would hide that it is gone.
+        if let Some(config) = create.filter(|_| log.id().is_none() && position.is_none()) {
+            match client.create_log(log.name(), config).await {
+                Ok(_) | Err(CreateLogError::Exists { .. }) => {}
+                Err(error) => return Err(ReplicaError::Create(error.into())),
+            }
+        }
+        Ok(Beginning::Resync(Box::new(client.resync(log, position, resync).await?)))
+    };
+    let mut with_majority = pin!(with_majority);
+    let clock = &client.cluster().environment.clock;
+    let gives_up_early = client.cluster().config.retry_timeout <= MAJORITY_TIMEOUT;
+    let locally = async || {
+        if let Some(position) = position {
+            return Some(Beginning::At(position));
+        }
+        let listed = client.checkpoints(log).listed_by_any_node().await.ok()?;
+        Some(Beginning::FromOneNode(client.cluster().id()?, listed))
+    };
+    let after_a_while = async {
+        clock.sleep(MAJORITY_TIMEOUT).await;
+        locally().await
+    };
+    let beginning = tokio::select! {
+        biased;
+        beginning = &mut with_majority => match beginning {
+            // The client gives up earlier than that.
+            Err(error) if error.is_retryable() && gives_up_early => locally().await.ok_or(error)?,
+            beginning => return beginning,
+        },
+        Some(beginning) = after_a_while => beginning,
+    };
+    tracing::warn!(%log, "no majority answers: a replica starts with its local data, and waits");
+    Ok(beginning)
 }

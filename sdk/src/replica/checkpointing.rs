@@ -1,15 +1,24 @@
 //! Writes checkpoints of a replica's state. The log lets one replica write at a time.
+//!
+//! ```text
+//!   image ─┬─▶ upload ──┬─▶ another replica agrees ─▶ commit
+//!          └─▶ trial ───┘
+//! ```
 
 use std::io::{self, BufWriter, Write as _};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::future::join;
 use quipu_protocol::{Checkpoint, Offset};
 use tokio::sync::oneshot;
 
 use super::blocking::{self, PipeWriter};
-use super::{Image, Shared, StateMachine};
+use super::confirmation::try_restore;
+use super::hashes::{self, Hash};
+use super::{BoxError, Image, Shared, StateMachine};
 use crate::{CheckpointError, CheckpointUpload, ReplicaError};
 
 /// Shortest delay before a checkpoint that was not written is tried again.
@@ -33,6 +42,18 @@ impl Default for CheckpointPolicy {
     }
 }
 
+/// The state at one offset, with all that its checkpoint needs.
+struct Candidate<M> {
+    offset: Offset,
+    /// See [`Shared::generation`].
+    generation: u64,
+    image: Image,
+    /// `None` if the replica takes part in no comparison.
+    fingerprint: Option<Image>,
+    /// The state machine of the trial.
+    empty: M,
+}
+
 /// Writes the checkpoints that are due.
 pub(super) async fn run<M: StateMachine>(shared: Arc<Shared<M>>, policy: CheckpointPolicy) {
     loop {
@@ -45,7 +66,7 @@ pub(super) async fn run<M: StateMachine>(shared: Arc<Shared<M>>, policy: Checkpo
         if shared.stopped.initialized() {
             return;
         }
-        if !matches!(error, ReplicaError::Checkpoint(CheckpointError::OtherUpload { .. })) {
+        if !matches!(error, ReplicaError::Checkpoint(CheckpointError::OtherUpload { .. }) | ReplicaError::Diverged(_)) {
             let error = &error as &dyn std::error::Error;
             tracing::warn!(log = %shared.log, error, "no checkpoint was written; it will be tried again");
         }
@@ -63,30 +84,40 @@ impl<M: StateMachine> Shared<M> {
     ) -> Result<Option<Checkpoint>, ReplicaError> {
         // In a task of its own: an upload that is left behind would block all replicas for minutes.
         let (shared, (report, outcome)) = (Arc::clone(self), oneshot::channel());
-        let task = async move { drop(report.send(shared.upload(needed_from).await)) };
+        let task = async move {
+            let written = shared.upload(needed_from).await;
+            match &written {
+                Ok(_) => shared.set_unconfirmed(None),
+                Err(error @ (ReplicaError::Unrestorable { .. } | ReplicaError::Unconfirmed { .. })) => {
+                    shared.set_unconfirmed(Some(error));
+                }
+                Err(_) => {}
+            }
+            drop(report.send(written));
+        };
         self.environment().tasks.spawn("replica-upload", Box::pin(task)).detach();
         outcome.await.unwrap_or(Err(ReplicaError::Closed))
     }
 
     async fn upload(&self, needed_from: Option<Offset>) -> Result<Option<Checkpoint>, ReplicaError> {
         let _turn = self.unless_stopped(self.upload.acquire()).await?;
-        let view = self.valid_view().await?;
-        let offset = view.next;
-        let image = blocking::start(self.environment(), move || view.machine.image()).await;
-        let image = image.ok_or(ReplicaError::Panicked { offset })?;
+        let candidate = self.candidate().await?;
+        let offset = candidate.offset;
+        self.unless_stopped(self.check_no_divergence()).await??;
         let checkpoints = self.client.checkpoints(self.log());
         let Some(upload) = checkpoints.upload_exclusively(offset, needed_from.unwrap_or(offset)).await? else {
             self.on_checkpoint_at(offset);
             return Ok(None);
         };
         let id = upload.id();
-        let error = match self.unless_stopped(self.write(image, upload)).await {
+        let error = match self.unless_stopped(self.confirm_and_commit(candidate, upload)).await {
             Ok(Ok(checkpoint)) => {
+                self.environment().states.count(|totals| totals.checkpoints += 1);
+                self.has_seen_divergence.store(false, Ordering::Relaxed);
                 self.on_checkpoint_at(offset);
                 return Ok(Some(checkpoint));
             }
-            Ok(Err(error)) => error.into(),
-            Err(stopped) => stopped,
+            Ok(Err(error)) | Err(error) => error,
         };
         // If this fails too, the upload expires.
         let _ = checkpoints.abort_upload(id).await;
@@ -98,17 +129,79 @@ impl<M: StateMachine> Shared<M> {
         self.checkpointed.fetch_max(offset.get(), Ordering::Relaxed);
     }
 
-    async fn write(&self, image: Image, mut upload: CheckpointUpload) -> Result<Checkpoint, CheckpointError> {
-        let (output, mut chunks) = blocking::pipe(self.environment());
-        let written = blocking::start(self.environment(), move || {
+    async fn candidate(&self) -> Result<Candidate<M>, ReplicaError> {
+        let view = self.valid_view().await?;
+        let offset = view.next;
+        let generation = self.generation.load(Ordering::SeqCst);
+        let is_compared = self.is_compared;
+        let take = move || {
+            let empty = view.machine.empty()?;
+            let fingerprint = is_compared.then(|| view.machine.fingerprint());
+            Ok(Candidate { offset, generation, image: view.machine.image(), fingerprint, empty })
+        };
+        let taken = blocking::start(self.environment(), take).await.ok_or(ReplicaError::Panicked { offset })?;
+        taken.map_err(|source: BoxError| ReplicaError::Unrestorable { offset, source: source.into() })
+    }
+
+    async fn confirm_and_commit(
+        &self,
+        Candidate { offset, generation, image, fingerprint, empty }: Candidate<M>,
+        mut upload: CheckpointUpload,
+    ) -> Result<Checkpoint, ReplicaError> {
+        let unrestorable = |source: BoxError| {
+            self.note_fault(format!("the state at offset {offset} cannot be restored from its image: {source}"));
+            ReplicaError::Unrestorable { offset, source: source.into() }
+        };
+        let restored = self.write_and_restore(image, empty, &mut upload).await?.map_err(unrestorable)?;
+        self.environment().states.count(|totals| totals.restores += 1);
+
+        if let Some(fingerprint) = fingerprint {
+            let hashed = blocking::start(self.environment(), || hashes::hash(fingerprint)).await;
+            let hash = hashed.ok_or(ReplicaError::Panicked { offset })?.map_err(CheckpointError::from)?;
+            if restored != Some(hash) {
+                let reason = "the restored state has another fingerprint: restore misses a part of the state, or equal \
+                              states write different fingerprints";
+                return Err(unrestorable(reason.into()));
+            }
+            self.await_agreement(offset, generation).await?;
+        }
+        Ok(upload.finish().await?.checkpoint)
+    }
+
+    /// Writes `image` to `upload`, and restores the same bytes into `empty`. Returns the result of that trial.
+    async fn write_and_restore(
+        &self,
+        image: Image,
+        empty: M,
+        upload: &mut CheckpointUpload,
+    ) -> Result<Result<Option<Hash>, BoxError>, CheckpointError> {
+        let environment = self.environment();
+        let (output, mut chunks) = blocking::pipe(environment);
+        let written = blocking::start(environment, move || {
             let mut output = BufWriter::with_capacity(PipeWriter::CHUNK_BYTES, PipeWriter(output));
             image.write_to(&mut output)?;
             output.flush()
         });
-        while let Some(chunk) = chunks.recv().await {
-            upload.write(&chunk).await?;
-        }
-        written.await.unwrap_or_else(|| Err(io::Error::other("the image has panicked")))?;
-        Ok(upload.finish().await?.checkpoint)
+        let (to_trial, input) = blocking::pipe(environment);
+        let is_compared = self.is_compared;
+        let trial = async move { blocking::start(environment, move || try_restore(empty, input, is_compared)).await };
+
+        let feed = async move {
+            while let Some(chunk) = chunks.recv().await {
+                if !chunk.is_empty() && to_trial.send(chunk.clone()).await.is_err() {
+                    // The trial has failed.
+                    return Ok(());
+                }
+                upload.write(&chunk).await?;
+            }
+            written.await.unwrap_or_else(|| Err(io::Error::other("the image has panicked")))?;
+            // An empty chunk marks the end.
+            let _ = to_trial.send(Bytes::new()).await;
+            Ok::<_, CheckpointError>(())
+        };
+        let (fed, restored) =
+            if environment.tasks.has_threads() { join(feed, trial).await } else { (feed.await, trial.await) };
+        fed?;
+        Ok(restored.unwrap_or_else(|| Err("restore has panicked".into())))
     }
 }

@@ -1,166 +1,357 @@
 //! Compares the states of a log's replicas.
 //!
-//! Each replica hashes its state at the same offsets, and keeps its last hashes in a cursor of its own.
-//! After each one, it reads the cursors of the others:
+//! All replicas hash their states at the same offsets, without a message between them:
 //!
-//! ```text
-//!   offset   100   200   300   400
-//!   here     a1    b2    c3    d4
-//!   there    a1    b2    77    e5     the difference began in 200..300
-//! ```
+//! - at each multiple of a number of records;
+//! - after the first record of each interval of time, by the timestamps of the records;
+//! - at the log's end, once no record has arrived for an interval.
 //!
-//! The metadata of a cursor has 24 bytes for each hash, oldest first: the offset, little-endian, and the
-//! first 16 bytes of the fingerprint's BLAKE3 hash.
+//! Each one reports its hashes, and then reads those of the others. So the later one of two sees both. If states differ,
+//! it reports the minority as diverged. On a quiet log, the others learn that at their next look at the reports.
+//!
+//! During a divergence all replicas repeat their reports. Those that nobody repeats are deleted, so that a process which
+//! has crashed and returned under another name does not vote twice.
 
-use std::collections::BTreeMap;
-use std::io::{self, BufWriter};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use quipu_protocol::{CursorName, NameError, Offset, OffsetRange};
+use quipu_protocol::{Offset, OffsetRange, Timestamp};
 use tokio::sync::mpsc;
 
+use super::hashes::{self, Hashes, Verdict};
+use super::reports::{StateReport, StateReportKind};
 use super::{Image, Shared, StateMachine, blocking};
-use crate::CursorError;
+use crate::{CursorError, ReadRecord, ReplicaError, StateDivergence};
 
-/// Prefix of the names of the cursors.
-const PREFIX: &str = "state-hashes/";
-/// Number of hashes in a cursor.
-const KEPT_HASHES: usize = 32;
-/// Number of cursors that a log keeps. Those of replicas that are gone fall behind, and are deleted.
-const KEPT_CURSORS: usize = 32;
-const OFFSET_BYTES: usize = 8;
-const HASH_BYTES: usize = 16;
+/// An interval is doubled until it is this many times as long as the hashing of the state.
+const INTERVAL_PER_HASHING: u32 = 50;
+/// Largest factor by which an interval is stretched.
+const MAX_STRETCH: u32 = 16;
+/// Number of intervals between two looks at the reports, on a quiet log.
+const QUIET_INTERVALS: u32 = 8;
+/// The same after a failure, and during a divergence.
+const URGENT_INTERVALS: u32 = 2;
+/// Number of intervals within which each running replica has noticed a divergence or its end, and has reported again.
+pub(super) const NOTICE_INTERVALS: u32 = QUIET_INTERVALS + 2 * URGENT_INTERVALS;
+/// Age at which the report of a divergence is renewed, so that its cursor does not expire. In ms.
+const RENEWAL_MS: i64 = 3_600_000;
 
-/// Two replicas have different states at the same offset. It does not tell which one is wrong.
-#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
-#[display("the state differs from that of replica {other:?} since one of the offsets {offsets}")]
-pub struct StateDivergence {
-    /// Name of the other replica.
-    pub other: String,
-    /// Records among which the difference began. The states were equal at the start, or it is 0. They
-    /// differed at the end.
-    pub offsets: OffsetRange,
+/// Conditions under which the replicas of a log compare their states. All of them need the same policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ComparisonPolicy {
+    /// States are compared at each multiple of this offset. Default: 100,000, at least 1.
+    pub records: u64,
+    /// States that have changed are also compared after this time. Default: 2 s, from 1 ms to an hour. It is stretched, to
+    /// at most 16 times as long, if the hashing would take more than 2 % of it.
+    pub interval: Duration,
 }
 
-/// The last hashes of one replica.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Hashes(BTreeMap<Offset, [u8; HASH_BYTES]>);
+impl Default for ComparisonPolicy {
+    fn default() -> Self {
+        Self { records: 100_000, interval: Duration::from_secs(2) }
+    }
+}
 
-/// Name of the cursor of the replica `name`.
-pub(super) fn cursor_of(name: &str) -> Result<CursorName, NameError> {
-    format!("{PREFIX}{name}").parse()
+/// A state that waits to be hashed.
+pub(super) struct Fingerprint {
+    pub(super) offset: Offset,
+    /// See [`Shared::generation`].
+    pub(super) generation: u64,
+    pub(super) image: Image,
+}
+
+/// Finds the offsets at which a series of records has to end for a comparison.
+pub(super) struct ComparisonPoints {
+    records: u64,
+    pub(super) fingerprints: mpsc::Sender<Fingerprint>,
+    /// Timestamp of the last applied record.
+    previous: Option<Timestamp>,
+    /// Timestamp of the last record that has begun an interval. Writers whose clocks differ may begin it several times.
+    compared: Option<Timestamp>,
+}
+
+impl ComparisonPoints {
+    pub(super) const fn new(policy: ComparisonPolicy, fingerprints: mpsc::Sender<Fingerprint>) -> Self {
+        Self { records: policy.records, fingerprints, previous: None, compared: None }
+    }
+
+    /// Returns the first point after the `first` of `records`. Without an `interval`, their times do not count.
+    pub(super) fn next(&self, first: Offset, records: &VecDeque<ReadRecord>, interval: Option<Duration>) -> Offset {
+        let multiple = first.advance(self.records - first.get() % self.records);
+        let Some(interval) = interval else { return multiple };
+        let interval_ms = i64::try_from(interval.as_millis()).unwrap_or(i64::MAX).max(1);
+        let number_of = |time: Timestamp| time.get().div_euclid(interval_ms);
+        let compared = self.compared.map(number_of);
+        let mut previous = self.previous.map(number_of);
+        for record in records.iter().take_while(|record| record.offset < multiple) {
+            let number = number_of(record.timestamp);
+            if previous.is_some_and(|previous| number > previous) && Some(number) != compared {
+                return record.offset.next();
+            }
+            previous = Some(number);
+        }
+        multiple
+    }
+
+    /// Notes the `last` record of a series, and whether that `is_at_point`.
+    pub(super) const fn on_applied(&mut self, last: Timestamp, is_at_point: bool) {
+        self.previous = Some(last);
+        if is_at_point {
+            self.compared = Some(last);
+        }
+    }
 }
 
 /// Hashes each fingerprint, and compares it.
 pub(super) async fn run<M: StateMachine>(
     shared: Arc<Shared<M>>,
-    cursor: CursorName,
-    mut fingerprints: mpsc::Receiver<(Offset, Image)>,
+    policy: ComparisonPolicy,
+    mut fingerprints: mpsc::Receiver<Fingerprint>,
 ) {
-    let mut own = Hashes::default();
-    while let Some((offset, fingerprint)) = fingerprints.recv().await {
-        let Some(Ok(hash)) = blocking::start(shared.environment(), || hash(fingerprint)).await else {
-            tracing::warn!(log = %shared.log, %offset, "the fingerprint of the state could not be written");
-            continue;
+    let clock = &shared.environment().clock;
+    if shared.caught_up().await.is_err() {
+        return;
+    }
+    // The first report makes the others wait for this replica before they store a checkpoint.
+    let mut is_reported = false;
+    let mut last_attempt = shared.now();
+    loop {
+        let interval = shared.hashes.lock().interval;
+        // A commit takes up to a second, and includes the earlier hashes. But a replica that is silent counts as gone.
+        let is_overdue = shared.now().saturating_sub(last_attempt) >= interval;
+        if !is_reported && (fingerprints.is_empty() || is_overdue) {
+            is_reported = shared.report_and_compare().await;
+            last_attempt = shared.now();
+        }
+        let has_open_question = !is_reported || shared.divergence.borrow().is_some();
+        let pause = interval * if has_open_question { URGENT_INTERVALS } else { QUIET_INTERVALS };
+        let fingerprint = tokio::select! {
+            biased;
+            _ = shared.stopped.wait() => return,
+            Some(fingerprint) = fingerprints.recv() => Some(fingerprint),
+            fingerprint = shared.fingerprint_once_quiet() => fingerprint,
+            () = clock.sleep(pause) => None,
         };
-        own.add(offset, hash);
-        // A commit takes up to a second, and includes the earlier hashes.
-        if fingerprints.is_empty()
-            && let Err(error) = compare(&shared, &cursor, &own, offset).await
-        {
-            tracing::warn!(log = %shared.log, %offset, %error, "the state was not compared with other replicas");
-        }
+        is_reported = match fingerprint {
+            Some(fingerprint) => {
+                shared.add_hash_of(fingerprint, policy).await;
+                false
+            }
+            None if has_open_question => false,
+            // Its report may have been deleted, and another replica may have found a divergence.
+            None => shared.compare().await.is_ok_and(|reports| shared.own_hashes_in(&reports).is_some()),
+        };
     }
 }
 
-fn hash(fingerprint: Image) -> io::Result<[u8; HASH_BYTES]> {
-    let mut output = BufWriter::with_capacity(64 << 10, blake3::Hasher::new());
-    fingerprint.write_to(&mut output)?;
-    let mut hash = [0; HASH_BYTES];
-    output.into_inner()?.finalize_xof().fill(&mut hash);
-    Ok(hash)
-}
+impl<M: StateMachine> Shared<M> {
+    /// Waits until the state has been at an offset without a hash for a whole interval.
+    async fn fingerprint_once_quiet(&self) -> Option<Fingerprint> {
+        let mut applied = self.applied.subscribe();
+        loop {
+            let offset = *applied.borrow_and_update();
+            let (hashed, interval) = {
+                let hashes = self.hashes.lock();
+                (hashes.last_offset().unwrap_or_default(), hashes.interval)
+            };
+            if offset == hashed {
+                applied.changed().await.ok()?;
+                continue;
+            }
+            // Half an interval, since the last record may have arrived just after the first look.
+            self.environment().clock.sleep(interval / 2).await;
+            if *applied.borrow() == offset {
+                break;
+            }
+        }
+        let view = self.valid_view().await.ok()?;
+        let (offset, generation) = (view.next, self.generation.load(Ordering::SeqCst));
+        let Some(image) = blocking::start(self.environment(), move || view.machine.fingerprint()).await else {
+            self.stop(ReplicaError::Panicked { offset });
+            return None;
+        };
+        Some(Fingerprint { offset, generation, image })
+    }
 
-/// Commits before it lists, so that the later one of two replicas sees the other's hash.
-async fn compare<M: StateMachine>(
-    shared: &Shared<M>,
-    name: &CursorName,
-    own: &Hashes,
-    offset: Offset,
-) -> Result<(), CursorError> {
-    let cursor = shared.client.cursor(shared.log(), name);
-    cursor.commit_as(cursor.at(offset).with_metadata(own.encode())).await?;
-    let mut others = shared.client.cursors(shared.log(), PREFIX).await?;
-    others.retain(|other| other.name != *name);
-    for other in &others {
-        let Some(offsets) = own.difference(&Hashes::decode(&other.metadata)) else { continue };
-        let divergence = StateDivergence { other: other.name.as_str().replacen(PREFIX, "", 1), offsets };
-        if shared.divergence.set(divergence.clone()).is_ok() {
-            tracing::error!(log = %shared.log, "{divergence}: is apply or the fingerprint not deterministic?");
+    async fn add_hash_of(&self, Fingerprint { offset, generation, image }: Fingerprint, policy: ComparisonPolicy) {
+        let began = self.now();
+        let Some(Ok(hash)) = blocking::start(self.environment(), || hashes::hash(image)).await else {
+            tracing::warn!(log = %self.log, %offset, "the fingerprint of the state could not be written");
+            // The next attempt would fail in the same way.
+            self.environment().clock.sleep(policy.interval * MAX_STRETCH).await;
+            return;
+        };
+        let interval = stretched(policy.interval, self.now().saturating_sub(began));
+        let mut hashes = self.hashes.lock();
+        hashes.interval = interval;
+        if generation == self.generation.load(Ordering::SeqCst) {
+            hashes.add(offset, hash);
         }
     }
-    others.sort_by_key(|other| std::cmp::Reverse(other.position));
-    for stale in others.iter().skip(KEPT_CURSORS - 1).filter(|other| other.position < Some(offset)) {
-        shared.client.cursor(shared.log(), &stale.name).delete().await?;
+
+    /// Returns false if that has failed.
+    async fn report_and_compare(&self) -> bool {
+        let has_hashes = self.hashes.lock().last_offset().is_some();
+        let compared = async {
+            self.report_hashes().await?;
+            self.compare().await
+        };
+        if let Err(error) = compared.await {
+            tracing::warn!(log = %self.log, %error, "the state was not compared with other replicas");
+            return false;
+        }
+        if has_hashes {
+            self.environment().states.count(|totals| totals.comparisons += 1);
+        }
+        true
     }
-    Ok(())
+
+    pub(super) async fn report_hashes(&self) -> Result<(), CursorError> {
+        let own = self.hashes.lock().clone();
+        let offset = own.last_offset().unwrap_or_else(|| *self.applied.borrow());
+        self.client.write_state_report(self.log(), StateReportKind::Hashes, &self.name, offset, own.encode()).await
+    }
+
+    pub(super) fn own_hashes_in<'a>(&self, reports: &'a [StateReport]) -> Option<&'a StateReport> {
+        reports.iter().find(|report| report.kind == StateReportKind::Hashes && report.replica == self.name)
+    }
+
+    /// Deletes the hashes that were not repeated during a divergence. All times are those of the log's leader.
+    async fn delete_dead_votes(&self, reports: &[StateReport]) -> Result<(), CursorError> {
+        let Some(own) = self.own_hashes_in(reports) else { return Ok(()) };
+        let notice = self.hashes.lock().interval * NOTICE_INTERVALS;
+        let notice_ms = i64::try_from(notice.as_millis()).unwrap_or(i64::MAX);
+        let old = |kind| {
+            let is_old =
+                move |report: &StateReport| own.reported_at.get().saturating_sub(report.reported_at.get()) > notice_ms;
+            reports.iter().filter(move |report| report.kind == kind && is_old(report))
+        };
+        if old(StateReportKind::Diverged).next().is_none() {
+            return Ok(());
+        }
+        let dead: Vec<&StateReport> = old(StateReportKind::Hashes).collect();
+        for report in dead {
+            self.client.delete_state_report(self.log(), report.kind, &report.replica).await?;
+        }
+        Ok(())
+    }
+
+    /// Compares this replica's hashes with the reported ones, and brings [`divergence`](Self::divergence) up to date.
+    /// Returns the reports.
+    pub(super) async fn compare(&self) -> Result<Vec<StateReport>, CursorError> {
+        let reports = self.client.state_reports(self.log()).await?;
+        let mut all = hashes_in(&reports);
+        all.insert(self.name.clone(), self.hashes.lock().clone());
+        let verdict = hashes::vote(&self.name, &all);
+        let reported: Vec<&StateReport> =
+            reports.iter().filter(|report| report.kind == StateReportKind::Diverged).collect();
+
+        let is_outvoted = |verdict: &Verdict| !verdict.majority.is_empty() && verdict.minority.contains(&self.name);
+        self.is_outvoted.store(verdict.as_ref().is_some_and(is_outvoted), Ordering::Relaxed);
+        self.set_divergence(divergence_of(verdict.as_ref(), &reported));
+
+        if let Some(verdict) = verdict {
+            self.report_verdict(&verdict, &reported).await?;
+        }
+        self.delete_dead_votes(&reports).await?;
+        let now = self.environment().clock.wall().get();
+        for old in reported.iter().filter(|report| now.saturating_sub(report.reported_at.get()) > RENEWAL_MS) {
+            // It fails if the divergence was resolved meanwhile.
+            let _ = self.client.renew_state_report(self.log(), old).await;
+        }
+        Ok(reports)
+    }
+
+    /// Reports the minority. Then withdraws the reports about the majority, which stem from a tie before the last votes.
+    async fn report_verdict(&self, verdict: &Verdict, reported: &[&StateReport]) -> Result<(), CursorError> {
+        let is_reported = |replica: &String| reported.iter().any(|report| report.replica == *replica);
+        let kind = StateReportKind::Diverged;
+        for replica in verdict.minority.iter().filter(|replica| !is_reported(replica)) {
+            let content = verdict.offsets.start().to_string().into_bytes();
+            self.client.write_state_report(self.log(), kind, replica, verdict.offsets.end(), content).await?;
+        }
+        for replica in verdict.majority.iter().filter(|replica| is_reported(replica)) {
+            self.client.delete_state_report(self.log(), kind, replica).await?;
+        }
+        Ok(())
+    }
+
+    fn set_divergence(&self, divergence: Option<StateDivergence>) {
+        let before = self.divergence.send_replace(divergence.clone());
+        let Some(divergence) = divergence.filter(|divergence| before.as_ref() != Some(divergence)) else { return };
+        self.has_seen_divergence.store(true, Ordering::Relaxed);
+        self.note_fault(format!("{divergence}: apply, restore or the fingerprint is not deterministic"));
+        tracing::error!(
+            log = %self.log,
+            "{divergence}. No checkpoint is written until `quipu state resolve {}`. Is apply or the fingerprint not \
+             deterministic?",
+            self.log
+        );
+    }
 }
 
-impl Hashes {
-    fn add(&mut self, offset: Offset, hash: [u8; HASH_BYTES]) {
-        self.0.insert(offset, hash);
-        if self.0.len() > KEPT_HASHES {
-            self.0.pop_first();
-        }
-    }
+/// The reported hashes, by the names of their replicas.
+pub(super) fn hashes_in(reports: &[StateReport]) -> BTreeMap<String, Hashes> {
+    let of_hashes = reports.iter().filter(|report| report.kind == StateReportKind::Hashes);
+    of_hashes.map(|report| (report.replica.clone(), Hashes::decode(&report.content))).collect()
+}
 
-    /// Records among which a difference began that lasts until the last offset that both have.
-    fn difference(&self, other: &Self) -> Option<OffsetRange> {
-        let common = self.0.iter().rev().filter_map(|(offset, hash)| Some((*offset, other.0.get(offset)? == hash)));
-        let first_different = common.clone().take_while(|(_, is_equal)| !is_equal).last()?.0;
-        let last_equal = common.clone().find(|(_, is_equal)| *is_equal).map_or(Offset::ZERO, |(offset, _)| offset);
-        Some(OffsetRange::new(last_equal, first_different))
+/// Joins a new `verdict` with the `reported` divergences that nobody has resolved.
+fn divergence_of(verdict: Option<&Verdict>, reported: &[&StateReport]) -> Option<StateDivergence> {
+    let mut minority: Vec<String> = reported.iter().map(|report| report.replica.clone()).collect();
+    let mut offsets = reported.iter().min_by_key(|report| report.offset).map(|first| {
+        let start = String::from_utf8_lossy(&first.content).parse().map_or(Offset::ZERO, Offset::new);
+        OffsetRange::new(start.min(first.offset), first.offset)
+    });
+    if let Some(verdict) = verdict {
+        minority.retain(|replica| !verdict.majority.contains(replica));
+        minority.extend(verdict.minority.iter().cloned());
+        minority.sort();
+        minority.dedup();
+        offsets.get_or_insert(verdict.offsets);
     }
+    Some(StateDivergence { minority, offsets: offsets? })
+}
 
-    fn encode(&self) -> Vec<u8> {
-        self.0.iter().flat_map(|(offset, hash)| offset.get().to_le_bytes().into_iter().chain(*hash)).collect()
+/// Doubles `interval` for a state whose `hashing` is slow. The points of a doubled interval are among those of the shorter one.
+fn stretched(interval: Duration, hashing: Duration) -> Duration {
+    let mut stretch = 1;
+    while stretch < MAX_STRETCH && interval * stretch < hashing.saturating_mul(INTERVAL_PER_HASHING) {
+        stretch *= 2;
     }
-
-    fn decode(metadata: &[u8]) -> Self {
-        let entries = metadata
-            .chunks_exact(OFFSET_BYTES + HASH_BYTES)
-            .filter_map(|entry| Some((Offset::new(u64::from_le_bytes(*entry.first_chunk()?)), *entry.last_chunk()?)));
-        Self(entries.collect())
-    }
+    interval * stretch
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// One character for each of the offsets 100, 200 and so on. A space stands for a missing hash.
-    fn hashes(text: &str) -> Hashes {
-        let mut hashes = Hashes::default();
-        for (number, hash) in (1..).zip(text.bytes()).filter(|(_, hash)| *hash != b' ') {
-            hashes.add(Offset::new(number * 100), [hash; HASH_BYTES]);
+    /// The points among records with these timestamps, for intervals of 10 ms and for every 100 records.
+    fn points(timestamps: &[i64]) -> Vec<u64> {
+        let policy = ComparisonPolicy { records: 100, interval: Duration::from_millis(10) };
+        let mut points = ComparisonPoints::new(policy, mpsc::channel(1).0);
+        let mut found = Vec::new();
+        for (offset, timestamp) in (0..).map(Offset::new).zip(timestamps.iter().copied().map(Timestamp::new)) {
+            let record = ReadRecord { offset, timestamp, key: None, value: None, headers: Vec::new() };
+            let is_at_point = points.next(offset, &[record].into(), Some(policy.interval)) == offset.next();
+            points.on_applied(timestamp, is_at_point);
+            found.extend(is_at_point.then_some(offset.next().get()));
         }
-        hashes
+        found
     }
 
     #[test]
-    fn difference_lies_between_the_last_equal_hash_and_the_next_common_one() {
-        let difference = |other| hashes("abcd").difference(&hashes(other)).map(|it| (it.start().get(), it.end().get()));
-        assert_eq!(difference("abxy"), Some((200, 300)));
-        assert_eq!(difference("a  yz"), Some((100, 400)));
-        assert_eq!(difference(" x"), Some((0, 200)));
-        assert_eq!([difference("ab"), difference("    e"), difference("axc")], [None; 3]);
+    fn each_interval_has_one_point_also_if_the_clocks_of_writers_differ() {
+        assert_eq!(points(&[1, 9, 10, 19, 45]), [3, 5]);
+        assert_eq!(points(&[8, 11, 9, 12, 9, 13, 21]), [2, 7]);
+        assert_eq!(points(&[1, 9_000, 2, 12]), [2, 4], "one timestamp is from the future");
     }
 
     #[test]
-    fn newest_hashes_fit_into_a_cursor() {
-        let many = hashes(&"a".repeat(100));
-        assert_eq!(many.0.keys().next(), Some(&Offset::new(6_900)));
-        assert!(many.encode().len() <= 1024);
-        assert_eq!(Hashes::decode(&many.encode()), many);
+    fn slow_hashing_stretches_the_interval_up_to_a_limit() {
+        let seconds = |hashing_ms| stretched(Duration::from_secs(2), Duration::from_millis(hashing_ms)).as_secs();
+        assert_eq!([0, 40, 41, 300, 60_000].map(seconds), [2, 2, 4, 16, 32]);
     }
 }

@@ -12,6 +12,7 @@
 use std::collections::VecDeque;
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -20,10 +21,11 @@ use quipu_protocol::{Offset, point};
 
 use super::applier::{Applier, size};
 use super::{CheckpointPolicy, Shared, StateMachine};
+use crate::checkpoints::Listed;
 use crate::reader::Step;
 use crate::{
-    CheckpointError, ReadError, ReadFrom, ReadRecord, Reader, ReaderConfig, ReplicaError, ResyncError, ResyncEvent,
-    ResyncSession,
+    CheckpointError, Consistency, ReadError, ReadFrom, ReadRecord, Reader, ReaderConfig, ReplicaError, ResyncError,
+    ResyncEvent, ResyncPosition, ResyncSession,
 };
 
 /// Largest number and size of the records that are passed to the state machine together.
@@ -65,35 +67,121 @@ impl Records {
 }
 
 impl<M: StateMachine> Follower<M> {
-    /// Runs until the replica stops. `session` was begun at the time `began`.
-    pub(super) async fn run(mut self, mut session: ResyncSession, mut began: Duration) {
-        let result: Result<std::convert::Infallible, ReplicaError> = async {
-            loop {
-                self.catch_up(session).await?;
-                self.shared.on_caught_up(began);
-                self.follow().await?;
-                point!("replica-fell-behind");
-                began = self.shared.now();
-                session = self.resync().await?;
-            }
-        }
-        .await;
-        let Err(error) = result;
+    /// Runs until the replica stops. The first `session`, if there is one, was begun at the time `began`.
+    pub(super) async fn run(mut self, session: Option<ResyncSession>, began: Duration) {
+        let Err(error) = self.keep_up(session, began).await;
         if !matches!(error, ReplicaError::Closed) {
             tracing::error!(log = %self.shared.log, error = &error as &dyn std::error::Error, "a replica has stopped");
         }
         self.shared.stop(error);
     }
 
-    async fn resync(&self) -> Result<ResyncSession, ResyncError> {
+    async fn keep_up(
+        &mut self,
+        mut first: Option<ResyncSession>,
+        mut began: Duration,
+    ) -> Result<std::convert::Infallible, ReplicaError> {
+        let mut has_uncounted_records = self.checkpoints.is_some() && self.applier.position.is_some();
         loop {
-            match self.shared.client.resync(self.shared.log(), self.applier.position, self.shared.resync.clone()).await
-            {
+            let session = match first.take().filter(|_| !self.shared.must_rebuild.load(Ordering::SeqCst)) {
+                Some(session) => session,
+                None => {
+                    began = self.shared.now();
+                    self.next_session().await?
+                }
+            };
+            self.applier.is_live = false;
+            self.catch_up(session).await?;
+            if self.shared.must_rebuild.load(Ordering::SeqCst) {
+                continue;
+            }
+            if std::mem::take(&mut has_uncounted_records) {
+                Box::pin(self.count_records_since_checkpoint()).await;
+            }
+            self.applier.is_live = true;
+            self.shared.on_caught_up(began);
+            self.follow().await?;
+            point!("replica-fell-behind");
+        }
+    }
+
+    /// A state on disk includes records that earlier processes have applied. Without those, a program that restarts often
+    /// would never write a checkpoint. They are the records that a new replica would need.
+    async fn count_records_since_checkpoint(&mut self) {
+        let shared = &self.shared;
+        let Ok(session) = shared.client.resync(shared.log(), None, shared.resync.clone()).await else { return };
+        let plan = session.plan();
+        self.applier.since_checkpoint = (plan.records.count(), plan.record_bytes);
+        shared.checkpointed.store(plan.records.start().get(), Ordering::Relaxed);
+    }
+
+    async fn next_session(&mut self) -> Result<ResyncSession, ReplicaError> {
+        // Also before a rebuild: a state of another history must not be replaced.
+        let mut session = self.resync(self.applier.position).await?;
+        self.applier.cluster = session.plan().cluster;
+        if self.shared.must_rebuild.swap(false, Ordering::SeqCst) {
+            self.begin_again(&mut session).await?;
+        }
+        Ok(session)
+    }
+
+    async fn resync(&self, position: Option<ResyncPosition>) -> Result<ResyncSession, ResyncError> {
+        loop {
+            match self.shared.client.resync(self.shared.log(), position, self.shared.resync.clone()).await {
                 Err(error) if error.is_retryable() => {}
                 begun => return begun,
             }
             self.shared.client.cluster().back_off().await;
         }
+    }
+
+    /// Lets `session` build the state from nothing. Empties the state, unless the session begins with a checkpoint.
+    async fn begin_again(&mut self, session: &mut ResyncSession) -> Result<(), ReplicaError> {
+        while let Err(error) = session.restart_at(None).await {
+            if !error.is_retryable() {
+                return Err(error.into());
+            }
+            self.shared.client.cluster().back_off().await;
+        }
+        if session.plan().checkpoint.is_none() {
+            self.applier.reset().await?;
+        }
+        Ok(())
+    }
+
+    /// Continues with an older checkpoint, or with the first record, after the planned checkpoint has failed with `error`.
+    async fn fall_back(&mut self, session: &mut ResyncSession, error: ReplicaError) -> Result<(), ReplicaError> {
+        let cause = &error as &(dyn std::error::Error + Sync + Send);
+        tracing::warn!(log = %self.shared.log, error = cause, "a replica tries an older checkpoint, or the records");
+        session.avoid_checkpoint();
+        self.begin_again(session).await.map_err(|_| error)
+    }
+
+    /// Builds an empty state from what one node has, without a majority. All of that is committed.
+    pub(super) async fn catch_up_locally(&mut self, listed: &Listed) -> Result<(), ReplicaError> {
+        let shared = Arc::clone(&self.shared);
+        if let Some(newest) = listed.checkpoints.last() {
+            let mut download = shared.client.checkpoints(shared.log()).download(*newest);
+            self.applier.restore(&mut download, || {}).await?;
+        }
+        let next = self.applier.next();
+        let config =
+            ReaderConfig { from: ReadFrom::Offset(next), consistency: Consistency::Local, ..ReaderConfig::default() };
+        let mut reader = shared.client.reader(shared.log(), config)?.for_state(next == Offset::ZERO);
+        let mut is_at_end = false;
+        while !is_at_end {
+            let mut records = Records::default();
+            while !is_at_end && !records.is_full() {
+                match reader.next().await.map_err(ResyncError::from)? {
+                    Some(record) => records.push(record),
+                    None => is_at_end = true,
+                }
+            }
+            self.applier.allow_gaps(reader.gaps_end());
+            self.applier.apply(records.records).await?;
+        }
+        shared.report_waiting();
+        Ok(())
     }
 
     async fn catch_up(&mut self, mut session: ResyncSession) -> Result<(), ReplicaError> {
@@ -118,6 +206,10 @@ impl<M: StateMachine> Follower<M> {
                         Err(ReplicaError::Checkpoint(CheckpointError::Gone { .. })) => retries = 0,
                         // The session continues with another checkpoint.
                         Err(ReplicaError::Checkpoint(CheckpointError::ChunkMissing { .. })) => {}
+                        Err(error @ ReplicaError::Restore { .. }) => {
+                            self.fall_back(&mut session, error).await?;
+                            continue;
+                        }
                         Err(error) => return Err(error),
                     }
                 }
@@ -129,10 +221,13 @@ impl<M: StateMachine> Follower<M> {
         }
     }
 
-    /// Applies records as they are appended. Returns if the next one was trimmed or lost.
+    /// Applies records as they are appended. Returns if the next one was trimmed or lost, or if the state has to be rebuilt.
     async fn follow(&mut self) -> Result<(), ReplicaError> {
         let mut source = Source { reader: Some(self.reader()?), check: None, patience: FIRST_PATIENCE };
         loop {
+            if self.shared.must_rebuild.load(Ordering::SeqCst) {
+                return Ok(());
+            }
             self.request_checkpoint();
             let (own, is_sole_writer) = {
                 let waiters = self.shared.waiters.lock();

@@ -1,15 +1,20 @@
 //! A replica as the leader of its log.
 
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_protocol::{Offset, WriterEpoch};
 
 use super::proposer::Proposer;
 use super::waiters::Content;
-use super::{Replica, StateMachine, View};
+use super::{Progress, Replica, StateMachine, View};
 use crate::{Lost, ProposeError, ReplicaError, WriterError, WriterLease};
+
+/// Time between two looks at a replica that has stalled, and is to campaign.
+const STALL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The leadership of a replica: it holds the log's writer epoch. See [`Replica::campaign`]. Dropping it
 /// resigns in the background.
@@ -41,15 +46,24 @@ impl<M: StateMachine> Replica<M> {
     /// It catches up before it competes. It never deposes a leader whose session is alive: it takes over
     /// once that has resigned, or has sent no heartbeat for its
     /// [`session_timeout`](crate::ClientConfig::session_timeout). Retries have no time limit. Dropping the
-    /// future ends the campaign.
+    /// future ends the campaign. A replica that has [stalled](crate::ReplicaBuilder::stall_timeout) does not compete.
     pub async fn campaign(&self, name: &str) -> Result<Leadership<M>, ReplicaError> {
         let shared = &self.inner.shared;
         self.caught_up().await?;
         while !shared.is_closing.load(Ordering::SeqCst) {
+            self.caught_up().await?;
+            if shared.stall().is_some() {
+                shared.environment().clock.sleep(STALL_POLL_INTERVAL).await;
+                continue;
+            }
             let lease = shared.unless_stopped(shared.client.campaign(shared.log(), name)).await??;
             shared.add_lease(lease.state());
             if shared.is_closing.load(Ordering::SeqCst) {
                 break;
+            }
+            // It may have stalled, or have begun to rebuild its state, during the campaign.
+            if shared.stall().is_some() || !matches!(*shared.progress.borrow(), Progress::Live { .. }) {
+                continue;
             }
             tokio::select! {
                 biased;
@@ -62,6 +76,14 @@ impl<M: StateMachine> Replica<M> {
             return Ok(Leadership { lease, proposer, replica: self.clone() });
         }
         Err(ReplicaError::Closed)
+    }
+}
+
+impl<M: StateMachine> fmt::Debug for Leadership<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("Leadership");
+        fields.field("epoch", &self.epoch()).field("may_answer", &self.may_answer());
+        fields.field("replica", &self.replica).finish()
     }
 }
 

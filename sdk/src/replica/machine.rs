@@ -19,12 +19,22 @@ pub type BoxError = Box<dyn Error + Send + Sync>;
 /// ```
 ///
 /// `apply`, `restore` and `commit` may block, and delay no other task. They run one at a time. A panic
-/// in them, in `decode` or in `fingerprint` stops the replica.
-pub trait StateMachine: Send + 'static {
+/// in `decode`, `apply`, `commit` or `fingerprint` stops the replica.
+pub trait StateMachine: Sized + Send + 'static {
     /// A decoded record.
     type Command;
     /// Result of a command, which its proposer gets.
     type Output: Send + 'static;
+
+    /// Returns another instance with the state before the first record. It shares nothing with this one.
+    ///
+    /// Each new checkpoint is [restored](Self::restore) into such an instance, as a trial, and is stored only if that
+    /// succeeds. A replica also restores its [`image`](Self::image) in order to begin again with the first record.
+    /// [`apply`](Self::apply) and [`commit`](Self::commit) are never called on it.
+    ///
+    /// # Errors
+    /// The checkpoint is not stored, and is tried again later.
+    fn empty(&self) -> Result<Self, BoxError>;
 
     /// Decodes a record. It should be quick: a proposer calls it too, with the offset 0, before it
     /// appends the command.
@@ -34,7 +44,8 @@ pub trait StateMachine: Send + 'static {
     fn decode(record: &ReadRecord) -> Result<Self::Command, BoxError>;
 
     /// Applies a command. Every replica has to reach the same state: use no clock, no random numbers
-    /// and no iteration order of a hash map. To refuse a command, return an output that says so.
+    /// and no iteration order of a hash map. For the time, let `decode` put the record's
+    /// [`timestamp`](ReadRecord::timestamp) into the command. To refuse a command, return an output that says so.
     fn apply(&mut self, command: Self::Command) -> Self::Output;
 
     /// Returns a view of the present state, from which a checkpoint is written while `apply` continues.
@@ -45,8 +56,8 @@ pub trait StateMachine: Send + 'static {
     /// Replaces the whole state by the bytes that an [`image`](Self::image) has written.
     ///
     /// # Errors
-    /// If `input` has failed, the method is called again, provided that the log has a readable checkpoint.
-    /// Any other error stops the replica. No read sees the state in between.
+    /// After an error or a panic, the method is called again: with an older checkpoint, or with an empty state if the
+    /// log still has all its records. If there is neither, the replica stops. No read sees the state in between.
     fn restore(&mut self, input: &mut dyn Read) -> Result<(), BoxError>;
 
     /// Returns the position of the last [`commit`](Self::commit), for a state on disk. Called once, at
@@ -65,9 +76,9 @@ pub trait StateMachine: Send + 'static {
         Ok(())
     }
 
-    /// Returns a view whose bytes are hashed to [compare](crate::Replica::diverged) replicas. Equal states
-    /// have to write equal bytes. Default: the [`image`](Self::image). Override it if that iterates over a
-    /// hash map, or if a running checksum is cheaper.
+    /// Returns a view whose bytes are hashed to [compare](crate::Replica::diverged) replicas, and to check a restored
+    /// state. Equal states have to write equal bytes, or no checkpoint is stored. Default: the [`image`](Self::image).
+    /// Override it if that iterates over a hash map, if its format changes, or if a running checksum is cheaper.
     fn fingerprint(&self) -> Image {
         self.image()
     }

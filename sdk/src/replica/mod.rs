@@ -6,7 +6,10 @@
 //!      └──────────┴───────────── Waiters ◀───────────┘          └─▶ comparison
 //! ```
 //!
-//! Every replica is a client of the log, and knows no other replica. Any number of them may propose.
+//! Every replica is a client of the log, and knows the others only by their [reports](reports). Any number of them may
+//! propose.
+//!
+//! Invariant: No checkpoint is committed before it has been restored once, and another running replica has agreed.
 //!
 //! Invariant: `apply`, `restore`, `commit` and images of a user's state machine never block the async runtime. Reads
 //! and outputs see a state only after its `commit`.
@@ -17,14 +20,19 @@ mod blocking;
 mod builder;
 mod checkpointing;
 mod comparison;
+mod confirmation;
 mod follower;
+mod hashes;
+mod health;
 mod leadership;
 mod machine;
 mod progress;
 mod proposer;
+mod reports;
 mod state_lock;
 mod waiters;
 
+use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -32,27 +40,34 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use quipu_protocol::environment::{Environment, Task};
-use quipu_protocol::{Checkpoint, ClusterId, LogId, LogName, Offset};
+use quipu_protocol::environment::{Environment, StateStatus, Task};
+use quipu_protocol::{Checkpoint, LogId, LogName, Offset};
 use tokio::sync::{Notify, Semaphore, SetOnce, watch};
 
 use self::waiters::Content;
 use crate::election::LeaseState;
-use crate::{Client, LogError, LogRef, Lost, ProducerConfig, ProposeError, ReplicaError, ResyncConfig};
+use crate::{
+    Client, LogError, LogRef, Lost, ProducerConfig, ProposeError, ReplicaError, ResyncConfig, StateDivergence,
+};
 use barriers::SharedCalls;
+use hashes::Hashes;
 use proposer::Proposer;
 use state_lock::{Locked, StateLock};
 use waiters::Waiters;
 
 pub use builder::ReplicaBuilder;
 pub use checkpointing::CheckpointPolicy;
-pub use comparison::StateDivergence;
+pub use comparison::ComparisonPolicy;
 pub use leadership::Leadership;
 pub use machine::{BoxError, Image, StateMachine, View};
 pub use progress::Progress;
+pub use reports::{StateReport, StateReportKind};
 
 /// Largest number of a replica's batches that are sent and not applied yet.
 const MAX_BATCHES: u8 = 64;
+
+/// Longest time for which a replica that closes tries to withdraw its reports.
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A copy of a [`StateMachine`] that follows its log; see [`Client::replica`]. Cheap to clone. It stops
 /// when the last clone and the last [`Leadership`] are dropped.
@@ -70,8 +85,8 @@ struct Inner<M: StateMachine> {
 struct Shared<M: StateMachine> {
     client: Client,
     log: LogName,
-    cluster_id: ClusterId,
     log_id: LogId,
+    name: String,
     producer: ProducerConfig,
     resync: ResyncConfig,
     view: StateLock<View<M>>,
@@ -97,7 +112,26 @@ struct Shared<M: StateMachine> {
     checkpoint_due: Notify,
     /// One permit, for the checkpoint that is being written.
     upload: Semaphore,
-    divergence: SetOnce<StateDivergence>,
+    /// Reason for which the last checkpoint was not stored, as a sentence about this replica.
+    unconfirmed: Mutex<Option<String>>,
+    /// False if the replica takes part in no comparison.
+    is_compared: bool,
+    /// Number of times that the state was replaced as a whole.
+    generation: AtomicU64,
+    /// The last hashes of the present generation.
+    hashes: Mutex<Hashes>,
+    /// The divergence that nobody has resolved, as of the last comparison.
+    divergence: watch::Sender<Option<StateDivergence>>,
+    /// True if most replicas had another state at the last comparison.
+    is_outvoted: AtomicBool,
+    /// True if it has learned of a divergence since its last checkpoint.
+    has_seen_divergence: AtomicBool,
+    /// Monotonic time at which the follower began the change of the state that it is making or waiting for.
+    changing_since: Mutex<Option<Duration>>,
+    stall_timeout: Duration,
+    problem_changed: Notify,
+    /// True from a call of `rebuild` until the follower has noticed it.
+    must_rebuild: AtomicBool,
     leases: Mutex<Vec<Weak<LeaseState>>>,
     is_closing: AtomicBool,
     stopped: SetOnce<ReplicaError>,
@@ -109,7 +143,7 @@ impl<M: StateMachine> Replica<M> {
     ///
     /// A command is appended at most once. Concurrent commands share batches, in no promised order. If
     /// the cluster does not answer, the call waits until the outcome is known. If the future is dropped,
-    /// the command may still be appended.
+    /// the command is withdrawn, unless it has been sent already.
     ///
     /// # Errors
     /// The command was not appended and never will be, unless the error is
@@ -163,10 +197,24 @@ impl<M: StateMachine> Replica<M> {
 
     /// Waits until the replica is [live](Progress::Live).
     pub async fn caught_up(&self) -> Result<(), ReplicaError> {
+        self.inner.shared.caught_up().await
+    }
+
+    /// Returns its offset, its lag and its most severe problem. Sends no request, and waits for nothing.
+    pub fn status(&self) -> StateStatus {
+        self.inner.shared.own_status()
+    }
+
+    /// Replaces the state by one that is built from the log again, for example after damage on the local disk.
+    ///
+    /// Returns at once, and ends a leadership. The state stays as it is until the cluster has answered. Reads then wait
+    /// until the new one has caught up with it. The replica stops if the log cannot build a state.
+    pub fn rebuild(&self) {
         let shared = &self.inner.shared;
-        let mut progress = shared.progress.subscribe();
-        let live = async { drop(progress.wait_for(|progress| matches!(progress, Progress::Live { .. })).await) };
-        shared.unless_stopped(live).await
+        shared.must_rebuild.store(true, Ordering::SeqCst);
+        shared.report_waiting();
+        shared.end_leases(&Lost::Resigned);
+        shared.news.notify_one();
     }
 
     /// Waits until the replica has stopped, and returns the reason.
@@ -174,18 +222,29 @@ impl<M: StateMachine> Replica<M> {
         self.inner.shared.stopped.wait().await.clone()
     }
 
-    /// Waits until another replica is found to have another state at the same offset. That is also logged
-    /// as an error. Both replicas continue. The later one finds it at once, the other one at its next
-    /// [comparison](ReplicaBuilder::compare_every).
+    /// Waits until replicas of the log are found to have different states at the same offset. That is also logged as an
+    /// error. All replicas continue, but none stores a checkpoint until [`Client::resolve_divergence`]. Each learns of it
+    /// at its next [comparison](ReplicaBuilder::comparisons).
     pub async fn diverged(&self) -> StateDivergence {
-        self.inner.shared.divergence.wait().await.clone()
+        let mut divergence = self.inner.shared.divergence.subscribe();
+        loop {
+            if let Some(found) = divergence.borrow_and_update().clone() {
+                return found;
+            }
+            // The sender is a part of `self`.
+            let _ = divergence.changed().await;
+        }
     }
 
     /// Writes a checkpoint of the local state, once the replica is live. Commands are applied meanwhile.
     /// Returns the log's newest checkpoint instead if that is at the same offset or later. Dropping the future does not
     /// end the upload.
     ///
+    /// The checkpoint is stored only after a trial has restored it, and another replica has reported the same state. That
+    /// takes a few seconds. After the crash of the last other replica, it takes about ten.
+    ///
     /// # Errors
+    /// [`ReplicaError::Unrestorable`], [`ReplicaError::Diverged`] or [`ReplicaError::Unconfirmed`] if that fails.
     /// [`CheckpointError::OtherUpload`](crate::CheckpointError::OtherUpload) while another one is being
     /// written, and for up to 2 minutes after its writer has died.
     pub async fn checkpoint(&self) -> Result<Checkpoint, ReplicaError> {
@@ -217,6 +276,8 @@ impl<M: StateMachine> Replica<M> {
         join_all(tasks.into_iter().map(Task::abort)).await;
         drop(shared.view.read().await);
         let _ = clock.timeout(limit, shared.upload.acquire()).await;
+        // If this fails, the next checkpoint of another replica waits a little longer.
+        let _ = clock.timeout(limit.min(WITHDRAWAL_TIMEOUT), shared.withdraw_reports()).await;
     }
 
     /// The log, with its id.
@@ -231,8 +292,15 @@ impl<M: StateMachine> Clone for Replica<M> {
     }
 }
 
+impl<M: StateMachine> fmt::Debug for Replica<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Replica").field(&self.status()).finish()
+    }
+}
+
 impl<M: StateMachine> Drop for Inner<M> {
     fn drop(&mut self) {
+        self.shared.is_closing.store(true, Ordering::SeqCst);
         self.shared.stop(ReplicaError::Closed);
     }
 }
@@ -262,6 +330,12 @@ impl<M: StateMachine> Shared<M> {
     fn on_end(&self, end: Offset) {
         self.raise_known_end(end);
         self.news.notify_one();
+    }
+
+    async fn caught_up(&self) -> Result<(), ReplicaError> {
+        let mut progress = self.progress.subscribe();
+        let live = async { drop(progress.wait_for(|progress| matches!(progress, Progress::Live { .. })).await) };
+        self.unless_stopped(live).await
     }
 
     /// Requests the barriers that reads wait for.
@@ -329,7 +403,10 @@ impl<M: StateMachine> Shared<M> {
         if self.stopped.set(reason.clone()).is_err() {
             return;
         }
-        self.leases.lock().iter().filter_map(Weak::upgrade).for_each(|lease| lease.end(Lost::Stopped(reason.clone())));
+        self.end_leases(&Lost::Stopped(reason.clone()));
+        if !matches!(reason, ReplicaError::Closed) {
+            self.problem_changed.notify_one();
+        }
         self.progress.send_replace(Progress::Stopped(reason));
         self.waiters.lock().stop();
     }

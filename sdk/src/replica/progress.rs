@@ -18,6 +18,11 @@ const BARRIER_INTERVAL: Duration = Duration::from_secs(1);
 /// Progress of a replica. Its text is one line for a person.
 #[derive(Clone, Debug)]
 pub enum Progress {
+    /// It waits for a majority of the log's replicas: after a start without one, or in order to rebuild its state.
+    Waiting {
+        /// Offset of the first record that the local state lacks.
+        next: Offset,
+    },
     /// It reads a checkpoint.
     Restoring {
         /// Bytes that were received.
@@ -57,6 +62,7 @@ pub enum Progress {
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (speed, remaining_time) = match self {
+            Self::Waiting { next } => return write!(f, "waiting for the cluster: offset {next}"),
             Self::Restoring { done_bytes, total_bytes, bytes_per_second, remaining_time } => {
                 write!(f, "restoring: {} of {}", ByteCount(*done_bytes), ByteCount(*total_bytes))?;
                 (bytes_per_second, remaining_time)
@@ -123,6 +129,11 @@ pub(super) async fn run<M: StateMachine>(shared: Arc<Shared<M>>) {
 impl<M: StateMachine> Shared<M> {
     pub(super) fn report_resync(&self, session: &mut ResyncSession) {
         let progress = Progress::of(session, *self.applied.borrow());
+        self.report(progress, |before| !matches!(before, Progress::Stopped(_)));
+    }
+
+    pub(super) fn report_waiting(&self) {
+        let progress = Progress::Waiting { next: *self.applied.borrow() };
         self.report(progress, |before| !matches!(before, Progress::Stopped(_)));
     }
 

@@ -117,15 +117,20 @@ impl<M: StateMachine> Appender<M> {
         }
     }
 
-    /// Waits until there are proposals, and another batch may be sent. `None` without callers.
+    /// Waits until there are proposals whose callers still wait, and another batch may be sent. `None` without callers.
     async fn turn(&mut self) -> Option<OwnedSemaphorePermit> {
-        if self.waiting.is_empty() && self.proposals.recv_many(&mut self.waiting, QUEUED_PROPOSALS).await == 0 {
-            return None;
+        loop {
+            if self.waiting.is_empty() && self.proposals.recv_many(&mut self.waiting, QUEUED_PROPOSALS).await == 0 {
+                return None;
+            }
+            let permit = Arc::clone(&self.shared.batches).acquire_owned().await.ok()?;
+            let room = QUEUED_PROPOSALS.saturating_sub(self.waiting.len());
+            self.proposals.recv_many(&mut self.waiting, room).now_or_never();
+            self.waiting.retain(|proposal| !proposal.reply.is_closed());
+            if !self.waiting.is_empty() {
+                return Some(permit);
+            }
         }
-        let permit = Arc::clone(&self.shared.batches).acquire_owned().await.ok()?;
-        let room = QUEUED_PROPOSALS.saturating_sub(self.waiting.len());
-        self.proposals.recv_many(&mut self.waiting, room).now_or_never();
-        Some(permit)
     }
 
     /// Sends the first waiting proposals as a batch. Returns its final outcome.

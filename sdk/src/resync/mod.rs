@@ -99,7 +99,7 @@ pub struct ResyncSession {
     origin: Origin,
     /// The last record that was returned since.
     last: Option<ReadRecord>,
-    /// Checkpoints with a chunk that no replica has.
+    /// Checkpoints with a chunk that no replica has, and those that the caller avoids.
     damaged: Vec<CheckpointId>,
     /// Records that the last plan has found lost.
     lost: Option<OffsetRange>,
@@ -267,6 +267,11 @@ impl ResyncSession {
         self.end_plan();
         (self.origin, self.last) = (position.map_or(Origin::Empty, Origin::At), None);
         self.plan_again().await
+    }
+
+    /// Makes later plans avoid the checkpoint of this one, for example because the state cannot restore it.
+    pub fn avoid_checkpoint(&mut self) {
+        self.damaged.extend(self.plan.checkpoint.map(|checkpoint| checkpoint.id));
     }
 
     /// Returns the progress, and takes a sample for the speed. Call it between events, and between the

@@ -26,6 +26,7 @@ pub fn environment() -> Environment {
         network: Arc::new(network::Tcp),
         tls: None,
         spans: None,
+        states: Arc::default(),
     }
 }
 

@@ -85,6 +85,14 @@ impl Builder {
         self.with(|draft| draft.peers_text(&peers.join(",")))
     }
 
+    /// Lets an empty node create a cluster only after [`Node::found_cluster`], here or at another founder. Otherwise it waits.
+    ///
+    /// Without this, a sole founder that has lost its disk creates a second cluster, unless a member of the first one
+    /// calls it within 1.5 s.
+    pub fn explicit_founding(self) -> Self {
+        self.set("raft.explicit_founding", 1)
+    }
+
     /// Joins the cluster of the node at `member`. Others reach this node at `address`.
     pub fn join(self, address: &str, member: &str) -> Self {
         let own = [(NodeId::new(self.id), address.to_owned())].into();
@@ -154,6 +162,7 @@ impl Builder {
 
         let mut outside = system::environment(&self.directory, config.settings(), ROCKSDB)?;
         outside.environment.network = network;
+        outside.environment.states = Arc::clone(&environment.states);
         let disk = Arc::clone(&outside.disk);
         Ok(Node::new(Server::start(config, outside).await?, client, self.client, environment, disk))
     }

@@ -1,5 +1,6 @@
 //! A running node.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use quipu_sdk::environment::Task;
 use quipu_sdk::{Client, ClientConfig, Environment, NodeId, PlacementError};
 use quipu_server::{Failure, Server};
 use quipu_storage::Disk;
+use tokio::sync::SetOnce;
 
 use crate::metrics;
 
@@ -17,14 +19,26 @@ use crate::metrics;
 const RELEASE_INTERVAL: Duration = Duration::from_millis(1);
 const RELEASE_LIMIT: Duration = Duration::from_secs(10);
 
+const SHUT_DOWN: &str = "the node was shut down";
+
 /// A running node. Dropping it is like a crash: nothing acknowledged is lost, but the others need an election.
 pub struct Node {
-    server: Arc<Server>,
+    id: NodeId,
+    /// `None` after the shutdown.
+    running: Mutex<Option<Running>>,
+    /// Locked during the shutdown.
+    shutting_down: tokio::sync::Mutex<()>,
+    has_shut_down: SetOnce<()>,
     client: Client,
     client_config: ClientConfig,
     environment: Environment,
+}
+
+/// The parts of a node that use its ports and its data directory.
+struct Running {
+    server: Arc<Server>,
     disk: Arc<dyn Disk>,
-    collectors: Mutex<Vec<Task>>,
+    collectors: Vec<Task>,
 }
 
 /// Reason why a node has not left its cluster.
@@ -46,23 +60,46 @@ impl Node {
         environment: Environment,
         disk: Arc<dyn Disk>,
     ) -> Self {
-        Self { server: Arc::new(server), client, client_config, environment, disk, collectors: Mutex::default() }
+        Self {
+            id: server.node().id(),
+            running: Mutex::new(Some(Running { server: Arc::new(server), disk, collectors: Vec::new() })),
+            shutting_down: tokio::sync::Mutex::new(()),
+            has_shut_down: SetOnce::new(),
+            client,
+            client_config,
+            environment,
+        }
     }
 
     /// Number of the node.
-    pub fn id(&self) -> NodeId {
-        self.server.node().id()
+    pub const fn id(&self) -> NodeId {
+        self.id
     }
 
     /// Waits until the node takes part in its cluster, without a time limit. A new cluster needs all of its founders.
     /// After a restart, this does not wait for a majority.
     pub async fn ready(&self) -> Result<(), Failure> {
-        self.server.ready().await
+        self.until_shutdown(async |server| server.ready().await).await?
     }
 
-    /// Says what the node waits for. `None` once it serves and has caught up: only then restart the next one.
+    /// Allows a node with [`explicit_founding`](crate::Builder::explicit_founding) to create its cluster. Call it once in
+    /// the life of the cluster, for example under a flag of your program. Changes nothing if the node has a cluster.
+    ///
+    /// # Errors
+    /// If the permission cannot be written to the data directory.
+    pub fn found_cluster(&self) -> std::io::Result<()> {
+        let disk = self.running.lock().as_ref().map(|running| Arc::clone(&running.disk));
+        let disk = disk.ok_or_else(|| std::io::Error::other(SHUT_DOWN))?;
+        quipu_storage::disk::write_whole_file(&*disk, quipu_server::FOUNDING_PERMIT_FILE, b"\n")
+    }
+
+    /// Says what the node waits for, or else what keeps a replica or a database of this program from serving. These are
+    /// the ones that use its [`client`](Self::client) or its [`environment`](Self::environment).
+    ///
+    /// `None` once all of them serve and have caught up: only then restart the next process.
     pub fn why_not_ready(&self) -> Option<String> {
-        self.failed().now_or_never().map(|failure| failure.reason).or_else(|| self.server.why_not_ready())
+        let Some(server) = self.server() else { return Some(SHUT_DOWN.to_owned()) };
+        server.failed().now_or_never().map(|failure| failure.reason).or_else(|| server.why_not_ready())
     }
 
     /// A client of the whole cluster, which reaches this node through memory. It also works after this node's end.
@@ -80,23 +117,27 @@ impl Node {
         self.environment.clone()
     }
 
-    /// Waits until the node cannot continue, for example after a failed fsync. [Shut it down](Self::shutdown) then.
+    /// Waits until the node cannot continue, for example after a failed fsync. [Shut it down](Self::shutdown) then. Also
+    /// returns after the shutdown.
     pub async fn failed(&self) -> Failure {
-        self.server.failed().await
+        self.until_shutdown(async |server| server.failed().await).await.unwrap_or_else(|shut_down| shut_down)
     }
 
-    /// Returns the node's metrics as OpenMetrics text.
+    /// Returns the metrics of the node, and of the program's replicas and databases, as OpenMetrics text. It is empty after
+    /// the shutdown.
     pub async fn metrics(&self) -> String {
-        self.server.metrics().await.into_text()
+        self.until_shutdown(async |server| server.metrics().await.into_text()).await.unwrap_or_default()
     }
 
-    /// Adds the node's metrics to the program's `registry`, until the node ends. They are gathered every 5 s.
+    /// Adds these metrics to the program's `registry`, until the node ends. They are gathered every 5 s.
     pub async fn register_metrics(&self, registry: &mut Registry) {
-        let (collector, task) = metrics::gather(Arc::clone(&self.server), &self.environment).await;
+        let Some(server) = self.server() else { return };
+        let (collector, task) = metrics::gather(server, &self.environment).await;
         registry.register_collector(Box::new(collector));
-        let mut collectors = self.collectors.lock();
-        collectors.retain(|task| !task.is_finished());
-        collectors.push(task);
+        if let Some(running) = &mut *self.running.lock() {
+            running.collectors.retain(|task| !task.is_finished());
+            running.collectors.push(task);
+        }
     }
 
     /// Moves the node's replicas to others, and returns once it is no member any more. The removal continues if the future
@@ -107,11 +148,16 @@ impl Node {
         if end.is_removed { Ok(()) } else { Err(end.into()) }
     }
 
-    /// Hands leaderships over, lets requests finish, and releases the ports and the data directory.
-    pub async fn shutdown(self) {
-        let Self { server, environment: Environment { clock, .. }, disk, collectors, .. } = self;
+    /// Hands leaderships over, lets requests finish, and releases the ports and the data directory. Any number of tasks may
+    /// call it, and all return after the end.
+    pub async fn shutdown(&self) {
+        let _only = self.shutting_down.lock().await;
+        let Some(Running { server, disk, collectors }) = self.running.lock().take() else { return };
+        // Calls that wait for the node release it.
+        let _ = self.has_shut_down.set(());
         server.shutdown().await;
         drop((server, collectors));
+        let clock = &self.environment.clock;
         let released = async {
             while Arc::strong_count(&disk) > 1 {
                 clock.sleep(RELEASE_INTERVAL).await;
@@ -120,5 +166,25 @@ impl Node {
         if clock.timeout(RELEASE_LIMIT, released).await.is_err() {
             tracing::warn!("the data directory stays locked until its last operation ends");
         }
+    }
+
+    fn server(&self) -> Option<Arc<Server>> {
+        self.running.lock().as_ref().map(|running| Arc::clone(&running.server))
+    }
+
+    async fn until_shutdown<T>(&self, call: impl AsyncFnOnce(Arc<Server>) -> T) -> Result<T, Failure> {
+        let shut_down = || Failure { reason: SHUT_DOWN.to_owned(), is_removed: false };
+        let server = self.server().ok_or_else(shut_down)?;
+        tokio::select! {
+            biased;
+            output = call(server) => Ok(output),
+            _ = self.has_shut_down.wait() => Err(shut_down()),
+        }
+    }
+}
+
+impl fmt::Debug for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Node").field("id", &self.id).field("why_not_ready", &self.why_not_ready()).finish()
     }
 }

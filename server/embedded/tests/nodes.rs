@@ -160,3 +160,40 @@ async fn sqlite_fails_over_between_embedded_nodes() {
     drop((first, one));
     primary(&two).await.transaction(|sql| sql.execute("INSERT INTO visits VALUES (1)", [])).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn readiness_and_metrics_include_the_programs_database() {
+    let site = Site::new(7490);
+    let node = ready(site.founder(1, 1)).await;
+    let log: LogName = "visits".parse().unwrap();
+    node.client().create_log(&log, LogConfig::default()).await.unwrap();
+    let mut config = Config::new(node.client_config().bootstrap, log.clone(), site.0.path().join("sql"));
+    (config.name, config.is_candidate) = (Some("web-1".to_owned()), false);
+    let database = Database::open(config, node.environment()).await.unwrap();
+    database.caught_up().await.unwrap();
+
+    let producer = node.client().producer(&log, ProducerConfig::default()).unwrap();
+    producer.append(vec![producer.record("no page")]).await.unwrap();
+    database.read(|_| Ok(())).await.unwrap_err();
+    let reason = node.why_not_ready().unwrap();
+    assert!(reason.starts_with("the replica web-1 of visits has stopped"), "{reason}");
+    let metrics = node.metrics().await;
+    assert!(
+        metrics.contains("quipu_state_problem{log=\"visits\",replica=\"web-1\",problem=\"stopped\"} 1"),
+        "{metrics}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn explicit_founding_waits_for_the_program_and_a_shutdown_works_through_an_arc() {
+    let site = Site::new(7500);
+    let node = std::sync::Arc::new(site.founder(1, 1).explicit_founding().start().await.unwrap());
+    let reason = node.why_not_ready().unwrap();
+    assert!(reason.contains("explicit_founding"), "{reason}");
+    node.found_cluster().unwrap();
+    node.ready().await.unwrap();
+
+    let watcher = std::sync::Arc::clone(&node);
+    tokio::join!(watcher.failed(), node.shutdown());
+    ready(site.founder(1, 1).explicit_founding()).await;
+}

@@ -39,7 +39,9 @@ fn help_describes_every_command() {
     for command in [
         "serve",
         "up",
+        "init",
         "recover",
+        "state",
         "config",
         "log",
         "topic",

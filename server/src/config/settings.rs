@@ -139,6 +139,8 @@ settings! {
             "Number of sleeping logs that the node wakes at a time, to resync or to trim them. While clients append, all but a sixteenth of them are woken with pauses.";
         save_state_bytes = "raft.save_state_bytes", Bytes, GROUP.save_state_bytes, KIB => 16 * GIB,
             "A replica saves its state after it has applied this many bytes of entries. After a crash, it applies at most as many again.";
+        explicit_founding = "raft.explicit_founding", Switch, 0, 0 => 1,
+            "Lets a node with an empty data directory create a cluster only after `quipu init`. Without it, a sole founder that has lost its disk can create a second cluster. Set it in production.";
         max_batch_bytes = "log.max_batch_bytes", Bytes, NodeConfig::DEFAULT_BATCH_BYTES as u64, KIB => 64 * MIB,
             "Largest batch that an append may carry, for logs that are created without max_batch_bytes.";
         max_decompressed_bytes = "log.max_decompressed_bytes", Bytes, 128 * MIB, KIB => GIB,

@@ -5,6 +5,7 @@
 //! logs with their own series.
 
 mod security;
+mod states;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -67,6 +68,7 @@ pub struct MetricsSnapshot {
     archive: quipu_protocol::v1::ArchiveStatus,
     sessions: Vec<Session>,
     security: security::SecurityMetrics,
+    states: states::StateMetrics,
 }
 
 impl MetricsSnapshot {
@@ -145,6 +147,7 @@ impl MetricsSnapshot {
             absences: node.readiness().absences(),
             leaderless_internal_groups: node.readiness().leaderless_internal_groups(),
             security: shared.security.as_deref().map(security::SecurityMetrics::of).unwrap_or_default(),
+            states: states::StateMetrics::of(&shared.environment.states),
             shown,
         }
     }
@@ -161,6 +164,7 @@ impl Collector for MetricsSnapshot {
         self.each_cursor(&mut page)?;
         self.transactions(&mut page)?;
         self.resyncs(&mut page)?;
+        self.states.write(&mut page)?;
         self.security.write(&mut page)
     }
 }

@@ -247,7 +247,8 @@ impl Server {
             http_connections: ConnectionLimit::new("http_connections", settings.http_connections),
             settings,
         });
-        let (health, health_service) = Health::new(shared.node.clone(), security.clone()).await;
+        let (health, health_service) =
+            Health::new(shared.node.clone(), security.clone(), Arc::clone(&environment.states)).await;
         let connections = listener::connections(listener, &environment, shared.connections.clone(), severed.clone());
         let accepting = security.clone();
         let connections =

@@ -22,6 +22,7 @@ pub(super) fn node_config(config: &ServerConfig) -> NodeConfig {
             kafka_address: String::new(),
             replaces_disk: settings.replaces_lost_disk == 1,
             founding_delay: Duration::from_millis(settings.founding_delay_ms),
+            needs_permit: settings.explicit_founding == 1,
             relays_connections: settings.relay_connections == 1,
         },
         group: group_options(settings),

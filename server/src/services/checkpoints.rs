@@ -77,6 +77,10 @@ pub(super) async fn list_checkpoints(
     permit: &Permit,
     request: v1::ListCheckpointsRequest,
 ) -> Result<v1::ListCheckpointsResponse, v1::Error> {
+    if request.is_local {
+        let replica = open_local(permit, request.log_id).await?;
+        return Ok(replica.view().list_checkpoints());
+    }
     let log = Log::open_for_restore(permit, request.log_id).await?;
     let (checkpoints, range) = log.replica()?.checkpoints().await.map_err(|error| log.unanswered(error))?;
     Ok(v1::ListCheckpointsResponse {

@@ -102,8 +102,9 @@ impl Node {
         };
         let ended = CancellationToken::new();
         let tasks = Arc::new(ProcessTasks { outer: Arc::clone(&self.environment.tasks), ended: ended.clone() });
+        // The replicas of the test are no part of the node's readiness.
         let outside = NodeEnvironment {
-            environment: Environment { tasks, ..self.environment() },
+            environment: Environment { tasks, states: Arc::default(), ..self.environment() },
             disk,
             kv: Arc::new(move || Ok(kv.clone())),
             cpu_micros: Arc::new(|| 0),

@@ -175,7 +175,7 @@ async fn node_without_a_majority_is_healthy_but_not_ready() {
     assert_eq!(get(&environment, "/healthz").await, (200, "ok\n".to_owned()));
     let (status, why) = get(&environment, "/readyz").await;
     assert_eq!(status, 503);
-    assert!(why.contains("does not take part"), "{why}");
+    assert!(why.contains("waits for a cluster") || why.contains("does not take part"), "{why}");
     assert_eq!(metrics(&environment).await["quipu_ready"], 0.0);
 }
 

@@ -549,7 +549,7 @@ fn checkpoint_seeds() -> [Vec<u8>; 9] {
         v1::BeginUploadRequest { log: log(), log_id, offset: 3, request_id: 9, ..Default::default() }.encode_to_vec(),
         v1::PutChunksRequest { log: log(), log_id, upload: 1, chunks }.encode_to_vec(),
         v1::CommitCheckpointRequest { log: log(), log_id, upload: 1, bytes: 5, root: hash.clone() }.encode_to_vec(),
-        v1::ListCheckpointsRequest { log: log(), log_id }.encode_to_vec(),
+        v1::ListCheckpointsRequest { log: log(), log_id, is_local: false }.encode_to_vec(),
         v1::ReadChunkRequest { log: log(), log_id, checkpoint: 1, hash, session: Some(session()) }.encode_to_vec(),
         v1::DeleteCheckpointRequest { log: log(), log_id, id: 1 }.encode_to_vec(),
         v1::CountBytesRequest { log: log(), log_id, from: 3, to: 4 }.encode_to_vec(),

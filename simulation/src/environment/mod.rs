@@ -99,6 +99,7 @@ impl Host {
             network: Arc::new(network()),
             tls,
             spans: None,
+            states: Arc::default(),
         };
         let relays = |message_faults: &Arc<MessageFaults>| Relays {
             environment: environment.clone(),

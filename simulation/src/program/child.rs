@@ -12,6 +12,7 @@ use std::{env, fs, thread};
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
+use super::coverage::Coverage;
 use crate::event::Event;
 use crate::recorder::Recorder;
 use crate::scenario::Scenario;
@@ -43,6 +44,7 @@ pub(super) struct Report {
     pub(super) violation: Option<Violation>,
     pub(super) events: Vec<Event>,
     pub(super) groups: BTreeMap<u64, String>,
+    pub(super) coverage: Coverage,
 }
 
 impl Report {
@@ -126,6 +128,7 @@ fn execute(scenario: Scenario, program: Arc<dyn Program>) -> anyhow::Result<Repo
     let log = env::var("QUIPU_LOG").ok().map(|filter| filter.parse()).transpose().context("QUIPU_LOG")?;
     let (recorder, (sender, finished)) = (Recorder::default(), mpsc::channel());
     let (recording, limit) = (recorder.clone(), TIME_LIMIT + Duration::from_millis(10 * scenario.timing.chaos_ms));
+    let finished_program = Arc::clone(&program);
     outside::fix_random_numbers();
     panics::listen(None);
     thread::Builder::new().name("simulation".to_owned()).stack_size(STACK_BYTES).spawn(move || {
@@ -138,5 +141,6 @@ fn execute(scenario: Scenario, program: Arc<dyn Program>) -> anyhow::Result<Repo
         return Ok(Report { violation: Some(Violation::new("no-hang", details)), ..Report::default() });
     };
     let record = recorder.record();
-    Ok(Report { violation: panics::first().or(record.violations.into_iter().next()), events: record.events, groups })
+    let violation = panics::first().or(record.violations.into_iter().next());
+    Ok(Report { violation, events: record.events, groups, coverage: Coverage::of(&finished_program.totals()) })
 }

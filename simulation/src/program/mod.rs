@@ -5,6 +5,7 @@
 //! ```
 
 mod child;
+mod coverage;
 mod story;
 
 use std::ops::Range;
@@ -17,6 +18,7 @@ use anyhow::Context as _;
 use quipu_sdk::BoxError;
 
 use self::child::{Report, Test};
+use self::coverage::Coverage;
 use crate::bundle::{self, Bundle};
 use crate::recorder::first_difference;
 use crate::scenario::Scenario;
@@ -108,6 +110,9 @@ impl Simulation {
     /// Runs `main` as each process, and again after each crash or error. Its [calls](Process::call) have to be
     /// linearizable for `model`, and nothing may panic.
     ///
+    /// Its replicas write a checkpoint and compare their states every few records, whatever their policies are, unless
+    /// these are `None`. Some run has to reach both.
+    ///
     /// # Errors
     /// The first seed that fails.
     ///
@@ -130,11 +135,17 @@ impl Simulation {
             return describe(&test, &scenario, &test.run_aloud(&scenario)?);
         }
         let mut failures: Vec<Failure> = Vec::new();
+        let mut coverage = Coverage::default();
+        let mut last_run = None;
         for seed in self.chosen_seeds()? {
             let scenario =
                 Scenario::of_program(seed, self.nodes, self.processes, self.duration.as_millis().try_into()?);
             let mut report = test.run(&scenario)?;
-            let Some(broken) = report.violation.clone() else { continue };
+            coverage.add(report.coverage);
+            let Some(broken) = report.violation.clone() else {
+                last_run = Some((scenario, report));
+                continue;
+            };
             if let Some(difference) = first_difference(&report.trace(), &test.run(&scenario)?.trace()) {
                 let details = format!("{difference}\n{CAUSES}\nThe first run broke {broken}");
                 report.violation = Some(Violation::new("program-is-deterministic", details));
@@ -156,6 +167,11 @@ impl Simulation {
             {
                 break;
             }
+        }
+        if failures.is_empty()
+            && let Some((scenario, report)) = last_run
+        {
+            return describe(&test, &scenario, &Report { violation: coverage.violation(), ..report });
         }
         Ok(failures.into_iter().min_by_key(|it| it.story.len()))
     }
@@ -229,7 +245,7 @@ impl Shrinker for Shrinking<'_> {
 
 /// Writes the files of a run, if it has failed.
 fn describe(test: &Test, scenario: &Scenario, report: &Report) -> anyhow::Result<Option<Failure>> {
-    let Report { violation: Some(violation), events, groups } = report else { return Ok(None) };
+    let Report { violation: Some(violation), events, groups, .. } = report else { return Ok(None) };
     let (directory, violations) = (test.directory(scenario.seed)?, report.violation.as_slice());
     let file = directory.join("scenario.json");
     let replay = format!("QUIPU_SCENARIO={} {}", bundle::quoted(&file), test.command());

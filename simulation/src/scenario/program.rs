@@ -43,7 +43,8 @@ impl Scenario {
         let timing = Timing { tick_ms: 5, latency_ms: pick(chance, &[1, 10, 25]), disk_us: (50, 2_000), chaos_ms };
         let settings = settings(chance, &timing);
         // Each run has a few kinds, which then strike often.
-        let kinds = [OF_PROCESSES, OF_PROCESSES, OF_NODES, OF_NODES].map(|kinds| pick(chance, kinds));
+        // Processes always crash, since only a new one has to live with a restored state.
+        let kinds = [&[Kind::ClientCrash], OF_PROCESSES, OF_NODES, OF_NODES].map(|kinds| pick(chance, kinds));
         let kinds: Vec<Kind> = kinds.into_iter().filter(|kind| nodes >= kind.least_nodes()).collect();
         let mut faults = plan(chance, &kinds, chaos_ms, &[800, 2_000], &settings);
         // Some outlast a session.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quipu_protocol::environment::{BoxFuture, Environment};
+use quipu_protocol::environment::{BoxFuture, Environment, StateTotals, States};
 use quipu_sdk::{BoxError, Client, ClientConfig};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -132,6 +132,8 @@ pub(crate) trait Program: Send + Sync {
     /// Runs one process until it returns `Ok`.
     fn run(&self, context: Context, steps_us: Vec<u64>) -> BoxFuture<'_, ()>;
     fn progress(&self, number: u64) -> Progress;
+    /// The work of the replicas in all processes.
+    fn totals(&self) -> StateTotals;
     /// Checks the calls so far, and forgets them.
     fn judge(&self) -> Option<Violation>;
 }
@@ -216,12 +218,14 @@ pub(crate) struct Modelled<M: Model, F> {
     model: M,
     main: F,
     calls: Arc<Mutex<Calls<M>>>,
+    /// Shared by all processes of a run. It makes their replicas write checkpoints and compare their states.
+    states: Arc<States>,
 }
 
 impl<M: Model, F> Modelled<M, F> {
     pub(crate) fn new(model: M, main: F) -> Self {
         let calls = Calls { attempts: Vec::new(), answers: 0, machines: BTreeMap::new() };
-        Self { model, main, calls: Arc::new(Mutex::new(calls)) }
+        Self { model, main, calls: Arc::new(Mutex::new(calls)), states: Arc::new(States::exercised()) }
     }
 }
 
@@ -243,6 +247,9 @@ where
                 .or_insert(Machine { steps_us: steps_us.into(), ..Machine::default() })
                 .step = None;
             let choices = Arc::new(Mutex::new(StdRng::seed_from_u64(context.below(u64::MAX))));
+            let environment = Environment { states: Arc::clone(&self.states), ..context.environment.clone() };
+            let client = Client::new(super::client_config(&context.addresses), environment.clone());
+            let context = Context { client: client.expect("a good configuration"), environment, ..context };
             let process = Process { context, choices, calls: Arc::clone(&self.calls) };
             while let Err(error) = (self.main)(process.clone()).await {
                 process.note(format!("ends, and starts again: {error}"));
@@ -256,7 +263,14 @@ where
         self.calls.lock().machines.get(&number).map(|it| it.progress.clone()).unwrap_or_default()
     }
 
+    fn totals(&self) -> StateTotals {
+        self.states.totals()
+    }
+
     fn judge(&self) -> Option<Violation> {
+        if let Some(fault) = self.totals().first_fault {
+            return Some(Violation::new("program-states-agree", fault));
+        }
         if self.calls.lock().answers == 0 && size_of::<M>() > 0 {
             return Some(Violation::new(
                 "program-gets-answers",

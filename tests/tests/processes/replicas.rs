@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use quipu_sdk::{
-    AppendError, CheckpointError, CheckpointPolicy, LogConfig, LogName, Offset, OffsetRange, ProducerConfig, Progress,
-    ProposeError, ReadError, Replica, ReplicaError, ResyncError, StateDivergence, View,
+    AppendError, CheckpointError, CheckpointPolicy, LogConfig, LogName, ProducerConfig, Progress, ProposeError,
+    ReadError, Replica, ReplicaError, ResyncError, View,
 };
 use quipu_tests::{Cluster, History, Step, eventually, within};
 use tokio::sync::watch;
@@ -13,38 +13,38 @@ use tokio::sync::watch;
 /// Number of batches in a row after which a replica is the sole writer, with a margin.
 const SOLE_WRITER_BATCHES: usize = 80;
 
-async fn node_with_log(config: LogConfig) -> (Cluster, LogName) {
+pub(crate) async fn node_with_log(config: LogConfig) -> (Cluster, LogName) {
     let cluster = Cluster::start(1).await;
     let log = cluster.create_with("orders", config).await;
     (cluster, log)
 }
 
-async fn start(cluster: &Cluster, log: &LogName, history: History) -> Replica<History> {
+pub(crate) async fn start(cluster: &Cluster, log: &LogName, history: History) -> Replica<History> {
     within(cluster.client().replica(log, history).start()).await.expect("starts")
 }
 
 /// Starts a replica, and waits until it is live.
-async fn live(cluster: &Cluster, log: &LogName, history: History) -> Replica<History> {
+pub(crate) async fn live(cluster: &Cluster, log: &LogName, history: History) -> Replica<History> {
     let replica = start(cluster, log, history).await;
     within(replica.caught_up()).await.expect("catches up");
     replica
 }
 
-async fn propose(replica: &Replica<History>, command: &str) -> String {
+pub(crate) async fn propose(replica: &Replica<History>, command: &str) -> String {
     within(replica.propose(command.to_owned())).await.expect("is applied")
 }
 
-async fn propose_each(replica: &Replica<History>, commands: &[&str]) {
+pub(crate) async fn propose_each(replica: &Replica<History>, commands: &[&str]) {
     for command in commands {
         propose(replica, command).await;
     }
 }
 
-async fn read(replica: &Replica<History>) -> Vec<String> {
+pub(crate) async fn read(replica: &Replica<History>) -> Vec<String> {
     within(replica.read(History::commands)).await.expect("is read")
 }
 
-async fn peek(replica: &Replica<History>) -> Vec<String> {
+pub(crate) async fn peek(replica: &Replica<History>) -> Vec<String> {
     within(replica.peek(History::commands)).await.expect("has a state")
 }
 
@@ -311,6 +311,7 @@ async fn failed_restore_stops_the_replica_and_hides_its_state() {
     let first = live(&cluster, &log, History::default()).await;
     propose(&first, "a").await;
     let written = within(first.checkpoint()).await.expect("is written");
+    cluster.client().trim(&log, written.offset).await.expect("is trimmed");
 
     let failing = start(&cluster, &log, History::failing(Step::Restore, 0)).await;
     let reason = within(failing.caught_up()).await.expect_err("stops");
@@ -330,31 +331,6 @@ async fn failed_image_aborts_its_upload_and_stops_nothing() {
     let other = live(&cluster, &log, History::default()).await;
     let written = within(other.checkpoint()).await.expect("no upload is running");
     assert_eq!(cluster.client().checkpoints(&log).list().await.expect("a list"), [written]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn different_states_are_reported_with_the_other_replica_and_the_offsets() {
-    let (cluster, log) = node_with_log(LogConfig { cursor_commit_interval_ms: Some(1), ..LogConfig::default() }).await;
-    let named = async |name: &'static str, history: History| {
-        within(cluster.client().replica(&log, history).name(name).compare_every(2_u64).start()).await.expect("starts")
-    };
-    let differs_from = |other: &str| StateDivergence {
-        other: other.to_owned(),
-        offsets: OffsetRange::new(Offset::new(2), Offset::new(4)),
-    };
-    let sound = named("sound", History::default()).await;
-    propose_each(&sound, &["a", "b", "c", "d"]).await;
-    eventually("the first replica has stored its hashes", async || {
-        let cursors = cluster.client().cursors(&log, "state-hashes/").await.expect("a list");
-        let positions: Vec<Option<Offset>> = cursors.iter().map(|cursor| cursor.position).collect();
-        if positions == [Some(Offset::new(4))] { Ok(()) } else { Err(format!("{positions:?}")) }
-    })
-    .await;
-
-    let faulty = named("faulty", History::diverging(3)).await;
-    assert_eq!(within(faulty.diverged()).await, differs_from("sound"));
-    propose_each(&faulty, &["e", "f"]).await;
-    assert_eq!(within(sound.diverged()).await, differs_from("faulty"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

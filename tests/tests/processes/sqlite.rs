@@ -27,7 +27,7 @@ const DIRECTORY: &str = "SQLITE_DIRECTORY";
 const SESSION_MS: &str = "SQLITE_SESSION_MS";
 const SECONDS: &str = "SQLITE_SECONDS";
 
-const LOG: &str = "database";
+pub(crate) const LOG: &str = "database";
 /// A session that a busy machine may lose at any time. The tests allow for that.
 const SHORT_SESSION_MS: u64 = 500;
 /// A session that outlasts every wait of a test.
@@ -212,7 +212,6 @@ async fn copies_are_equal_after_schema_changes_huge_transactions_and_a_trim() ->
     let again = Database::open(config(&cluster.bootstrap(), cluster.directory().join("first")), system::environment());
     assert!(matches!(again.await, Err(Error::DirectoryInUse(_))));
 
-    // Three of them also fill the WAL.
     for round in 1..=3 {
         let is_whole = async {
             while let rows = number(&standby, "SELECT count(*) FROM t").await
@@ -309,7 +308,13 @@ async fn lost_cluster_and_wrong_address_keep_the_local_database_which_another_cl
     let refusal = async |config| within(Database::open(config, system::environment())).await.err();
     let mut unreachable = config(&lost.bootstrap(), &directory);
     unreachable.client.retry_timeout = Duration::from_millis(100);
-    assert!(matches!(refusal(unreachable).await, Some(Error::Replica(_))));
+    let alone = within(Database::open(unreachable, system::environment())).await?;
+    assert_eq!(
+        within(alone.read_local(|sql| sql.query_one("SELECT x FROM t", [], |row| row.get::<_, i64>(0)))).await?,
+        7
+    );
+    within(alone.close()).await;
+    drop(alone);
     assert!(matches!(refusal(config(&other.bootstrap(), &directory)).await, Some(Error::OtherDatabase { .. })));
     let by_default = Config::new([other.bootstrap()], LOG.parse()?, other.directory().join("new"));
     assert!(matches!(refusal(by_default).await, Some(Error::NoLog(_))));
@@ -326,12 +331,12 @@ async fn lost_cluster_and_wrong_address_keep_the_local_database_which_another_cl
     Ok(())
 }
 
-fn config(nodes: &str, directory: impl Into<std::path::PathBuf>) -> Config {
+pub(crate) fn config(nodes: &str, directory: impl Into<std::path::PathBuf>) -> Config {
     Config { creates_log: true, ..Config::new(nodes.split(','), LOG.parse().expect("a valid name"), directory) }
 }
 
 /// Opens a copy in this process.
-async fn open(cluster: &Cluster, name: &str, change: impl FnOnce(&mut Config)) -> Database {
+pub(crate) async fn open(cluster: &Cluster, name: &str, change: impl FnOnce(&mut Config)) -> Database {
     let mut config = config(&cluster.bootstrap(), cluster.directory().join(name));
     config.client.session_timeout = Duration::from_millis(LONG_SESSION_MS);
     change(&mut config);
@@ -339,23 +344,23 @@ async fn open(cluster: &Cluster, name: &str, change: impl FnOnce(&mut Config)) -
 }
 
 /// Opens the first copy, and creates a table without a primary key.
-async fn primary(cluster: &Cluster, name: &str) -> Database {
+pub(crate) async fn primary(cluster: &Cluster, name: &str) -> Database {
     let database = open(cluster, name, |_| {}).await;
     within(database.primary()).await.expect("the only copy is elected");
     execute(&database, "CREATE TABLE t (x)").await.expect("a table is created");
     database
 }
 
-async fn execute(database: &Database, statements: &'static str) -> Result<(), Error> {
+pub(crate) async fn execute(database: &Database, statements: &'static str) -> Result<(), Error> {
     within(database.transaction(|sql| sql.execute_batch(statements))).await
 }
 
-async fn number(database: &Database, query: &'static str) -> i64 {
+pub(crate) async fn number(database: &Database, query: &'static str) -> i64 {
     within(database.read(|sql| sql.query_one(query, [], |row| row.get(0)))).await.expect("a query succeeds")
 }
 
 /// Exports a copy, and checks it with a plain connection. Returns the file.
-async fn content(cluster: &Cluster, database: &Database) -> Vec<u8> {
+pub(crate) async fn content(cluster: &Cluster, database: &Database) -> Vec<u8> {
     static EXPORTS: AtomicUsize = AtomicUsize::new(0);
     let path = cluster.directory().join(format!("export-{}", EXPORTS.fetch_add(1, Ordering::Relaxed)));
     within(database.export(&path)).await.expect("a copy is exported");

@@ -21,6 +21,10 @@ impl StateMachine for Balance {
     type Command = i64;
     type Output = i64;
 
+    fn empty(&self) -> Result<Self, BoxError> {
+        Ok(Self(0))
+    }
+
     fn decode(record: &ReadRecord) -> Result<i64, BoxError> {
         Ok(serde_json::from_slice(record.value.as_deref().unwrap_or_default())?)
     }

@@ -2,6 +2,7 @@
 
 mod kills;
 mod simulated;
+mod states;
 
 use std::time::Duration;
 

@@ -62,7 +62,12 @@ impl Machine for Catalog {
             Some(Command::AllocateProducers(request)) => self.allocate_producers(request),
             Some(Command::ReplaceReplica(damaged)) => self.replace_replica(&damaged),
             Some(Command::CreateCoordinators(creation)) => self.create_coordinators(&creation),
-            Some(Command::ChangeNode(change)) => placed(self.change_node(&change)),
+            Some(Command::ChangeNode(change)) => {
+                let changed = self.change_node(&change);
+                // The node may have become active again.
+                self.grow_default_replicas();
+                placed(changed)
+            }
             Some(Command::FinishDrain(drain)) => placed(Ok(self.finish_drain(&drain))),
             Some(Command::BeginMove(request)) => placed(self.begin_move(&request, Timestamp::new(command.stamp))),
             Some(Command::CancelMove(named)) => placed(Ok(self.cancel_move(&named))),
@@ -191,6 +196,7 @@ impl Catalog {
         self.nodes.insert(id, node);
         self.choose_voters(|_| true, None);
         self.complete_internal_groups();
+        self.grow_default_replicas();
     }
 
     /// Every replica on the old disk gets a new id, so that the node never sends messages, and
@@ -231,10 +237,13 @@ impl Catalog {
         }
         let owner: Option<UserName> = creation.owner.parse().ok();
         let checked = self.check_quota(owner.as_ref(), 1).and_then(|()| self.check_no_topic(&name));
-        match checked.and_then(|()| self.config(&name, asked)) {
-            Ok(config) => self.add_log(name, config, owner, &creation.reachable),
-            Err(error) => Outcome::Error(error),
-        }
+        let config = match checked.and_then(|()| self.config(&name, asked)) {
+            Ok(config) => config,
+            Err(error) => return Outcome::Error(error),
+        };
+        let created = self.add_log(name.clone(), config, owner, &creation.reachable);
+        self.set_default_replicas(&[self.names[&name]], asked.replicas.is_none());
+        created
     }
 
     /// Checks that `owner` may create so many `more` logs.
@@ -295,7 +304,10 @@ impl Catalog {
             Ok(config) => config,
             Err(error) => return Outcome::Error(error),
         };
-        let changed = self.logs.get_mut(&id).is_some_and(|log| log.set_config(config));
+        let mut changed = self.logs.get_mut(&id).is_some_and(|log| log.set_config(config));
+        if let Some(replicas) = alteration.change.and_then(|change| change.replicas) {
+            changed |= self.set_default_replicas(&[id], replicas.is_none());
+        }
         if changed {
             self.changed(Affected::One(id));
         }
@@ -388,7 +400,16 @@ impl Catalog {
         if kind == GroupKind::ReaderGroups {
             self.coordinators.insert(id);
         }
-        let log = CatalogLog { kind, name, config, founders, wanted, moving: None, was_tiered: false };
+        let log = CatalogLog {
+            kind,
+            name,
+            config,
+            founders,
+            wanted,
+            moving: None,
+            was_tiered: false,
+            has_default_replicas: false,
+        };
         self.loads.add(&log);
         self.logs.insert(id, Box::new(log));
         id

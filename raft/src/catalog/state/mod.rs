@@ -1,6 +1,7 @@
 //! State of the catalog, in memory and as a snapshot.
 
 mod apply;
+mod default_replicas;
 mod moves;
 mod origins;
 mod owners;
@@ -146,6 +147,8 @@ pub struct CatalogLog {
     pub moving: Option<Box<Move>>,
     /// True if an earlier configuration had a local retention.
     pub was_tiered: bool,
+    /// True if nobody has chosen its number of replicas. That then grows to the default once the cluster has enough nodes.
+    pub has_default_replicas: bool,
 }
 
 /// A replica and its node.
@@ -566,6 +569,7 @@ impl CatalogLog {
             wanted: members(&self.wanted),
             moving: self.moving.as_deref().map(Move::to_stored),
             was_tiered: self.was_tiered,
+            has_default_replicas: self.has_default_replicas,
             kind: self.kind.to_stored().into(),
             owner: owner.map(UserName::to_string).unwrap_or_default(),
         }
@@ -582,6 +586,7 @@ impl CatalogLog {
             wanted: places(log.wanted),
             moving: log.moving.map(Move::from_stored).map(Box::new),
             was_tiered: log.was_tiered,
+            has_default_replicas: log.has_default_replicas,
         })
     }
 }

@@ -195,13 +195,14 @@ impl Catalog {
             return Err(ApiError { message, ..ApiError::log_exists(&request.name, present.config) });
         }
         self.check_name_is_free(&topic.name)?;
+        let has_default_replicas = topic.config.replicas.is_none();
         topic.config = self.config(&topic.name.as_log(), topic.config)?;
         let predecessor = self.topics.deleted.iter().rfind(|deleted| deleted.name == request.name);
         topic.resumes_below = ProducerId::new(predecessor.map_or(0, |deleted| deleted.next_producer));
         self.check_growth(&topic, request.partitions, &request.placement, by)?;
         let summary = match request.dry_run {
             true => v1::TopicSummary { partitions: request.partitions, ..topic.summary() },
-            false => self.store_topic(topic, request.partitions, request.placement, by),
+            false => self.store_topic(topic, request.partitions, request.placement, has_default_replicas, by),
         };
         Ok(v1::TopicChanged { topic: Some(summary), changed: true })
     }
@@ -241,10 +242,12 @@ impl Catalog {
         if count != topic.count() {
             self.check_growth(&topic, count, &request.placement, by)?;
         }
-        let changed = topic != *present || count != topic.count();
+        let had_default_replicas = self.has_default_replicas(present.id());
+        let has_default_replicas = change.replicas.map_or(had_default_replicas, |replicas| replicas.is_none());
+        let changed = topic != *present || count != topic.count() || has_default_replicas != had_default_replicas;
         let summary = match request.dry_run || !changed {
             true => v1::TopicSummary { partitions: count, ..topic.summary() },
-            false => self.store_topic(topic, count, request.placement, by),
+            false => self.store_topic(topic, count, request.placement, has_default_replicas, by),
         };
         Ok(v1::TopicChanged { topic: Some(summary), changed })
     }
@@ -289,6 +292,7 @@ impl Catalog {
         mut topic: Topic,
         count: u32,
         placement: Vec<v1::PartitionNodes>,
+        has_default_replicas: bool,
         by: &Proposer,
     ) -> v1::TopicSummary {
         let config = topic.config;
@@ -315,6 +319,7 @@ impl Catalog {
             loads.add(&self.logs[&id]);
             topic.partitions.push(id);
         }
+        self.set_default_replicas(&topic.partitions, has_default_replicas);
         let summary = topic.summary();
         if !topic.is_plain_log {
             self.topics.by_name.insert(topic.name.clone(), Arc::new(topic));
@@ -326,8 +331,10 @@ impl Catalog {
     pub(super) fn replace_partition(&mut self, topic: &Topic, number: u32) -> Result<(), ApiError> {
         let (lost, name) = topic.partition(number).ok_or_else(|| ApiError::unknown_log(topic.name.as_str()))?;
         let (config, owner) = (self.config(&name, topic.config)?, self.owners.of(lost).cloned());
+        let has_default_replicas = self.has_default_replicas(lost);
         self.remove_log(lost);
         self.add_log(name.clone(), config, owner, &[]);
+        self.set_default_replicas(&[self.names[&name]], has_default_replicas);
         let mut topic = Topic { resumes_below: ProducerId::new(self.next_producer), ..topic.clone() };
         topic.partitions[number as usize] = self.names[&name];
         self.topics.by_name.insert(topic.name.clone(), Arc::new(topic));
@@ -345,6 +352,13 @@ impl Catalog {
 }
 
 impl Topics {
+    /// Gives each topic of which `logs` has a partition that number of `replicas`.
+    pub(super) fn set_replicas(&mut self, logs: &BTreeSet<LogId>, replicas: u32) {
+        for topic in self.by_name.values_mut().filter(|topic| logs.contains(&topic.id())) {
+            Arc::make_mut(topic).config.replicas = Some(replicas);
+        }
+    }
+
     pub(super) fn add_missing_defaults(&mut self, defaults: Vec<v1::TopicProperty>) {
         self.defaults = changed(changed(BTreeMap::new(), defaults), listed(&self.defaults));
     }

@@ -140,7 +140,7 @@ fn internal_groups_get_a_replica_on_each_voter_of_the_catalog_as_nodes_join() {
     let mut story = Story::founded(1);
     story.apply(create_coordinators([]));
     story.created("_audit", 0);
-    let log = story.created("a", 0);
+    let log = story.created("a", 1);
     let founders: Vec<Vec<Place>> = coordinators(&story).map(|log| log.founders.clone()).collect();
     for (node, voters) in [(2, 1), (3, 3), (4, 3), (5, 5), (6, 5)] {
         let version = story.catalog.version();
@@ -157,7 +157,7 @@ fn internal_groups_get_a_replica_on_each_voter_of_the_catalog_as_nodes_join() {
     ids.sort_unstable();
     ids.dedup();
     assert_eq!(ids.len(), places, "each replica has an id of its own");
-    assert_eq!(story.log("a"), log, "a log keeps the replicas that it was created with");
+    assert_eq!(story.log("a"), log, "a log keeps the number of replicas that its creator has chosen");
 }
 
 fn coordinators(story: &Story) -> impl Iterator<Item = &CatalogLog> {

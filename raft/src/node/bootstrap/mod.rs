@@ -9,7 +9,7 @@
 //!   ask every listed peer for its introduction
 //!        ├ one has a cluster, with this very disk as a founder ─▶ take part as a founder
 //!        ├ one has a cluster ────────────────────▶ join it, with new replica ids
-//!        ├ all are new and list the same nodes ──▶ create a cluster
+//!        ├ all are new and list the same nodes ──▶ create a cluster, with a `permit` if that is needed
 //!        ├ none is listed, and a cluster calls ──▶ end
 //!        └ one is silent, or lists other nodes ──▶ ask again
 //! ```
@@ -28,6 +28,7 @@
 
 mod cluster_check;
 mod old_disk;
+mod permit;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -78,12 +79,17 @@ enum Decision {
 
 /// Returns once the node has a cluster, and its IDENTITY file names it.
 pub(crate) async fn find_cluster(context: &NodeContext) -> Result<(), Fatal> {
+    create_or_join(context).await?;
+    context.progress().report_no_cluster(None);
+    permit::withdraw(context);
+    Ok(())
+}
+
+async fn create_or_join(context: &NodeContext) -> Result<(), Fatal> {
     let members = context.config().members();
     let clock = context.clock();
     let seed = context.config().bootstrap.join.as_deref();
-    if members.len() == 1 && seed.is_none() && context.peers().cluster().is_none() {
-        wait_for_callers(context).await?;
-    }
+    let is_alone = members.len() == 1 && seed.is_none();
     let mut in_use_since = None;
     let mut round: u64 = 0;
     while context.peers().cluster().is_none() {
@@ -91,12 +97,21 @@ pub(crate) async fn find_cluster(context: &NodeContext) -> Result<(), Fatal> {
             Some(seed) => (ask_seed(context, seed).await, Vec::new()),
             None => {
                 let (answers, silent) = ask(context, &members).await;
-                (decide(&context.peers().me(), &answers), silent)
+                let are_all_new = answers.values().flatten().all(|answer| answer.cluster_id == 0);
+                match (decide(&context.peers().me(), &answers), permit::why_not_found(context)) {
+                    (Decision::Create { .. }, Some(reason)) if are_all_new => (wait(reason), silent),
+                    (decision, _) => (decision, silent),
+                }
             }
         };
         context.progress().report_foreign_peers(foreign_peers(&decision));
         let reason = match decision {
-            Decision::Create { cluster, founders } => return create_cluster(context, cluster, &founders),
+            Decision::Create { cluster, founders } => {
+                if is_alone {
+                    wait_for_callers(context).await?;
+                }
+                return create_cluster(context, cluster, &founders);
+            }
             Decision::Join { via } => match join(context, via, seed.unwrap_or_else(|| &members[&via])).await? {
                 JoinOutcome::Joined(joined) => return joined_as(context, joined),
                 JoinOutcome::NotNow(reason) => format!("node {via} cannot add this node yet: {reason}"),
@@ -115,6 +130,7 @@ pub(crate) async fn find_cluster(context: &NodeContext) -> Result<(), Fatal> {
             let silent = silent.join("; ");
             tracing::info!(node = context.config().node.get(), %reason, silent, "waiting for a cluster");
         }
+        context.progress().report_no_cluster(Some(reason));
         round += 1;
         context.clock().sleep(RETRY_DELAY).await;
     }

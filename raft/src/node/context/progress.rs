@@ -12,6 +12,8 @@ pub(crate) struct Progress {
     /// Peers that belong to another cluster, and the next step. `None` without such peers, or
     /// once a peer of this node's own cluster has answered.
     foreign_peers: watch::Sender<Option<String>>,
+    /// What a node without a cluster waits for.
+    no_cluster: watch::Sender<Option<String>>,
 }
 
 /// Stage of a node's life.
@@ -25,7 +27,12 @@ struct Stage {
 
 impl Progress {
     pub(crate) fn new(node: NodeId) -> Self {
-        Self { node, stage: watch::Sender::default(), foreign_peers: watch::Sender::default() }
+        Self {
+            node,
+            stage: watch::Sender::default(),
+            foreign_peers: watch::Sender::default(),
+            no_cluster: watch::Sender::default(),
+        }
     }
 
     pub(crate) fn is_ready(&self) -> bool {
@@ -38,6 +45,14 @@ impl Progress {
 
     pub(crate) fn foreign_peers(&self) -> watch::Receiver<Option<String>> {
         self.foreign_peers.subscribe()
+    }
+
+    pub(crate) fn why_no_cluster(&self) -> Option<String> {
+        self.no_cluster.borrow().clone()
+    }
+
+    pub(crate) fn report_no_cluster(&self, reason: Option<String>) {
+        self.no_cluster.send_replace(reason);
     }
 
     pub(crate) fn fail(&self, fatal: Fatal) {

@@ -446,6 +446,11 @@ impl RaftNode {
         self.parts.context.progress().foreign_peers()
     }
 
+    /// What a new node waits for, until it has created or joined a cluster.
+    pub fn why_no_cluster(&self) -> Option<String> {
+        self.parts.context.progress().why_no_cluster().map(|reason| format!("the node waits for a cluster: {reason}"))
+    }
+
     /// Nodes and ids of the catalog's replicas, voters and learners, as this node's own replica
     /// knows them.
     pub fn catalog_replicas(&self) -> Vec<(NodeId, ReplicaId)> {

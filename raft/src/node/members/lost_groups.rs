@@ -154,6 +154,7 @@ mod tests {
             wanted: replicas.iter().map(|(replica, _)| place(*replica)).collect(),
             moving: None,
             was_tiered: false,
+            has_default_replicas: false,
         };
         is_lost(&log, &replicas.map(|(_, standing)| standing))
     }

@@ -126,6 +126,7 @@ mod tests {
             wanted: wanted.iter().copied().map(place).collect(),
             moving: None,
             was_tiered: false,
+            has_default_replicas: false,
         }
     }
 

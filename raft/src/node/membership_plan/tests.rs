@@ -85,6 +85,7 @@ impl Group {
                 .collect(),
             moving: Some(Box::new(moving)),
             was_tiered: false,
+            has_default_replicas: false,
         };
         next_step(&self.wanted, Some(&log), &self.status, &set(following))
     }

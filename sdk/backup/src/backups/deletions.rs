@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Backups;
 use crate::error::BackupError;
-use crate::manifest::{Manifest, SavedLog};
+use crate::manifest::{Manifest, SavedLog, is_passing_report};
 
 /// What the earlier backups say about a point in time.
 #[derive(Default)]
@@ -112,7 +112,7 @@ fn missing_from_log(later: &SavedLog, earlier: &SavedLog, time: i64) -> Vec<Stri
 }
 
 fn cursors_of(log: &SavedLog) -> BTreeSet<&str> {
-    log.state.cursors.iter().map(|cursor| cursor.name.as_str()).collect()
+    log.state.cursors.iter().map(|cursor| cursor.name.as_str()).filter(|name| !is_passing_report(name)).collect()
 }
 
 /// Offset and time of the checkpoint that was the newest one at `time`.

@@ -14,7 +14,7 @@ use super::inventory::LogContents;
 use super::point::{LogAtPoint, Point};
 use super::renaming::{add_prefix, keep_matching};
 use crate::error::BackupError;
-use crate::manifest::{Backup, Manifest, SavedLog};
+use crate::manifest::{Backup, Manifest, SavedLog, is_passing_report};
 
 /// The part of a backup to restore.
 #[derive(Clone, Debug, Default)]
@@ -198,9 +198,9 @@ impl Selection {
 
         // At an offset, a reader of this log has read a part of the restored records, or all of them.
         let is_unknown = |cursor: &&v1::ExportedCursor| is_later(cursor.committed_at) && (is_time || cursor.of != 0);
-        let omitted_cursors: Vec<String> =
-            log.state.cursors.iter().filter(is_unknown).map(|cursor| cursor.name.clone()).collect();
-        for cursor in &omitted_cursors {
+        let omitted = log.state.cursors.iter().filter(|cursor| is_unknown(cursor) || is_passing_report(&cursor.name));
+        let omitted_cursors: Vec<String> = omitted.map(|cursor| cursor.name.clone()).collect();
+        for cursor in omitted_cursors.iter().filter(|cursor| !is_passing_report(cursor)) {
             unknown.push(format!("cursor {cursor} of {}: it has changed after that point", log.name));
         }
         if is_by_timestamps {

@@ -1,10 +1,13 @@
-//! Checks of logs, holds, groups, transactions, backups and users.
+//! Checks of logs, holds, replicated states, groups, transactions, backups and users.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quipu_output::{counted, grouped};
-use quipu_sdk::{Action, ByteCount, GroupProblems, LogContent, LogPattern, LogSummary, TimeSpan, Timestamp};
+use quipu_sdk::{
+    Action, ByteCount, GroupProblems, LogContent, LogPattern, LogSummary, StateReportKind, TimeSpan, Timestamp,
+};
 
 use super::finding::Finding;
 use super::finding::Severity::{Problem, Warning};
@@ -22,8 +25,8 @@ const MIN_AGE_MS: u64 = 600_000;
 const HORIZON_MS: i64 = 365 * 86_400_000;
 
 pub(super) fn check(survey: &Survey) -> Vec<Finding> {
-    let checks: [fn(&Survey) -> Vec<Finding>; 9] =
-        [majorities, copies, growth, holds, groups, transaction, backup, users, unchecked];
+    let checks: [fn(&Survey) -> Vec<Finding>; 10] =
+        [majorities, copies, growth, holds, states, groups, transaction, backup, users, unchecked];
     checks.iter().flat_map(|check| check(survey)).collect()
 }
 
@@ -130,6 +133,56 @@ fn holds(survey: &Survey) -> Vec<Finding> {
         ))
     });
     forgotten.collect()
+}
+
+/// Finds the problems that the replicas of state machines have reported.
+fn states(survey: &Survey) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (log, content) in survey.logs.values() {
+        let mut replicas: BTreeMap<StateReportKind, Vec<&str>> = BTreeMap::new();
+        for cursor in &content.cursors {
+            if let Some((kind, replica)) = StateReportKind::of_cursor(&cursor.name)
+                && kind.is_present_problem(survey.since(cursor.committed_at))
+            {
+                replicas.entry(kind).or_default().push(replica);
+            }
+        }
+        findings
+            .extend(replicas.into_iter().filter_map(|(kind, names)| state_finding(log.name.as_str(), kind, &names)));
+    }
+    findings
+}
+
+fn state_finding(log: &str, kind: StateReportKind, replicas: &[&str]) -> Option<Finding> {
+    let (severity, check, what, reason, command) = match kind {
+        StateReportKind::Hashes => return None,
+        StateReportKind::Diverged => (
+            Problem,
+            "diverged-state",
+            "has differed from that of other replicas",
+            "No checkpoint is stored, so the log keeps growing. Stop the replicas that are wrong, delete their state, and then:",
+            "state resolve",
+        ),
+        StateReportKind::Stopped => {
+            (Problem, "stopped-state", "has stopped", "That process applies no more records. See why:", "state list")
+        }
+        StateReportKind::Stalled => (
+            Problem,
+            "stalled-state",
+            "has stalled",
+            "A command or a query of that process does not end. See for how long:",
+            "state list",
+        ),
+        StateReportKind::Unconfirmed => (
+            Warning,
+            "unconfirmed-checkpoint",
+            "gets no checkpoint",
+            "The last one was not known to be good, so the log keeps growing. See why:",
+            "state list",
+        ),
+    };
+    let title = format!("the state of {log} in {} {what}", replicas.join(", "));
+    Some(severity.of(check, log, title).advice(reason, command_line(command, &[log], "")))
 }
 
 fn groups(survey: &Survey) -> Vec<Finding> {

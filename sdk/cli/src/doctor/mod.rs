@@ -32,8 +32,8 @@ use crate::failure::Failure;
 /// Check a cluster, and print each finding with the command that mends it.
 ///
 /// Checks nodes, disks, clocks, certificates, versions and settings, copies and zones, retention,
-/// holds, groups, transactions, backups and users. Changes nothing, and wakes no log. Exits with 1 if there is a
-/// finding, and with 4 if no node responds.
+/// holds, replicated states, groups, transactions, backups and users. Changes nothing, and wakes no
+/// log. Exits with 1 if there is a finding, and with 4 if no node responds.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  quipu doctor\n  quipu doctor --ignore backup,administrator:ann --json")]
 pub(crate) struct DoctorArguments {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_output::counted;
-use quipu_sdk::{Client, LogName, LogQuery, TransactionDescription, TransactionalId};
+use quipu_sdk::{Client, LogName, LogQuery, StateReportKind, TransactionDescription, TransactionalId};
 use serde::Serialize;
 
 use crate::failure::Failure;
@@ -54,6 +54,8 @@ impl HeldUp {
                 .into_iter()
                 .filter_map(|(_, content)| content)
                 .flat_map(|it| it.cursors)
+                // The report of a replica is not its position.
+                .filter(|cursor| StateReportKind::of_cursor(&cursor.name).is_none())
             {
                 held.note(format!("cursor {}", cursor.name), cursor.position);
             }

@@ -13,6 +13,7 @@ mod network;
 mod point;
 mod random;
 mod spans;
+mod states;
 mod tasks;
 mod tls;
 pub mod trace_context;
@@ -26,6 +27,7 @@ pub use network::{Connection, Listener, Network};
 pub use point::{POINT_TARGET, trace};
 pub use random::Random;
 pub use spans::{Span, Spans};
+pub use states::{HasStateStatus, StateProblem, StateStatus, StateTotals, States};
 pub use tasks::{Spawn, Task};
 pub use tls::{Handshake, HttpVersion, OwnCertificate, PeerIdentity, Tls};
 
@@ -47,4 +49,6 @@ pub struct Environment {
     pub tls: Option<Arc<dyn Tls>>,
     /// Receiver of the spans of traced requests. `None` disables traces.
     pub spans: Option<Arc<dyn Spans>>,
+    /// The replicated states that run with this environment.
+    pub states: Arc<States>,
 }

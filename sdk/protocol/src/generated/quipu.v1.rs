@@ -2485,6 +2485,9 @@ pub struct ListCheckpointsRequest {
     pub log: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub log_id: u64,
+    /// Lets any replica answer, without a majority. Its answer may lack recent changes.
+    #[prost(bool, tag = "3")]
+    pub is_local: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListCheckpointsResponse {

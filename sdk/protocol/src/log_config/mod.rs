@@ -103,7 +103,7 @@ log_settings! {
     replicas: Option<u32> {
         number: 1, in alterations 1;
         range: 1 => 1_000, Count;
-        default: 0, "3, or the number of nodes if that is less";
+        default: 0, "3, or the number of nodes until the cluster has three";
         help: "Number of nodes that keep a copy.";
     }
     max_batch_bytes: Option<u32> {

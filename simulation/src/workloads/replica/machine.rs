@@ -47,6 +47,10 @@ impl StateMachine for Machine {
     type Command = Placed;
     type Output = Placed;
 
+    fn empty(&self) -> Result<Self, BoxError> {
+        Ok(Self { context: self.context.clone(), state: State::default(), position: None, on_disk: false })
+    }
+
     fn decode(record: &ReadRecord) -> Result<Placed, BoxError> {
         let value: &[u8] = record.value.as_deref().unwrap_or_default();
         Ok(Placed { command: u64::from_le_bytes(value.try_into()?), offset: record.offset.get() })

@@ -18,8 +18,9 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{join, join_all};
 use quipu_sdk::{
-    CheckpointError, CheckpointPolicy, Client, ClientConfig, Environment, Leadership, LogError, LogName, Lost, Offset,
-    ProducerConfig, ProposeError, ReadError, Replica, ReplicaError, RequestError, ResyncError, WriterError,
+    CheckpointError, CheckpointPolicy, Client, ClientConfig, ComparisonPolicy, Environment, Leadership, LogError,
+    LogName, Lost, Offset, ProducerConfig, ProposeError, ReadError, Replica, ReplicaError, RequestError, ResyncError,
+    WriterError,
 };
 
 use super::{Context, Stage, checkpoints, client_config};
@@ -39,6 +40,8 @@ const DOWNTIME_MS: u64 = 800;
 const ONE_IN_IMPATIENT: u64 = 4;
 /// One campaign in this many is preceded by a plain acquisition of the writer epoch.
 const ONE_IN_FENCING: u64 = 12;
+/// One step in this many is preceded by a rebuild of the state.
+const ONE_IN_REBUILDING: u64 = 60;
 /// Number of proposals in a burst: enough for their replica to count as the only writer.
 const BURST: u64 = 90;
 
@@ -109,7 +112,8 @@ impl Program<'_> {
         let policy = CheckpointPolicy { records, pause: Duration::from_millis(500), ..CheckpointPolicy::default() };
         let producer = ProducerConfig { delivery_timeout: self.plan.session_timeout(), ..ProducerConfig::default() };
         let builder = self.context.client.replica(&self.log, Machine::open(self.context, on_disk));
-        builder.name(self.name.as_str()).checkpoints(policy).compare_every(2 * records).producer(producer).start().await
+        let comparisons = ComparisonPolicy { records: 2 * records, interval: Duration::from_millis(400) };
+        builder.name(self.name.as_str()).checkpoints(policy).comparisons(comparisons).producer(producer).start().await
     }
 
     /// Works with a replica until it has stopped, or is to end.
@@ -138,6 +142,9 @@ impl Program<'_> {
         while context.below(STEPS_OF_A_REPLICA) > 0 {
             context.pause(self.plan.pause_ms).await;
             context.check_replicas(|replicas| replicas.check_leaders(now()));
+            if context.below(ONE_IN_REBUILDING) == 0 {
+                replica.rebuild();
+            }
             if !self.is_exclusive && context.below(3) > 0 {
                 self.propose_several(Proposer::Any(replica), 1 + context.below(3)).await;
                 continue;

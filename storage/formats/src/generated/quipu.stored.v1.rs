@@ -799,6 +799,9 @@ pub struct Log {
     /// An earlier configuration had a local retention.
     #[prost(bool, tag = "7")]
     pub was_tiered: bool,
+    /// Nobody has chosen its number of replicas, so that this grows to three with the cluster.
+    #[prost(bool, tag = "8")]
+    pub has_default_replicas: bool,
     /// Content of the group.
     #[prost(enumeration = "LogKind", tag = "70")]
     pub kind: i32,

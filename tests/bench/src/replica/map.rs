@@ -25,6 +25,10 @@ impl StateMachine for Map {
     /// The key's previous value.
     type Output = Option<Bytes>;
 
+    fn empty(&self) -> Result<Self, BoxError> {
+        Ok(Self::default())
+    }
+
     fn decode(record: &ReadRecord) -> Result<Self::Command, BoxError> {
         let mut value = record.value.clone().unwrap_or_default();
         let key = value.try_get_u32_le()?;

@@ -91,6 +91,10 @@ impl StateMachine for Counter {
     type Command = ();
     type Output = u64;
 
+    fn empty(&self) -> Result<Self, BoxError> {
+        Ok(Self(0))
+    }
+
     fn decode(_: &ReadRecord) -> Result<(), BoxError> {
         Ok(())
     }

@@ -113,6 +113,10 @@ impl StateMachine for Map {
     type Command = (Bytes, Option<Bytes>);
     type Output = Option<Bytes>;
 
+    fn empty(&self) -> Result<Self, BoxError> {
+        Ok(Self::default())
+    }
+
     fn decode(record: &ReadRecord) -> Result<Self::Command, BoxError> {
         Ok((record.key.clone().ok_or("no key")?, record.value.clone()))
     }

@@ -1,0 +1,177 @@
+//! The directory of a copy, and what an earlier process has left in it.
+//!
+//! | file | content |
+//! |---|---|
+//! | `quipu-cache.db` | an ordinary SQLite database |
+//! | `quipu-cache.label` | its [label](crate::label) |
+//! | `quipu-cache.next` | a checkpoint that is being restored |
+//! | `quipu-cache.damaged.db` | the last database that has not matched its label at a start |
+//! | `quipu-cache.lock` | nothing: the running copy locks it |
+//!
+//! Neither the database nor its label is synced. After a crash they may not match, which a start takes for damage.
+
+use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::io::{self, BufReader, ErrorKind, Read as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use quipu_sdk::{LogName, Offset, ResyncPosition};
+
+use crate::error::Error;
+use crate::label::{self, Label};
+use crate::pages::{Hashes, size_of_pages};
+
+const DATABASE_FILE: &str = "quipu-cache.db";
+const READ_BUFFER_BYTES: usize = 1 << 20;
+
+/// The database in the directory of a copy that does not run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LocalCopy {
+    /// Its file, which is an ordinary SQLite database.
+    pub path: PathBuf,
+    /// Name of its log.
+    pub log: LogName,
+    /// Its cluster, the id of its log, and the offset of the first record that it lacks.
+    pub position: ResyncPosition,
+    /// True if the file has exactly the pages that follow from these records. False after damage, and after a crash in
+    /// the middle of a write.
+    pub is_intact: bool,
+}
+
+/// A locked directory.
+pub(crate) struct Directory {
+    database: PathBuf,
+    _lock: File,
+}
+
+/// What a directory has at the start.
+pub(crate) enum Found {
+    /// No database, or an empty one.
+    Nothing,
+    /// A database with the hashes of its pages, if these match its label.
+    Labelled(Label, Option<Hashes>),
+    /// A database of unknown origin.
+    Unlabelled,
+}
+
+impl LocalCopy {
+    /// Reads and checks the database in `directory`, without a cluster. Returns `None` if it has none with a label.
+    ///
+    /// After the loss of a cluster, choose the intact copy with the highest offset, and
+    /// [import](crate::Database::import) its file.
+    pub fn inspect(directory: impl AsRef<Path>) -> Result<Option<Self>, Error> {
+        let path = directory.as_ref().join(DATABASE_FILE);
+        match find(&path).map_err(|error| Error::of_file(&path, error))? {
+            Found::Labelled(Label { log, position, .. }, hashes) => {
+                Ok(Some(Self { path, log, position, is_intact: hashes.is_some() }))
+            }
+            Found::Nothing | Found::Unlabelled => Ok(None),
+        }
+    }
+
+    /// Like [`inspect`](Self::inspect), if `file` is the database of a copy.
+    pub(crate) fn of_file(file: &Path) -> Result<Option<Self>, Error> {
+        let directory = file.parent().filter(|_| file.ends_with(DATABASE_FILE));
+        directory.map_or(Ok(None), Self::inspect)
+    }
+}
+
+impl Directory {
+    /// Creates `directory` if it is missing.
+    pub(crate) fn lock(directory: &Path) -> Result<Self, Error> {
+        let database =
+            std::path::absolute(directory.join(DATABASE_FILE)).map_err(|error| Error::of_file(directory, error))?;
+        let failed = |error| Error::of_file(&database, error);
+        create_directory_of(&database).map_err(failed)?;
+        let lock = private_file().create(true).open(database.with_extension("lock")).map_err(failed)?;
+        lock.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => Error::DirectoryInUse(directory.to_owned()),
+            TryLockError::Error(error) => failed(error),
+        })?;
+        Ok(Self { database, _lock: lock })
+    }
+
+    /// Path of the database file.
+    pub(crate) fn database(&self) -> &Path {
+        &self.database
+    }
+
+    /// Reads the whole database.
+    pub(crate) fn find(&self) -> Result<Found, Error> {
+        find(&self.database).map_err(|error| Error::of_file(&self.database, error))
+    }
+
+    /// Gives the database a name with `number`, under which no copy touches it. Returns that path.
+    pub(crate) fn set_aside(&self, number: u64) -> Result<PathBuf, Error> {
+        let path = self.database.with_extension(format!("unknown-{number:016x}.db"));
+        fs::rename(&self.database, &path).map_err(|error| Error::of_file(&self.database, error))?;
+        Ok(path)
+    }
+
+    /// Gives the database a second name, which outlasts its rebuild. After a crash it may be newer than its label, and so
+    /// than the offset that the log is checked for.
+    pub(crate) fn keep_damaged(&self) -> io::Result<()> {
+        let path = self.database.with_extension("damaged.db");
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+            _ => fs::hard_link(&self.database, path),
+        }
+    }
+
+    /// Creates an empty file beside the database, in place of an earlier one.
+    pub(crate) fn create_file(&self, extension: &str) -> io::Result<File> {
+        // A cleaner of temporary files may have removed the directory.
+        create_directory_of(&self.database)?;
+        // An existing file may have other permissions, or be a link.
+        let path = self.database.with_extension(extension);
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+            _ => private_file().create_new(true).open(path),
+        }
+    }
+
+    /// Renames the file with the extension `from`.
+    pub(crate) fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        fs::rename(self.database.with_extension(from), self.database.with_extension(to))
+    }
+}
+
+/// Options for a file that only its owner can read.
+pub(crate) fn private_file() -> OpenOptions {
+    let mut options = File::options();
+    options.read(true).write(true).mode(0o600);
+    options
+}
+
+fn create_directory_of(file: &Path) -> io::Result<()> {
+    file.parent().map_or(Ok(()), |directory| DirBuilder::new().recursive(true).mode(0o700).create(directory))
+}
+
+fn find(database: &Path) -> io::Result<Found> {
+    let bytes = match fs::symlink_metadata(database) {
+        Ok(metadata) if metadata.is_file() => metadata.len(),
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+        _ => return Ok(Found::Nothing),
+    };
+    let has_content = bytes > size_of_pages(1);
+    let label = read_label(&database.with_extension("label"))?;
+    let Some(label) = label.filter(|label| label.position.next > Offset::ZERO || has_content) else {
+        return Ok(if has_content { Found::Unlabelled } else { Found::Nothing });
+    };
+    let mut input = BufReader::with_capacity(READ_BUFFER_BYTES, File::open(database)?);
+    let hashes = Hashes::of_stream(&mut input, label.summary.pages, &mut io::sink()).ok();
+    let is_intact = |hashes: &Hashes| hashes.summary() == label.summary && bytes == size_of_pages(label.summary.pages);
+    let hashes = hashes.filter(is_intact);
+    Ok(Found::Labelled(label, hashes))
+}
+
+fn read_label(path: &Path) -> io::Result<Option<Label>> {
+    let mut bytes = Vec::new();
+    match File::open(path) {
+        Ok(file) => _ = file.take(label::FILE_BYTES as u64).read_to_end(&mut bytes)?,
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
+    }
+    Ok(Label::decode(&bytes))
+}

@@ -1,0 +1,117 @@
+//! Runs the waiting transactions as one group, on a thread for blocking work.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quipu_sdk::Offset;
+use quipu_sdk::environment::Clock;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::config::ConnectionHook;
+use crate::error::Error;
+use crate::file::DatabaseFile;
+use crate::limits::{GRACE, GROUP_TIME};
+use crate::record::Changes;
+use crate::sandbox::Sandbox;
+
+/// The closure of a transaction, which reports its own output.
+pub(crate) type Work = Box<dyn FnOnce(&mut Sandbox) + Send>;
+
+/// A transaction that waits for the primary.
+pub(crate) struct Transaction {
+    pub(crate) run: Work,
+    pub(crate) time_limit: Duration,
+    /// Receives the outcome of its group.
+    pub(crate) reply: oneshot::Sender<Result<(), Error>>,
+}
+
+/// The waiting transactions. A task and a thread take them in turns.
+pub(crate) struct Queue(pub(crate) Mutex<mpsc::Receiver<Transaction>>);
+
+impl Queue {
+    pub(crate) async fn next(&self) -> Option<Transaction> {
+        poll_fn(|context| self.0.lock().poll_recv(context)).await
+    }
+}
+
+/// The transactions that have begun to run together.
+pub(crate) struct Group {
+    clock: Arc<dyn Clock>,
+    members: Mutex<Members>,
+}
+
+struct Members {
+    /// `None` once they have got their outcome. No further transaction begins then.
+    replies: Option<Vec<oneshot::Sender<Result<(), Error>>>>,
+    /// Time limit of the last one, and the monotonic time at which it has begun.
+    last: (Duration, Duration),
+}
+
+impl Group {
+    /// Begins a group with `first`. Returns the work of that.
+    pub(crate) fn begin(clock: &Arc<dyn Clock>, first: Transaction) -> (Self, Work) {
+        let members = Members { replies: Some(vec![first.reply]), last: (first.time_limit, clock.monotonic()) };
+        (Self { clock: Arc::clone(clock), members: Mutex::new(members) }, first.run)
+    }
+
+    /// Runs `first` and the transactions behind it, on the state at `next`. Returns the connection, and their changes.
+    pub(crate) fn execute(
+        &self,
+        first: Work,
+        queue: &Queue,
+        (file, next): (&DatabaseFile, Offset),
+        (idle_writer, hook): (Option<Sandbox>, Option<&ConnectionHook>),
+    ) -> Result<(Sandbox, Changes), Error> {
+        let (content, applied) = file.hold()?;
+        if applied != next || file.damage().borrow().is_some() {
+            return Err(Error::NotPrimary);
+        }
+        // A rebuild may have replaced the file by one at the same offset.
+        let mut writer = match idle_writer.filter(|writer| writer.is_above(&content.pages)) {
+            Some(writer) => writer,
+            None => Sandbox::writer(&content.pages, hook)?,
+        };
+        let deadline = self.clock.monotonic() + GROUP_TIME;
+        first(&mut writer);
+        while self.clock.monotonic() < deadline
+            && writer.check().is_ok()
+            && let Some(run) = self.admit_next(queue)
+        {
+            run(&mut writer);
+        }
+        let changes = writer.take_changes()?;
+        Ok((writer, changes))
+    }
+
+    fn admit_next(&self, queue: &Queue) -> Option<Work> {
+        let mut members = self.members.lock();
+        let replies = members.replies.as_mut()?;
+        let transaction = queue.0.lock().try_recv().ok()?;
+        replies.push(transaction.reply);
+        members.last = (transaction.time_limit, self.clock.monotonic());
+        Some(transaction.run)
+    }
+
+    /// Completes once a closure has outlasted its time limit, although its statements were interrupted.
+    pub(crate) async fn stuck(&self) -> Error {
+        loop {
+            let (limit, began) = self.members.lock().last;
+            let left = began.saturating_add(limit).saturating_add(GRACE).saturating_sub(self.clock.monotonic());
+            if left.is_zero() {
+                return Error::Stuck { limit };
+            }
+            // The next transaction may have a shorter limit.
+            self.clock.sleep(left.min(GRACE)).await;
+        }
+    }
+
+    /// Sends `outcome` to all its transactions.
+    pub(crate) fn reply(&self, outcome: &Result<(), Error>) {
+        for reply in self.members.lock().replies.take().unwrap_or_default() {
+            // Its caller may have gone.
+            let _ = reply.send(outcome.clone());
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Gives SQLite an [`Overlay`] as its database file, through a [virtual file system](https://sqlite.org/vfs.html).
+//!
+//! It is a copy of the default file system with another `xOpen`. Temporary files are ordinary ones. There are no locks,
+//! since each overlay has one connection, and nothing to sync.
+//!
+//! SQLite calls these functions with the file that `xOpen` has initialized, on one thread at a time, and until `xClose`.
+//! None of them panics.
+#![allow(unsafe_code, reason = "SQLite's file systems are tables of C functions")]
+
+use std::cell::Cell;
+use std::ffi::{CStr, c_int, c_void};
+use std::sync::{Arc, OnceLock};
+use std::{ptr, slice};
+
+use parking_lot::Mutex;
+use rusqlite::{Connection, OpenFlags, ffi};
+
+use crate::error::Failure;
+use crate::limits::PAGE_BYTES;
+use crate::overlay::Overlay;
+
+const NAME: &CStr = c"quipu";
+
+/// No such file is opened. SQLite only looks for its journal, and finds none.
+const PATH: &str = "file:/quipu-sqlite";
+
+pub(crate) type SharedOverlay = Arc<Mutex<Overlay>>;
+
+thread_local! {
+    /// The overlay of the connection that this thread is opening.
+    static OPENING: Cell<Option<SharedOverlay>> = const { Cell::new(None) };
+}
+
+/// An open database file. SQLite allocates its memory.
+#[repr(C)]
+struct OpenFile {
+    base: ffi::sqlite3_file,
+    overlay: SharedOverlay,
+}
+
+static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
+    iVersion: 1,
+    xClose: Some(close),
+    xRead: Some(read),
+    xWrite: Some(write),
+    xTruncate: Some(truncate),
+    xSync: Some(do_nothing),
+    xFileSize: Some(file_size),
+    xLock: Some(do_nothing),
+    xUnlock: Some(do_nothing),
+    xCheckReservedLock: Some(is_reserved),
+    xFileControl: Some(file_control),
+    xSectorSize: Some(sector_size),
+    xDeviceCharacteristics: Some(device_characteristics),
+    xShmMap: None,
+    xShmLock: None,
+    xShmBarrier: None,
+    xShmUnmap: None,
+    xFetch: None,
+    xUnfetch: None,
+};
+
+/// Opens a connection to `overlay`. One that is not `writable` assumes that the database never changes.
+pub(crate) fn connect(overlay: SharedOverlay, writable: bool) -> rusqlite::Result<Connection> {
+    static REGISTERED: OnceLock<c_int> = OnceLock::new();
+    let code = *REGISTERED.get_or_init(register);
+    if code != ffi::SQLITE_OK {
+        return Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None));
+    }
+    let (parameter, mode) = if writable {
+        ("mode=rw", OpenFlags::SQLITE_OPEN_READ_WRITE)
+    } else {
+        ("immutable=1", OpenFlags::SQLITE_OPEN_READ_ONLY)
+    };
+    let flags = mode | OpenFlags::SQLITE_OPEN_URI | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    OPENING.set(Some(overlay));
+    let connection = Connection::open_with_flags_and_vfs(format!("{PATH}?{parameter}"), flags, NAME);
+    OPENING.take();
+    connection
+}
+
+fn register() -> c_int {
+    // SAFETY: The call has no precondition. It returns null, or a file system that lives as long as the process.
+    let default = unsafe { ffi::sqlite3_vfs_find(c"unix".as_ptr()) };
+    if default.is_null() {
+        return ffi::SQLITE_ERROR;
+    }
+    // SAFETY: See above.
+    let mut vfs = unsafe { default.read() };
+    vfs.zName = NAME.as_ptr();
+    vfs.pNext = ptr::null_mut();
+    vfs.szOsFile = vfs.szOsFile.max(c_int::try_from(size_of::<OpenFile>()).expect("is two pointers"));
+    vfs.xOpen = Some(open);
+    // SAFETY: The table is complete, and is never freed.
+    unsafe { ffi::sqlite3_vfs_register(Box::into_raw(Box::new(vfs)), 0) }
+}
+
+unsafe extern "C" fn open(
+    _: *mut ffi::sqlite3_vfs,
+    name: ffi::sqlite3_filename,
+    file: *mut ffi::sqlite3_file,
+    flags: c_int,
+    granted_flags: *mut c_int,
+) -> c_int {
+    let is_database = flags & ffi::SQLITE_OPEN_MAIN_DB != 0;
+    let Some(overlay) = is_database.then(|| OPENING.take()).flatten() else {
+        // SAFETY: `register` has found this file system, and has made `file` large enough for it.
+        unsafe {
+            let default = ffi::sqlite3_vfs_find(c"unix".as_ptr());
+            return (*default)
+                .xOpen
+                .map_or(ffi::SQLITE_CANTOPEN, |open| open(default, name, file, flags, granted_flags));
+        }
+    };
+    let opened = OpenFile { base: ffi::sqlite3_file { pMethods: &raw const METHODS }, overlay };
+    // SAFETY: `file` has `szOsFile` bytes, aligned to 8. `granted_flags` is null or valid.
+    unsafe {
+        file.cast::<OpenFile>().write(opened);
+        if let Some(granted) = granted_flags.as_mut() {
+            *granted = flags;
+        }
+    }
+    ffi::SQLITE_OK
+}
+
+/// # Safety
+/// `file` has to be open, and the result must not outlive the call of SQLite.
+unsafe fn overlay_of<'a>(file: *mut ffi::sqlite3_file) -> &'a Mutex<Overlay> {
+    // SAFETY: Only `open` gives a file these methods, and it has written an `OpenFile`.
+    unsafe { &(*file.cast::<OpenFile>()).overlay }
+}
+
+unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
+    // SAFETY: SQLite closes a file once, and does not use it afterwards.
+    unsafe { ptr::drop_in_place(&raw mut (*file.cast::<OpenFile>()).overlay) };
+    ffi::SQLITE_OK
+}
+
+unsafe extern "C" fn read(file: *mut ffi::sqlite3_file, buffer: *mut c_void, bytes: c_int, offset: i64) -> c_int {
+    let (Ok(bytes), Ok(offset)) = (usize::try_from(bytes), u64::try_from(offset)) else {
+        return ffi::SQLITE_IOERR_READ;
+    };
+    // SAFETY: The file is open, and `buffer` has so many bytes. They are initialized before a slice refers to them.
+    let (overlay, buffer) = unsafe {
+        buffer.cast::<u8>().write_bytes(0, bytes);
+        (overlay_of(file), slice::from_raw_parts_mut(buffer.cast(), bytes))
+    };
+    match overlay.lock().read(offset, buffer) {
+        Ok(true) => ffi::SQLITE_OK,
+        Ok(false) => ffi::SQLITE_IOERR_SHORT_READ,
+        Err(_) => ffi::SQLITE_IOERR_READ,
+    }
+}
+
+unsafe extern "C" fn write(file: *mut ffi::sqlite3_file, page: *const c_void, bytes: c_int, offset: i64) -> c_int {
+    let (Ok(bytes), Ok(offset)) = (usize::try_from(bytes), u64::try_from(offset)) else {
+        return ffi::SQLITE_IOERR_WRITE;
+    };
+    // SAFETY: The file is open, and `page` has so many bytes.
+    let (overlay, page) = unsafe { (overlay_of(file), slice::from_raw_parts(page.cast(), bytes)) };
+    match overlay.lock().write(offset, page) {
+        Ok(()) => ffi::SQLITE_OK,
+        Err(Failure::TooLarge) => ffi::SQLITE_FULL,
+        Err(_) => ffi::SQLITE_IOERR_WRITE,
+    }
+}
+
+unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, bytes: i64) -> c_int {
+    let Ok(bytes) = u64::try_from(bytes) else { return ffi::SQLITE_IOERR_TRUNCATE };
+    // SAFETY: The file is open.
+    unsafe { overlay_of(file) }.lock().truncate(bytes);
+    ffi::SQLITE_OK
+}
+
+unsafe extern "C" fn file_size(file: *mut ffi::sqlite3_file, bytes: *mut i64) -> c_int {
+    // SAFETY: The file is open, and `bytes` is valid.
+    unsafe { bytes.write(overlay_of(file).lock().bytes().cast_signed()) };
+    ffi::SQLITE_OK
+}
+
+unsafe extern "C" fn is_reserved(_: *mut ffi::sqlite3_file, is_reserved: *mut c_int) -> c_int {
+    // SAFETY: `is_reserved` is valid.
+    unsafe { is_reserved.write(0) };
+    ffi::SQLITE_OK
+}
+
+const extern "C" fn do_nothing(_: *mut ffi::sqlite3_file, _: c_int) -> c_int {
+    ffi::SQLITE_OK
+}
+
+const extern "C" fn file_control(_: *mut ffi::sqlite3_file, _: c_int, _: *mut c_void) -> c_int {
+    ffi::SQLITE_NOTFOUND
+}
+
+extern "C" fn sector_size(_: *mut ffi::sqlite3_file) -> c_int {
+    c_int::try_from(PAGE_BYTES).unwrap_or(c_int::MAX)
+}
+
+const extern "C" fn device_characteristics(_: *mut ffi::sqlite3_file) -> c_int {
+    ffi::SQLITE_IOCAP_POWERSAFE_OVERWRITE
+}

@@ -1,0 +1,125 @@
+//! Confirms that a checkpoint is good, before it is committed. Until then it replaces no other one, and trims nothing.
+//!
+//! 1. The *trial* restores its bytes into an empty state machine. The result has to have the same fingerprint.
+//! 2. Another replica has to have the same hash as this one, at the checkpoint's offset or after it. This state stems from
+//!    that of the checkpoint, so the checkpoint and the records after it lead to a state on which both agree.
+//!
+//! A replica whose report does not change for three intervals counts as gone. The last one that runs needs no second step.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quipu_protocol::{Offset, point};
+use tokio::sync::mpsc;
+
+use super::blocking::PipeReader;
+use super::comparison::{NOTICE_INTERVALS, hashes_in};
+use super::hashes::{self, Hash, Hashes};
+use super::reports::{StateReport, StateReportKind};
+use super::{BoxError, Shared, StateMachine};
+use crate::ReplicaError;
+
+/// Number of times that the reports are read within one interval of the comparisons.
+const POLLS_PER_INTERVAL: u32 = 8;
+/// Number of intervals within which a running replica changes its report.
+const SILENT_INTERVALS: u32 = 3;
+/// Time that the commit of a report may take in addition.
+const REPORT_DELAY: Duration = Duration::from_secs(2);
+/// The wait for a replica that runs, but lags behind, is this many times that for a silent one.
+const LAGGING_PER_SILENT: u32 = 4;
+/// Longest interval of another replica that is believed.
+const MAX_INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// Restores the `chunks` of a checkpoint into `empty`. Returns the hash of the result if it `is_compared`.
+pub(super) fn try_restore<M: StateMachine>(
+    mut empty: M,
+    chunks: mpsc::Receiver<Bytes>,
+    is_compared: bool,
+) -> Result<Option<Hash>, BoxError> {
+    let mut input = PipeReader::new(chunks);
+    empty.restore(&mut input)?;
+    io::copy(&mut input, &mut io::sink())?;
+    Ok(is_compared.then(|| hashes::hash(empty.fingerprint())).transpose()?)
+}
+
+/// Another replica that has not agreed yet.
+struct Witness {
+    hashes: Hashes,
+    /// Time for which its report has not changed. Times without an answer of the cluster do not count.
+    silent_for: Duration,
+}
+
+impl<M: StateMachine> Shared<M> {
+    /// Returns the reports of all replicas. Fails if a divergence is not resolved.
+    pub(super) async fn check_no_divergence(&self) -> Result<Vec<StateReport>, ReplicaError> {
+        let reports = self.compare().await?;
+        match self.divergence.borrow().clone() {
+            Some(divergence) => Err(ReplicaError::Diverged(divergence)),
+            None => Ok(reports),
+        }
+    }
+
+    /// The second step, for the state of this `generation` at `offset`.
+    pub(super) async fn await_agreement(&self, offset: Offset, generation: u64) -> Result<(), ReplicaError> {
+        let mut witnesses: BTreeMap<String, Witness> = BTreeMap::new();
+        let mut waited = Duration::ZERO;
+        loop {
+            let reports = self.check_no_divergence().await?;
+            let others = self.running_others(&reports);
+            let own = self.hashes.lock().clone();
+            let unconfirmed = |reason: String| ReplicaError::Unconfirmed { offset, reason };
+            if self.generation.load(Ordering::SeqCst) != generation {
+                return Err(unconfirmed("this replica has replaced its state meanwhile".to_owned()));
+            }
+            if others.values().any(|other| own.agrees_from(other, offset)) {
+                return Ok(());
+            }
+            // The end of a divergence deletes all hashes, so that a running replica may not have reported again yet.
+            let may_miss_others = self.has_seen_divergence.load(Ordering::Relaxed)
+                && waited < own.interval * NOTICE_INTERVALS + REPORT_DELAY;
+            if others.is_empty() && !may_miss_others {
+                // If the log takes no reports, their absence says nothing.
+                if self.own_hashes_in(&reports).is_none() {
+                    self.report_hashes()
+                        .await
+                        .map_err(|error| unconfirmed(format!("replicas cannot report: {error}")))?;
+                }
+                return Ok(());
+            }
+
+            let interval =
+                others.values().map(|other| other.interval.min(MAX_INTERVAL)).fold(own.interval, Duration::max);
+            let patience = interval * SILENT_INTERVALS + REPORT_DELAY;
+            if waited > patience * LAGGING_PER_SILENT {
+                let names = Vec::from_iter(others.into_keys()).join(", ");
+                return Err(unconfirmed(format!("the replicas {names} have not reached it within {waited:.0?}")));
+            }
+            let pause = own.interval / POLLS_PER_INTERVAL + Duration::from_millis(1);
+            for (name, hashes) in others {
+                let unchanged = witnesses.remove(&name).filter(|witness| witness.hashes == hashes);
+                let silent_for = unchanged.map_or(Duration::ZERO, |witness| witness.silent_for + pause);
+                if silent_for > patience {
+                    point!("replica-counted-as-gone");
+                    self.client.delete_state_report(self.log(), StateReportKind::Hashes, &name).await?;
+                } else {
+                    witnesses.insert(name, Witness { hashes, silent_for });
+                }
+            }
+            self.environment().clock.sleep(pause).await;
+            waited += pause;
+        }
+    }
+
+    /// The hashes of the other replicas, except for those that have reported a stop since.
+    fn running_others(&self, reports: &[StateReport]) -> BTreeMap<String, Hashes> {
+        let mut others = hashes_in(reports);
+        others.remove(&self.name);
+        for report in reports.iter().filter(|report| report.kind == StateReportKind::Stopped) {
+            others.remove(&report.replica);
+        }
+        others
+    }
+}

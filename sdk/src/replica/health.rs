@@ -1,0 +1,183 @@
+//! The problems of a replica: its status for the program, its reports for operators, and the end of a stalled leadership.
+
+use std::error::Error;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use quipu_protocol::environment::{HasStateStatus, StateProblem, StateStatus};
+
+use super::reports::{StateReport, StateReportKind};
+use super::{Progress, Shared, StateMachine};
+use crate::{CursorError, Lost};
+
+/// Number of times that a replica looks for a stall within its `stall_timeout`.
+const CHECKS_PER_TIMEOUT: u32 = 4;
+/// Number of reports of each kind that a log keeps. The oldest ones are those of replicas that have crashed.
+const KEPT_REPORTS: usize = 32;
+/// Age at which the report of another replica's problem is deleted, in ms.
+const MAX_PROBLEM_AGE_MS: i64 = 3_600_000;
+/// Largest size of a reported sentence, in bytes.
+const MAX_SENTENCE_BYTES: usize = 1_000;
+/// Pause after a report has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Ends the leadership of a replica that has stalled. Its heartbeats would otherwise keep all others from taking over.
+pub(super) async fn watch_for_stalls<M: StateMachine>(shared: Arc<Shared<M>>) {
+    let mut was_stalled = false;
+    loop {
+        let pause = shared.environment().clock.sleep(shared.stall_timeout / CHECKS_PER_TIMEOUT);
+        if shared.unless_stopped(pause).await.is_err() {
+            return;
+        }
+        let stall = shared.stall();
+        if let Some(waited) = stall {
+            shared.end_leases(&Lost::Stalled { waited });
+        }
+        if stall.is_some() && !was_stalled {
+            tracing::error!(log = %shared.log, "a replica has stalled: its state machine or a read does not return");
+        }
+        if stall.is_some() != was_stalled {
+            shared.problem_changed.notify_one();
+        }
+        was_stalled = stall.is_some();
+    }
+}
+
+/// Keeps the report of the replica's problem up to date, also after a stop.
+pub(super) async fn report_problems<M: StateMachine>(shared: Arc<Shared<M>>) {
+    let clock = &shared.environment().clock;
+    // The first report withdraws those of an earlier replica of the same name.
+    let _ = shared.caught_up().await;
+    loop {
+        let problem = shared.problem_to_report();
+        let pause = match shared.report_problem(problem.as_ref()).await {
+            Ok(()) => problem.map(|_| StateReportKind::REPEAT_INTERVAL),
+            Err(error) if error.is_retryable() => Some(RETRY_DELAY),
+            Err(error) => {
+                tracing::debug!(log = %shared.log, %error, "a replica cannot report its status");
+                Some(StateReportKind::REPEAT_INTERVAL)
+            }
+        };
+        match pause {
+            Some(pause) => _ = clock.timeout(pause, shared.problem_changed.notified()).await,
+            None => shared.problem_changed.notified().await,
+        }
+    }
+}
+
+impl<M: StateMachine> HasStateStatus for Shared<M> {
+    fn status(&self) -> Option<StateStatus> {
+        (!self.is_closing.load(Ordering::SeqCst)).then(|| self.own_status())
+    }
+}
+
+impl<M: StateMachine> Shared<M> {
+    pub(super) fn own_status(&self) -> StateStatus {
+        let next = *self.applied.borrow();
+        let lag = self.known_end().max(next).since(next);
+        StateStatus { log: self.log.clone(), name: self.name.clone(), next, lag, problem: self.problem() }
+    }
+
+    fn problem(&self) -> Option<(StateProblem, String)> {
+        if let Some(reason) = self.stopped.get() {
+            return Some((StateProblem::Stopped, format!("has stopped: {}", with_causes(reason))));
+        }
+        if let Some(waited) = self.stall() {
+            let sentence =
+                format!("has applied no record for {waited:.0?}: its state machine or a read does not return");
+            return Some((StateProblem::Stalled, sentence));
+        }
+        let progress = self.progress.borrow().clone();
+        if !matches!(progress, Progress::Live { .. }) {
+            return Some((StateProblem::Behind, format!("is {progress}")));
+        }
+        if let Some(divergence) = self.divergence.borrow().clone() {
+            let is_outvoted = self.is_outvoted.load(Ordering::Relaxed);
+            let kind = if is_outvoted { StateProblem::Outvoted } else { StateProblem::Diverged };
+            return Some((kind, format!("writes no checkpoint: {divergence}")));
+        }
+        self.unconfirmed.lock().clone().map(|sentence| (StateProblem::Unconfirmed, sentence))
+    }
+
+    /// Time for which the present change of the state has lasted, if that is more than the `stall_timeout`.
+    pub(super) fn stall(&self) -> Option<Duration> {
+        let since = (*self.changing_since.lock())?;
+        Some(self.now().saturating_sub(since)).filter(|waited| *waited > self.stall_timeout)
+    }
+
+    pub(super) fn end_leases(&self, reason: &Lost) {
+        for lease in self.leases.lock().iter().filter_map(Weak::upgrade) {
+            lease.end(reason.clone());
+        }
+    }
+
+    /// Records the reason for which the last checkpoint was not stored; `None` after a success.
+    pub(super) fn set_unconfirmed(&self, error: Option<&dyn Error>) {
+        let sentence = error.map(|error| format!("stores no checkpoint: {}", with_causes(error)));
+        let has_changed = std::mem::replace(&mut *self.unconfirmed.lock(), sentence).is_some() != error.is_some();
+        if has_changed {
+            self.problem_changed.notify_one();
+        }
+    }
+
+    /// Records a fault that only the state machine's own code can have caused.
+    pub(super) fn note_fault(&self, fault: String) {
+        self.environment().states.count(|totals| _ = totals.first_fault.get_or_insert(fault));
+    }
+
+    /// A divergence has reports of its own, and a resync session is listed by the nodes.
+    fn problem_to_report(&self) -> Option<(StateReportKind, String)> {
+        match self.problem()? {
+            (StateProblem::Stopped, sentence) => Some((StateReportKind::Stopped, sentence)),
+            (StateProblem::Stalled, sentence) => Some((StateReportKind::Stalled, sentence)),
+            (StateProblem::Unconfirmed, sentence) => Some((StateReportKind::Unconfirmed, sentence)),
+            (StateProblem::Behind | StateProblem::Outvoted | StateProblem::Diverged, _) => None,
+        }
+    }
+
+    /// Makes `problem` the only one that this replica has reported, and deletes the outdated reports of others.
+    async fn report_problem(&self, problem: Option<&(StateReportKind, String)>) -> Result<(), CursorError> {
+        if let Some((kind, sentence)) = problem {
+            let next = *self.applied.borrow();
+            let content = sentence.as_bytes()[..sentence.len().min(MAX_SENTENCE_BYTES)].to_vec();
+            self.client.write_state_report(self.log(), *kind, &self.name, next, content).await?;
+        }
+        let mut reports = self.client.state_reports(self.log()).await?;
+        reports.retain(|report| report.kind != StateReportKind::Diverged);
+        reports.sort_by_key(|report| (report.kind, std::cmp::Reverse(report.reported_at)));
+
+        let now = self.environment().clock.wall().get();
+        let is_over = |report: &StateReport| {
+            if report.replica == self.name {
+                problem.is_none_or(|(kind, _)| *kind != report.kind)
+            } else {
+                now.saturating_sub(report.reported_at.get()) > MAX_PROBLEM_AGE_MS
+            }
+        };
+        for of_one_kind in reports.chunk_by(|one, other| one.kind == other.kind) {
+            for (newer, report) in of_one_kind.iter().enumerate() {
+                if newer >= KEPT_REPORTS || (report.kind.is_repeated() && is_over(report)) {
+                    self.client.delete_state_report(self.log(), report.kind, &report.replica).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the reports of a replica that closes, so that nobody waits for it. That of a stop stays for the operator.
+    pub(super) async fn withdraw_reports(&self) -> Result<(), CursorError> {
+        for report in self.client.state_reports(self.log()).await? {
+            let stays = matches!(report.kind, StateReportKind::Stopped | StateReportKind::Diverged);
+            if report.replica == self.name && !stays {
+                self.client.delete_state_report(self.log(), report.kind, &self.name).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn with_causes(error: &dyn Error) -> String {
+    let causes = std::iter::successors(Some(error), |error| (*error).source());
+    Vec::from_iter(causes.map(ToString::to_string)).join(": ")
+}

@@ -1,0 +1,44 @@
+//! `quipu init`: allows an empty node to create its cluster.
+
+use std::io::{self, Write as _};
+
+use clap::Args;
+use quipu_cli::failure::Failure;
+use quipu_server::config::{ConfigError, Draft};
+
+use super::config::ConfigArguments;
+
+/// Allow this node to create a new cluster, once.
+///
+/// With the setting raft.explicit_founding, a node with an empty data directory creates no cluster
+/// by itself. So one that has lost its disk can never start a second one. Run this once in the life
+/// of a cluster, with the `quipu serve` flags of one founder. The node may be running already.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  quipu init --config node-1.toml")]
+pub(crate) struct InitArguments {
+    #[command(flatten)]
+    config: ConfigArguments,
+}
+
+pub(crate) fn run(arguments: InitArguments) -> Result<(), Failure> {
+    let refused = |error: ConfigError| Failure::Refused(error.to_string());
+    let config = arguments.config.draft().and_then(Draft::validate).map_err(refused)?;
+    let Some(directory) = config.data_directory() else {
+        return Err(refused(ConfigError::Missing { key: "data_dir", flag: "--data-dir" }));
+    };
+    if config.settings().explicit_founding == 0 {
+        let reason = "this node creates a cluster by itself: set raft.explicit_founding = true on all nodes first";
+        return Err(Failure::Refused(reason.to_owned()));
+    }
+    if config.join().is_some() {
+        return Err(Failure::Refused("a node with --join creates no cluster: run this for a founder".to_owned()));
+    }
+    let path = directory.join(quipu_server::FOUNDING_PERMIT_FILE);
+    std::fs::create_dir_all(directory)
+        .and_then(|()| std::fs::write(&path, ""))
+        .map_err(|error| Failure::Refused(format!("cannot write {}: {error}", path.display())))?;
+    let node = config.node();
+    Ok(writeln!(io::stdout(), "node {node} may create a cluster, unless it has one or its peers have one")?)
+}
