@@ -45,6 +45,13 @@ pub(super) struct Applier<M: StateMachine> {
     gaps_end: Offset,
 }
 
+/// Tells what a download does once the cluster has not answered for the client's `retry_timeout`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outage {
+    IsAwaited,
+    Fails,
+}
+
 /// Result of a series of `apply` calls.
 struct Series<O> {
     outputs: Vec<(Offset, Timestamp, O)>,
@@ -177,6 +184,7 @@ impl<M: StateMachine> Applier<M> {
     pub(super) async fn restore(
         &mut self,
         download: &mut CheckpointDownload,
+        outage: Outage,
         on_chunk: impl FnMut(),
     ) -> Result<(), ReplicaError> {
         let (environment, checkpoint) = (self.shared.environment(), *download.checkpoint());
@@ -193,7 +201,7 @@ impl<M: StateMachine> Applier<M> {
             io::copy(&mut input, &mut io::sink()).map_err(|error| failed(error.into()))?;
             view.commit(position)
         };
-        let downloading = self.download(download, chunks, on_chunk);
+        let downloading = self.download(download, chunks, outage, on_chunk);
         let (downloaded, restored) = if environment.tasks.has_threads() {
             join(downloading, blocking::start(environment, job)).await
         } else {
@@ -255,6 +263,7 @@ impl<M: StateMachine> Applier<M> {
         &self,
         download: &mut CheckpointDownload,
         chunks: mpsc::Sender<Bytes>,
+        outage: Outage,
         mut on_chunk: impl FnMut(),
     ) -> Result<(), CheckpointError> {
         loop {
@@ -262,7 +271,7 @@ impl<M: StateMachine> Applier<M> {
             let chunk = match download.next().await {
                 Ok(Some(chunk)) if chunk.is_empty() => continue,
                 Ok(chunk) => chunk.unwrap_or_default(),
-                Err(error) if error.is_retryable() => {
+                Err(error) if error.is_retryable() && outage == Outage::IsAwaited => {
                     self.shared.client.cluster().back_off().await;
                     continue;
                 }

@@ -23,6 +23,8 @@ use crate::{CheckpointError, CheckpointUpload, ReplicaError};
 
 /// Shortest delay before a checkpoint that was not written is tried again.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Largest factor by which failed trials stretch that delay. Each costs a whole upload, and the next one will likely fail too.
+const MAX_RETRY_STRETCH: u32 = 32;
 
 /// Conditions under which a replica writes a checkpoint by itself. A due checkpoint is skipped if the log
 /// has got another one since the last was due.
@@ -56,10 +58,12 @@ struct Candidate<M> {
 
 /// Writes the checkpoints that are due.
 pub(super) async fn run<M: StateMachine>(shared: Arc<Shared<M>>, policy: CheckpointPolicy) {
+    let mut stretch = 1;
     loop {
         shared.checkpoint_due.notified().await;
         let needed_from = Offset::new(shared.checkpointed.load(Ordering::Relaxed)).next();
         let Err(error) = shared.checkpoint(Some(needed_from)).await else {
+            stretch = 1;
             shared.environment().clock.sleep(policy.pause).await;
             continue;
         };
@@ -70,7 +74,10 @@ pub(super) async fn run<M: StateMachine>(shared: Arc<Shared<M>>, policy: Checkpo
             let error = &error as &dyn std::error::Error;
             tracing::warn!(log = %shared.log, error, "no checkpoint was written; it will be tried again");
         }
-        shared.environment().clock.sleep(policy.pause.max(MIN_RETRY_DELAY)).await;
+        shared.environment().clock.sleep(policy.pause.max(MIN_RETRY_DELAY).saturating_mul(stretch)).await;
+        if matches!(error, ReplicaError::Unrestorable { .. }) {
+            stretch = (2 * stretch).min(MAX_RETRY_STRETCH);
+        }
         shared.checkpoint_due.notify_one();
     }
 }

@@ -19,7 +19,7 @@ use futures_util::FutureExt as _;
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::{Offset, point};
 
-use super::applier::{Applier, size};
+use super::applier::{Applier, Outage, size};
 use super::{CheckpointPolicy, Shared, StateMachine};
 use crate::checkpoints::Listed;
 use crate::reader::Step;
@@ -151,8 +151,7 @@ impl<M: StateMachine> Follower<M> {
 
     /// Continues with an older checkpoint, or with the first record, after the planned checkpoint has failed with `error`.
     async fn fall_back(&mut self, session: &mut ResyncSession, error: ReplicaError) -> Result<(), ReplicaError> {
-        let cause = &error as &(dyn std::error::Error + Sync + Send);
-        tracing::warn!(log = %self.shared.log, error = cause, "a replica tries an older checkpoint, or the records");
+        self.warn_of_fallback(&error);
         session.avoid_checkpoint();
         self.begin_again(session).await.map_err(|_| error)
     }
@@ -160,10 +159,7 @@ impl<M: StateMachine> Follower<M> {
     /// Builds an empty state from what one node has, without a majority. All of that is committed.
     pub(super) async fn catch_up_locally(&mut self, listed: &Listed) -> Result<(), ReplicaError> {
         let shared = Arc::clone(&self.shared);
-        if let Some(newest) = listed.checkpoints.last() {
-            let mut download = shared.client.checkpoints(shared.log()).download(*newest);
-            self.applier.restore(&mut download, || {}).await?;
-        }
+        self.restore_locally(listed).await?;
         let next = self.applier.next();
         let config =
             ReaderConfig { from: ReadFrom::Offset(next), consistency: Consistency::Local, ..ReaderConfig::default() };
@@ -184,6 +180,33 @@ impl<M: StateMachine> Follower<M> {
         Ok(())
     }
 
+    /// Restores the newest of the `listed` checkpoints that the state machine can read. If it reads none, the state begins
+    /// empty, provided that the log still has its first record.
+    async fn restore_locally(&mut self, listed: &Listed) -> Result<(), ReplicaError> {
+        let checkpoints = self.shared.client.checkpoints(self.shared.log());
+        let usable = listed.checkpoints.iter().rev().filter(|checkpoint| checkpoint.offset >= listed.range.start());
+        let mut first_failure = None;
+        for checkpoint in usable {
+            match self.applier.restore(&mut checkpoints.download(*checkpoint), Outage::Fails, || {}).await {
+                Err(error @ ReplicaError::Restore { .. }) => {
+                    self.warn_of_fallback(&error);
+                    first_failure.get_or_insert(error);
+                }
+                outcome => return outcome,
+            }
+        }
+        match first_failure {
+            None => Ok(()),
+            Some(_) if listed.range.start() == Offset::ZERO => self.applier.reset().await,
+            Some(error) => Err(error),
+        }
+    }
+
+    fn warn_of_fallback(&self, error: &ReplicaError) {
+        let error = error as &(dyn std::error::Error + Sync + Send);
+        tracing::warn!(log = %self.shared.log, error, "a replica tries an older checkpoint, or the records");
+    }
+
     async fn catch_up(&mut self, mut session: ResyncSession) -> Result<(), ReplicaError> {
         let mut retries = 0;
         loop {
@@ -201,7 +224,8 @@ impl<M: StateMachine> Follower<M> {
                     return self.applier.skip_to(session.position().map(|it| it.next)).await;
                 }
                 Some(Ok(Some(ResyncEvent::Checkpoint(mut download)))) => {
-                    match self.applier.restore(&mut download, || self.shared.report_resync(&mut session)).await {
+                    let report = || self.shared.report_resync(&mut session);
+                    match self.applier.restore(&mut download, Outage::IsAwaited, report).await {
                         Ok(()) => continue,
                         Err(ReplicaError::Checkpoint(CheckpointError::Gone { .. })) => retries = 0,
                         // The session continues with another checkpoint.

@@ -163,6 +163,10 @@ async fn replica_starts_from_one_node_without_a_majority_and_continues_with_one(
     let alone = within(cluster.client().replica(&log, History::default()).start()).await.expect("starts");
     assert_eq!(peek(&alone).await, ["a", "b"]);
     assert!(matches!(*alone.progress().borrow(), Progress::Waiting { next } if next == Offset::new(2)));
+    let old_version = cluster.client().replica(&log, History::unable_to_restore("b"));
+    let old_version = within(old_version.start()).await.expect("falls back to the records");
+    assert_eq!(peek(&old_version).await, ["a", "b"]);
+
     cluster.start_all().await;
     assert_eq!(propose(&alone, "c").await, "2:c");
 }
