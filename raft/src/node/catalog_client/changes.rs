@@ -212,14 +212,17 @@ impl CatalogClient {
     /// copy is up to date.
     pub(crate) async fn propose_here(&self, command: Option<Command>) -> Result<CatalogReply, AttemptError> {
         let catalog = self.replica().ok_or(AttemptError::NotLeader(None))?;
-        let Some(command) = command else {
+        if command.is_none() {
             catch_up(&catalog).await?;
-            return Ok(CatalogReply { version: catalog.view(catalog::Catalog::version), outcome: None });
-        };
-        if catalog.view(catalog::Catalog::cluster).is_none() && !matches!(command, Command::BootstrapCluster(_)) {
-            // An empty catalog would refuse any other command permanently.
+        }
+        let is_founded = catalog.view(catalog::Catalog::cluster).is_some();
+        if !is_founded && !matches!(command, Some(Command::BootstrapCluster(_))) {
+            // An empty catalog would refuse any other command permanently, and describe a cluster without nodes.
             return Err(AttemptError::Failed("the cluster is being founded".to_owned()));
         }
+        let Some(command) = command else {
+            return Ok(CatalogReply { version: catalog.view(catalog::Catalog::version), outcome: None });
+        };
         propose(&catalog, catalog::encode(self.context.peers().clock().stamp().at, command)).await
     }
 
