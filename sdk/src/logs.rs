@@ -22,6 +22,16 @@ pub struct LogSummary {
     pub id: LogId,
     /// Its configuration.
     pub config: LogConfig,
+    /// True if nobody has chosen its number of replicas, and that will still grow with the cluster.
+    pub replicas_will_grow: bool,
+}
+
+impl LogSummary {
+    /// Returns the configuration with which an equal log is created. It leaves a number of replicas open that will grow.
+    pub fn definition(&self) -> LogConfig {
+        let replicas = if self.replicas_will_grow { None } else { self.config.replicas };
+        LogConfig { replicas, ..self.config }
+    }
 }
 
 /// The first record at or after a time.

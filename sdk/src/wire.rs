@@ -47,7 +47,12 @@ impl TryFromMessage<v1::AlterLogResponse> for AlteredLog {
 
 impl TryFromMessage<v1::LogSummary> for LogSummary {
     fn of(log: v1::LogSummary) -> Result<Self, MalformedResponse> {
-        Ok(Self { name: log.name.parse()?, id: LogId::new(log.id), config: log.config.unwrap_or_default() })
+        Ok(Self {
+            name: log.name.parse()?,
+            id: LogId::new(log.id),
+            config: log.config.unwrap_or_default(),
+            replicas_will_grow: log.replicas_will_grow,
+        })
     }
 }
 

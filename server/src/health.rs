@@ -1,8 +1,9 @@
 //! Health of the node, for `/readyz`, `grpc.health.v1`, the metrics and systemd.
 //!
 //! A node *serves* while it takes part in its cluster. It is *ready* if, in addition, it can stand
-//! in for another node, and the replicated states of the program that embeds it can serve. In `grpc.health.v1`, each service reports the first, and the node as a
-//! whole (the empty name) the second.
+//! in for another node, and the replicated states of the program that embeds it can serve. In
+//! `grpc.health.v1`, each service reports the first, and the node as a whole
+//! (the empty name) the second.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -124,7 +125,7 @@ impl Health {
         let absent = self.node.readiness().absences().absent;
         let mut why = match absent.count {
             _ if self.node.journal().low_space().is_some() => "the disk is too full for appends".to_owned(),
-            0 => return self.states.why_not_ready(),
+            0 => return self.single_copies().or_else(|| self.states.why_not_ready()),
             1 => "1 replica is absent".to_owned(),
             count => format!("{count} replicas are absent"),
         };
@@ -133,6 +134,14 @@ impl Health {
             let _ = write!(why, "\n{}: {}", replica.name, replica.reason);
         }
         Some(why)
+    }
+
+    fn single_copies(&self) -> Option<String> {
+        match self.node.readiness().single_copies_elsewhere() {
+            0 => None,
+            1 => Some("1 log is being copied from the node with its only replica".to_owned()),
+            count => Some(format!("{count} logs are being copied from the node with their only replica")),
+        }
     }
 
     fn certificate_defect(&self) -> Option<&'static str> {
@@ -149,6 +158,7 @@ impl Health {
             && self.certificate_defect().is_none()
             && self.node.lost_majority().is_none()
             && !self.node.readiness().has_absent_replicas()
+            && self.single_copies().is_none()
             && self.states.why_not_ready().is_none()
     }
 

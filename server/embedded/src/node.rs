@@ -90,7 +90,7 @@ impl Node {
     pub fn found_cluster(&self) -> std::io::Result<()> {
         let disk = self.running.lock().as_ref().map(|running| Arc::clone(&running.disk));
         let disk = disk.ok_or_else(|| std::io::Error::other(SHUT_DOWN))?;
-        quipu_storage::disk::write_whole_file(&*disk, quipu_server::FOUNDING_PERMIT_FILE, b"\n")
+        quipu_storage::disk::write_whole_file(&*disk, quipu_storage::identity::FOUNDING_PERMIT_FILE, b"\n")
     }
 
     /// Says what the node waits for, or else what keeps a replica or a database of this program from serving. These are

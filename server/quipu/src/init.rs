@@ -1,10 +1,12 @@
 //! `quipu init`: allows an empty node to create its cluster.
 
 use std::io::{self, Write as _};
+use std::path::Path;
 
 use clap::Args;
 use quipu_cli::failure::Failure;
 use quipu_server::config::{ConfigError, Draft};
+use quipu_storage::identity;
 
 use super::config::ConfigArguments;
 
@@ -35,10 +37,21 @@ pub(crate) fn run(arguments: InitArguments) -> Result<(), Failure> {
     if config.join().is_some() {
         return Err(Failure::Refused("a node with --join creates no cluster: run this for a founder".to_owned()));
     }
-    let path = directory.join(quipu_server::FOUNDING_PERMIT_FILE);
+    if has_cluster(directory) {
+        let reason = "this node has a cluster already, and nothing was changed. Run `quipu init` only once: after the loss \
+                      of a disk, it could let the node create a second cluster";
+        return Err(Failure::Refused(reason.to_owned()));
+    }
+    let path = directory.join(identity::FOUNDING_PERMIT_FILE);
     std::fs::create_dir_all(directory)
         .and_then(|()| std::fs::write(&path, ""))
         .map_err(|error| Failure::Refused(format!("cannot write {}: {error}", path.display())))?;
     let node = config.node();
-    Ok(writeln!(io::stdout(), "node {node} may create a cluster, unless it has one or its peers have one")?)
+    Ok(writeln!(io::stdout(), "node {node} may create a cluster, unless its peers have one")?)
+}
+
+/// A damaged identity counts as none. The node then refuses to start.
+fn has_cluster(directory: &Path) -> bool {
+    let Ok(content) = std::fs::read(directory.join(identity::IDENTITY_FILE)) else { return false };
+    identity::decode(&content).is_ok_and(|identity| identity.cluster_id != 0)
 }

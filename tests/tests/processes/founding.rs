@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use quipu_sdk::LogConfig;
-use quipu_tests::{Cluster, Command, eventually};
+use quipu_sdk::{Client, ClientConfig, LogConfig, LogName, system};
+use quipu_tests::{Cluster, Command, eventually, within};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn log_with_the_default_number_of_replicas_grows_with_its_cluster() {
@@ -19,6 +19,43 @@ async fn log_with_the_default_number_of_replicas_grows_with_its_cluster() {
     cluster.is_whole("default", 3, &BTreeSet::new()).await;
     cluster.is_whole("events/0", 3, &BTreeSet::new()).await;
     assert_eq!(cluster.describe("chosen").await.replicas.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_nodes_are_ready_only_once_no_default_log_has_a_single_copy() {
+    let cluster = Cluster::of(3).founded_by(1).prepare();
+    cluster.node(1).start().serves().await;
+    cluster.quipu(["topic", "create", "events", "--partitions", "40"]).succeeds().await;
+    cluster.node(2).start().serves().await;
+    cluster.node(3).start().serves().await;
+
+    for number in [3, 2] {
+        eventually("a new node is ready", async || cluster.node(number).readiness().await).await;
+    }
+    cluster.node(1).kill();
+    let client = Client::new(ClientConfig::new([cluster.node(2).address()]), system::environment()).expect("a client");
+    for partition in 0..40 {
+        let log: LogName = format!("events/{partition}").parse().expect("a name");
+        within(client.barrier(&log)).await.expect("has a majority");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_and_export_leave_a_number_of_replicas_open_that_will_grow() {
+    let (old, new) = tokio::join!(Cluster::start(1), Cluster::start(3));
+    old.create("default").await;
+    old.create_with("chosen", LogConfig { replicas: Some(1), ..LogConfig::default() }).await;
+    old.quipu(["topic", "create", "events", "--partitions", "1"]).succeeds().await;
+    let export = old.quipu(["export"]).succeeds().await;
+    assert_eq!(export.text().matches("replicas = 1").count(), 1, "{export}");
+
+    let store = old.directory().join("store");
+    let store = store.to_str().expect("a path of UTF-8");
+    old.quipu(["backup", "create", "--max-pause-ms", "800", "--store", store]).succeeds().await;
+    new.quipu(["restore", "--store", store]).succeeds().await;
+    for (log, replicas) in [("default", 3), ("events/0", 3), ("chosen", 1)] {
+        assert_eq!(new.describe(log).await.replicas.len(), replicas, "{log}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -38,8 +75,10 @@ async fn node_with_explicit_founding_creates_one_cluster_and_none_after_the_loss
     waits_and_says_why().await;
 
     let flags = node.arguments().iter().skip(1).cloned();
-    Command::new(["init".into()].into_iter().chain(flags)).succeeds().await;
+    let init = || Command::new(["init".into()].into_iter().chain(flags.clone()));
+    init().succeeds().await;
     node.serves().await;
+    init().is_refused().await.mentions("has a cluster already");
     cluster.create("orders").await;
     node.kill().start().serves().await;
 

@@ -2,13 +2,34 @@
 
 use std::collections::BTreeSet;
 
-use quipu_protocol::LogId;
+use quipu_protocol::v1::NodePhase;
+use quipu_protocol::{LogId, NodeId};
 
-use super::Catalog;
+use super::{Catalog, CatalogLog};
 use crate::catalog::DEFAULT_REPLICAS;
 use crate::catalog::changes::Affected;
 
+impl CatalogLog {
+    pub(super) fn replicas_will_grow(&self) -> bool {
+        self.has_default_replicas && self.config.replicas < Some(DEFAULT_REPLICAS)
+    }
+}
+
 impl Catalog {
+    /// Returns the number of logs that are growing, and still have their only replica on another node than `node`. That
+    /// is 0 if `node` takes no replicas.
+    pub(crate) fn single_copies_elsewhere(&self, node: NodeId) -> usize {
+        if self.nodes.get(&node).is_none_or(|node| node.phase != NodePhase::Active) {
+            return 0;
+        }
+        let is_single_elsewhere = |log: &CatalogLog| {
+            let mut nodes = log.established();
+            nodes.next().is_some_and(|only| only != node) && nodes.next().is_none()
+        };
+        let grown = self.logs.values().filter(|log| log.has_default_replicas && !log.replicas_will_grow());
+        grown.filter(|log| is_single_elsewhere(log)).count()
+    }
+
     pub(super) fn has_default_replicas(&self, log: LogId) -> bool {
         self.logs.get(&log).is_some_and(|log| log.has_default_replicas)
     }
@@ -34,7 +55,7 @@ impl Catalog {
         }
         let mut grown = BTreeSet::new();
         for (id, log) in &mut self.logs {
-            if log.has_default_replicas && log.config.replicas < Some(DEFAULT_REPLICAS) {
+            if log.replicas_will_grow() {
                 log.config.replicas = Some(DEFAULT_REPLICAS);
                 grown.insert(*id);
             }

@@ -389,7 +389,8 @@ impl Catalog {
     /// Name, id and configuration of a log.
     pub fn summary(&self, id: LogId) -> Option<LogSummary> {
         let log = self.logs.get(&id)?;
-        Some(LogSummary { name: log.name.to_string(), id: id.get(), config: Some(log.config) })
+        let replicas_will_grow = log.replicas_will_grow();
+        Some(LogSummary { name: log.name.to_string(), id: id.get(), config: Some(log.config), replicas_will_grow })
     }
 
     /// Addresses of all nodes.

@@ -23,6 +23,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_protocol::v1::{GroupProblem, GroupProblems};
 use quipu_protocol::{LogId, NodeAddress};
 
@@ -65,6 +66,9 @@ pub struct Readiness {
     catalog: Arc<CatalogClient>,
     table: Arc<ReplicaTable>,
     chunks: Arc<Chunks>,
+    /// A version of the catalog, and its result of [`Self::single_copies_elsewhere`].
+    #[new(default)]
+    single_copies: Mutex<(u64, usize)>,
 }
 
 impl Readiness {
@@ -75,6 +79,19 @@ impl Readiness {
             let logs = self.table.lock();
             !logs.joining.is_empty() || !logs.returning.is_empty()
         }
+    }
+
+    /// Number of logs that are growing with the cluster, and still have their only copy on another node. Their new replicas
+    /// are added a few at a time, so that most of them are not absent yet.
+    pub fn single_copies_elsewhere(&self) -> usize {
+        let count = self.catalog.view(|catalog| {
+            let mut known = self.single_copies.lock();
+            if known.0 != catalog.version() {
+                *known = (catalog.version(), catalog.single_copies_elsewhere(self.context.config().node));
+            }
+            known.1
+        });
+        count.unwrap_or(0)
     }
 
     /// True if the replica of `group` here is joining or returning.

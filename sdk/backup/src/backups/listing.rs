@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quipu_sdk::{Client, LogPattern, LogSummary, TopicSummary};
+use quipu_sdk::{Client, LogName, LogPattern, LogSummary, TopicSummary};
 
 use crate::error::BackupError;
 use crate::manifest::SavedTopic;
@@ -43,6 +43,13 @@ impl Listing {
         }
         check_topics_are_whole(&topics, &logs)?;
 
+        let growing: BTreeSet<&LogName> =
+            logs.iter().filter(|log| log.replicas_will_grow).map(|log| &log.name).collect();
+        for topic in &mut topics {
+            if growing.contains(&topic.name.partition(0)) {
+                topic.config.replicas = None;
+            }
+        }
         let mut topics: Vec<SavedTopic> = topics.into_iter().map(saved).collect();
         topics.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(Self { logs, topics })

@@ -33,7 +33,8 @@ fn check_room(manifest: &Manifest, nodes: &[NodeStatus]) -> Result<(), BackupErr
         let records = if log.config.is_tiered() { 0 } else { size(&log.parts) };
         let checkpoints = size(log.checkpoints.iter().flat_map(|checkpoint| &checkpoint.parts));
         let bytes = records.saturating_add(checkpoints);
-        let replicas = u64::from(log.config.replicas.unwrap_or(1)).min(nodes.len() as u64);
+        let replicas =
+            u64::from(log.config.replicas.unwrap_or(if nodes.len() < 3 { 1 } else { 3 })).min(nodes.len() as u64);
         one_copy = one_copy.saturating_add(bytes);
         all_copies = all_copies.saturating_add(bytes.saturating_mul(replicas));
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use quipu_sdk::{
-    AccessError, Client, LOG_SETTINGS, LogConfig, LogId, LogName, NameError, Permission, Quota, Quotas, TopicConfig,
-    TopicName, UserName,
+    AccessError, Client, LOG_SETTINGS, LogConfig, LogId, LogName, LogSummary, NameError, Permission, Quota, Quotas,
+    TopicConfig, TopicName, UserName,
 };
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
@@ -35,16 +35,21 @@ struct File {
 }
 
 impl Definitions {
-    pub(super) async fn of_cluster(client: &Client) -> Result<Self, Failure> {
+    /// Reads the definitions of a cluster. `config_of` takes that of a log.
+    pub(super) async fn of_cluster(client: &Client, config_of: fn(&LogSummary) -> LogConfig) -> Result<Self, Failure> {
         // Listed first, so that the partitions of a new topic are not taken for logs.
         let logs = client.list_logs().await?.into_iter().filter(|log| !log.name.is_audit());
-        let mut found = Self { logs: logs.map(|log| (log.name, (log.id, log.config))).collect(), ..Self::default() };
-        for it in client.list_topics().await?.into_iter().filter(|topic| !topic.is_plain_log) {
-            (0..it.partitions).for_each(|number| _ = found.logs.remove(&it.name.partition(number)));
-            found.topics.insert(
-                it.name,
-                (it.id, TopicConfig { partitions: it.partitions, config: it.config, properties: it.properties }),
-            );
+        let mut found =
+            Self { logs: logs.map(|log| (log.name.clone(), (log.id, config_of(&log)))).collect(), ..Self::default() };
+        for topic in client.list_topics().await?.into_iter().filter(|topic| !topic.is_plain_log) {
+            let mut config = topic.config;
+            for number in 0..topic.partitions {
+                if let Some((_, of_partition)) = found.logs.remove(&topic.name.partition(number)) {
+                    config.replicas = of_partition.replicas;
+                }
+            }
+            let definition = TopicConfig { partitions: topic.partitions, config, properties: topic.properties };
+            found.topics.insert(topic.name, (topic.id, definition));
         }
         if client.status().await?.nodes.iter().all(|node| node.security.is_none()) {
             return Ok(Self { hides_users: true, ..found });

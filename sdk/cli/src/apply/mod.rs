@@ -48,7 +48,8 @@ pub(crate) struct ApplyArguments {
 pub(crate) struct ExportArguments {}
 
 pub(crate) async fn export(client: &Client) -> Result<(), Failure> {
-    Ok(write!(std::io::stdout(), "{}", Definitions::of_cluster(client).await?.to_toml())?)
+    let definitions = Definitions::of_cluster(client, quipu_sdk::LogSummary::definition).await?;
+    Ok(write!(std::io::stdout(), "{}", definitions.to_toml())?)
 }
 
 impl ApplyArguments {
@@ -61,7 +62,7 @@ impl ApplyArguments {
         if self.delete && wanted == Definitions::default() {
             return Err(refused("it is empty, so that --delete would delete everything".to_owned()));
         }
-        let present = Definitions::of_cluster(client).await?;
+        let present = Definitions::of_cluster(client, |log| log.config).await?;
         let (mut steps, deletions) =
             (plan::changes(&present, &wanted).map_err(refused)?, plan::deletions(&present, &wanted));
         if self.delete {

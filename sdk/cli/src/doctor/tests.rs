@@ -54,7 +54,7 @@ fn healthy() -> Survey {
         ..none()
     };
     let config = LogConfig { replicas: Some(3), ..none() };
-    let log = LogSummary { name: "t/0".parse().expect("a name"), id: LogId::new(1), config };
+    let log = LogSummary { name: "t/0".parse().expect("a name"), id: LogId::new(1), config, replicas_will_grow: false };
     Survey {
         now: Timestamp::new(NOW),
         nodes: status.nodes.iter().map(|it| (it.id, facts.clone())).collect(),

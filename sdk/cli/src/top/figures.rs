@@ -233,7 +233,12 @@ pub(super) mod tests {
             refetched_entries: 0,
         };
         LogDescription {
-            log: LogSummary { name: name.parse().expect("a name"), id: LogId::new(id), config: LogConfig::default() },
+            log: LogSummary {
+                name: name.parse().expect("a name"),
+                id: LogId::new(id),
+                config: LogConfig::default(),
+                replicas_will_grow: false,
+            },
             range: OffsetRange::new(Offset::new(0), Offset::new(end)),
             leader: Some(NodeId::new(1)),
             term: Term::new(4),

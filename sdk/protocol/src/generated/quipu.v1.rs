@@ -4051,6 +4051,9 @@ pub struct LogSummary {
     pub id: u64,
     #[prost(message, optional, tag = "3")]
     pub config: ::core::option::Option<crate::LogConfig>,
+    /// True if nobody has chosen its number of replicas, and that will still grow with the cluster.
+    #[prost(bool, tag = "4")]
+    pub replicas_will_grow: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListLogsRequest {

@@ -31,7 +31,7 @@ pub(super) async fn create<'a>(Visit { client, fields, .. }: &'a Visit<'a>) -> D
 }
 
 pub(super) async fn alter<'a>(visit: &'a Visit<'a>) -> Described<'a> {
-    let (LogSummary { name, id, config }, _) = visit.log().await?;
+    let (LogSummary { name, id, config, .. }, _) = visit.log().await?;
     change(format!("Alter {name}"), page_of(&name), settings::inputs(&visit.fields, Some(&config)), async move {
         let settings = Settings::of(&visit.fields)?;
         let (alteration, loss, preview) = settings.altering(&config)?;
@@ -104,7 +104,7 @@ pub(super) async fn release<'a>(visit: &'a Visit<'a>) -> Described<'a> {
 }
 
 pub(super) async fn append<'a>(visit: &'a Visit<'a>) -> Described<'a> {
-    let (LogSummary { name, id, config }, _) = visit.log().await?;
+    let (LogSummary { name, id, config, .. }, _) = visit.log().await?;
     // A browser sends each line break as CR LF.
     let (key, value) = (visit.fields.optional::<String>("key")?, visit.fields.text("value").replace("\r\n", "\n"));
     let inputs = html! {

@@ -28,7 +28,7 @@ impl Copier<'_> {
         let Some(state) = self.state_of(log, request).await? else { return Ok(None) };
         Ok(Some(self.change(log, |saved| {
             saved.name = log.name.to_string();
-            saved.config = log.config;
+            saved.config = log.definition();
             saved.state = state;
             saved.tail.clear();
             self.drop_useless_parts(saved);

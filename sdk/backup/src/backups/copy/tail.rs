@@ -99,7 +99,7 @@ impl Copier<'_> {
             if state.end < copied.end {
                 return Err(BackupError::Overtaken(format!("{} has gone back to offset {}", log.name, state.end)));
             }
-            saved.config = log.config;
+            saved.config = log.definition();
             if state.start <= copied.end {
                 saved.state = v1::ExportLogResponse { start: copied.start, ..state.clone() };
                 return Ok(());
